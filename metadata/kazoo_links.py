@@ -75,9 +75,10 @@ class KazooLinks:
     def _invoke_and_tell(self, timeout: float, request: Any, xid: int | None = None) -> Any:
         if type(request).__name__ != "Connect":
             return self._invoke(timeout, request, xid)
-        # Creating a session takes a write by a quorum, resuming one only a read.
+        # Creating a session takes a write by a quorum, resuming one only a read. A single server
+        # gets two attempts, because it may ignore a connection that it accepted while starting.
         timeout_s = self._session_timeout_s()
-        most_s = self._share_s() if request.session_id else timeout_s / self._servers
+        most_s = self._share_s() if request.session_id else timeout_s / max(self._servers, 2)
         sent_s = self._clock.monotonic_s()
         outcome = self._invoke(min(timeout, most_s), request, xid)
         self._negotiated(outcome[0].time_out, sent_s)

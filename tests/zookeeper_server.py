@@ -56,7 +56,7 @@ class ZooKeeperServer:
         configuration.write_text(
             f"tickTime={TICK_MS}\ndataDir={self.directory / 'data'}\nclientPort={self.port}\n"
             "clientPortAddress=127.0.0.1\nadmin.enableServer=false\nmaxClientCnxns=0\n"
-            "4lw.commands.whitelist=ruok\n"
+            "4lw.commands.whitelist=srvr\n"
         )
         with (self.directory / "zookeeper.log").open("ab") as log:
             self._process = subprocess.Popen(
@@ -79,10 +79,12 @@ class ZooKeeperServer:
             time.sleep(0.05)
 
     def _serves(self) -> bool:
+        """Not by `ruok`, which is answered before sessions can be opened."""
         try:
             with socket.create_connection(("127.0.0.1", self.port), timeout=1) as probe:
-                probe.sendall(b"ruok")
-                return probe.recv(4) == b"imok"
+                probe.sendall(b"srvr")
+                with probe.makefile("rb") as answer:
+                    return b"Mode: " in answer.read()
         except OSError:
             return False
 

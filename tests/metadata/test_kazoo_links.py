@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from kazoo.client import KazooClient
+from kazoo.handlers.threading import SequentialThreadingHandler
 from kazoo.protocol import connection as kazoo_connection
 
 import metadata.zookeeper
@@ -62,6 +63,23 @@ async def test_a_dead_server_costs_neither_the_start_nor_the_session(
         assert SessionState.LOST not in states.seen
         assert store.session_id == session_id
         await store.close()
+
+
+async def test_an_only_server_that_ignores_the_first_connection_is_asked_again(
+    zookeeper: ZooKeeperServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A starting ZooKeeper may accept a connection, and neither answer nor close it."""
+    connect = SequentialThreadingHandler.create_connection
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        first = iter([silent.getsockname()])
+        monkeypatch.setattr(
+            SequentialThreadingHandler, "create_connection",
+            lambda self, address, **named: connect(self, address=next(first, address), **named))
+
+        store = await ZooKeeperStore.connect(zookeeper.address, "", session_timeout_s=6)
+
+    assert store.state is SessionState.CONNECTED
+    await store.close()
 
 
 async def test_a_lack_of_descriptors_ends_no_session(
