@@ -18,7 +18,8 @@ from magnetar.earlier_paths import find_earlier_paths
 
 if TYPE_CHECKING:
     from magnetar.admin.schedule_values import ScheduleOutcome
-    from magnetar.authentication import AuthenticationToken
+    from magnetar.authentication import AuthenticationBasic, AuthenticationToken
+    from magnetar.authentication.oauth2 import AuthenticationOauth2
     from magnetar.batch_receive_policy import BatchReceivePolicy
     from magnetar.client import Client
     from magnetar.dead_letter_policy import DeadLetterPolicy
@@ -52,6 +53,8 @@ __version__ = "0.2.0"
 
 __all__ = [
     "Acknowledgement",
+    "AuthenticationBasic",
+    "AuthenticationOauth2",
     "AuthenticationToken",
     "BatchReceivePolicy",
     "Client",
@@ -86,6 +89,8 @@ __all__ = [
 
 _HOMES = {
     "Acknowledgement": "receiving.acknowledgements",
+    "AuthenticationBasic": "authentication",
+    "AuthenticationOauth2": "authentication.oauth2",
     "AuthenticationToken": "authentication",
     "BatchReceivePolicy": "batch_receive_policy",
     "Client": "client",

@@ -80,8 +80,8 @@ class Client(Handling, Closable):
     `magnetar+tls://` connections trust the certificate authorities in `tls_trust_certs_file_path`.
     The default is the file named by MAGNETAR_TLS_TRUST_CERTS, or else the system's authorities.
 
-    `authentication`, an `AuthenticationToken`, says who the client is. Without one, the client uses
-    the token in the file that MAGNETAR_TOKEN_FILE names, or else the one in MAGNETAR_TOKEN.
+    `authentication` says who the client is. The default comes from MAGNETAR_TOKEN_FILE,
+    MAGNETAR_TOKEN, MAGNETAR_OAUTH2_FILE, or MAGNETAR_USERNAME with MAGNETAR_PASSWORD.
 
     Both sides of a connection send something every `keep_alive_interval_seconds`, so that proxies
     do not close it as idle. If a broker is silent for three intervals and then does not respond,

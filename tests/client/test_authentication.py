@@ -1,14 +1,21 @@
-"""Tokens that clients send, and where they come from."""
+"""Credentials that clients send, and where they come from."""
 
 from __future__ import annotations
 
+import asyncio
+import base64
+import json
+import os
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
-from magnetar import AuthenticationToken
+from magnetar import AuthenticationBasic, AuthenticationOauth2, AuthenticationToken
 from magnetar.authentication import from_environment
-from magnetar.errors import InvalidArgument, Unauthorized
+from magnetar.cli.app import app
+from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
+from tests.identity_provider import CLIENT, IdentityProvider, SkippingClock
 
 SECRET = "eyJh.eyJz.c2ln"
 
@@ -32,7 +39,7 @@ def test_a_file_is_read_again_when_it_changes(tmp_path: Path) -> None:
     renewed.replace(file)
     assert made.token() == "other.token"
     file.unlink()
-    with pytest.raises(Unauthorized, match="No such file"):
+    with pytest.raises(InvalidArgument, match="No such file"):
         made.token()
 
 
@@ -54,3 +61,72 @@ def test_the_environment_names_a_token(tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.setenv("MAGNETAR_TOKEN_FILE", str(tmp_path / "token"))
     found = from_environment()
     assert found is not None and found.token() == "d.e.f"
+
+
+ALADDIN = "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ=="
+"""The example of RFC 7617."""
+
+
+async def test_a_password_is_sent_as_in_http() -> None:
+    as_json = json.dumps({"username": "Aladdin", "password": "open sesame"})
+    assert await AuthenticationBasic("Aladdin", "open sesame").header() == ALADDIN
+    assert await AuthenticationBasic(auth_params_string=as_json).header() == ALADDIN
+    with pytest.raises(InvalidArgument, match="not empty"):
+        AuthenticationBasic("Aladdin")
+    with pytest.raises(InvalidArgument, match="colon"):
+        AuthenticationBasic("a:b", "c")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+async def test_an_option_overrides_the_identity_in_the_environment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str
+) -> None:
+    monkeypatch.setattr(os, "environ", {"MAGNETAR_TOKEN": SECRET})
+    (tmp_path / "password").write_text("open sesame\r\n", encoding)
+    options = ["--username", "Aladdin", "--password-file", str(tmp_path / "password")]
+    assert CliRunner().invoke(app, [*options, "produce", "--help"]).exit_code == 0
+    assert await from_environment().header() == ALADDIN
+
+
+@pytest.mark.parametrize("method", ["client_secret_post", "client_secret_basic"])
+async def test_oauth2_takes_the_parameters_of_pulsar(tmp_path: Path, method: str) -> None:
+    file = tmp_path / "client.json"
+    file.write_text(json.dumps(CLIENT))
+    inline = "data:application/json;base64," + base64.b64encode(file.read_bytes()).decode()
+    async with IdentityProvider(method) as provider:
+        for key in (str(file), f"file:{file}", f"file://{file}", inline):
+            made = AuthenticationOauth2(json.dumps({"issuerUrl": provider.url, "private_key": key}))
+            assert await made.header() == f"Bearer {provider.issued[-1]}"
+        with pytest.raises(Unauthorized, match="refused to issue a token: invalid_client"):
+            await AuthenticationOauth2(provider.parameters(client_secret="wrong")).header()
+
+
+async def test_oauth2_shares_a_token_and_renews_it_before_it_expires() -> None:
+    clock = SkippingClock()
+    async with IdentityProvider() as provider:
+        made = AuthenticationOauth2(provider.parameters(), clock=clock)
+        first, = set(await asyncio.gather(*(made.header() for _ in range(20))))
+        assert len(provider.issued) == 1
+
+        clock.skip(2_000)
+        while (second := await made.header()) == first:
+            await asyncio.sleep(0.01)
+
+        provider.down = True
+        clock.skip(2_000)
+        assert await made.header() == second
+        clock.skip(2_000)
+        with pytest.raises(ConnectionFailed, match="status 503"):
+            await made.header()
+
+
+@pytest.mark.parametrize("parameters, says", [
+    ("issuer_url=x", "must be a JSON object"),
+    (json.dumps(CLIENT), "needs issuer_url"),
+    (json.dumps({**CLIENT, "issuer_url": "http://login.invalid"}), "must be an https:// URL"),
+    (json.dumps({"private_key": json.dumps(CLIENT)}), "must be a file name"),
+])
+def test_bad_oauth2_parameters_are_refused_at_once(parameters: str, says: str) -> None:
+    with pytest.raises(InvalidArgument, match=says) as refused:
+        AuthenticationOauth2(parameters)
+    assert CLIENT["client_secret"] not in str(refused.value)

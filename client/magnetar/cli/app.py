@@ -13,8 +13,18 @@ import typer
 from typer.core import TyperGroup
 
 from magnetar import __version__, errors
-from magnetar.authentication import TOKEN_FILE_VARIABLE
-from magnetar.cli import config, consume, dlq, perf, produce, pull, read, request, token
+from magnetar.cli import (
+    config,
+    consume,
+    credentials,
+    dlq,
+    perf,
+    produce,
+    pull,
+    read,
+    request,
+    token,
+)
 from magnetar.cli.admin import group as admin
 from magnetar.cli.plugins import add_plugins
 from magnetar.cli.servers import add_servers
@@ -74,11 +84,10 @@ def settings(
             metavar="FILE", envvar=TRUST_VARIABLE,
             help="Certificate authorities for magnetar+tls:// URLs instead of the system's.")
     ] = "",
-    token_file: Annotated[
-        str, typer.Option(
-            metavar="FILE", envvar=TOKEN_FILE_VARIABLE,
-            help="Has the token that proves who you are; else MAGNETAR_TOKEN is the token.")
-    ] = "",
+    token_file: credentials.TokenFile = "",
+    oauth2_file: credentials.Oauth2File = "",
+    username: credentials.Username = "",
+    password_file: credentials.PasswordFile = "",
     _version: Annotated[
         bool, typer.Option(
             "--version", callback=_print_version, is_eager=True, show_envvar=False,
@@ -88,8 +97,7 @@ def settings(
     """Options come from the command line, then MAGNETAR_<COMMAND>_<OPTION>, then the file."""
     if tls_trust_certs:
         os.environ[TRUST_VARIABLE] = tls_trust_certs
-    if token_file:
-        os.environ[TOKEN_FILE_VARIABLE] = token_file
+    credentials.export(context)
     use_file(context, config)
 
 

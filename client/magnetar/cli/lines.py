@@ -17,14 +17,9 @@ from pathlib import Path
 from typing import Final, cast
 
 from magnetar.errors import InvalidArgument
+from magnetar.runtime.small_files import MARKS, decoded, mark_of
 
 BLOCK_BYTES: Final = 1 << 16
-MARKS: Final = (
-    (codecs.BOM_UTF8, "utf-8"), (codecs.BOM_UTF32_LE, "utf-32-le"),
-    (codecs.BOM_UTF32_BE, "utf-32-be"), (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
-"""What files begin with to say how they are written. The first that fits counts."""
 LONGEST_MARK_BYTES: Final = 4
 
 _UNMARKED: Final = (
@@ -37,9 +32,7 @@ _UNMARKED: Final = (
 def read_text(file: Path) -> str:
     """A whole small file such as settings, in UTF-8 or as its mark says. Raises OSError and
     ValueError."""
-    content = file.read_bytes()
-    mark, encoding = _mark_of(content)
-    return content[len(mark):].decode(encoding or "utf-8")
+    return decoded(file.read_bytes())
 
 
 def check_encoding(name: str) -> None:
@@ -104,14 +97,9 @@ def _blocks(source: BufferedReader) -> Iterator[bytes]:
         block = source.read1(BLOCK_BYTES)
 
 
-def _mark_of(head: bytes) -> tuple[bytes, str]:
-    """What a file begins with, and the encoding that it means; empty for none."""
-    return next(((mark, name) for mark, name in MARKS if head.startswith(mark)), (b"", ""))
-
-
 def _in_utf8(blocks: Iterator[bytes], file: str, encoding: str) -> Iterator[bytes]:
     head = next(blocks, b"")
-    mark, marked = _mark_of(head)
+    mark, marked = mark_of(head)
     encoding = marked or encoding
     blocks = chain([head[len(mark):]], blocks)
     if marked == "utf-8" or not encoding:

@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from magnetar.authentication import from_environment
+from magnetar.authentication import AuthenticationToken, from_environment
 from magnetar.cli.options import Json
 from magnetar.cli.printing import as_json, record
 from magnetar.cli.rooms import require_libraries
@@ -121,12 +121,10 @@ def show(
 
 
 def _token(file: str) -> str:
-    from magnetar.authentication import AuthenticationToken
-
     if file == "-":
         return AuthenticationToken(sys.stdin.read()).token()
     found = AuthenticationToken(Path(file)) if file else from_environment()
-    if found is None:
+    if not isinstance(found, AuthenticationToken):
         raise InvalidArgument("name the file that has the token, or - for standard input")
     return found.token()
 

@@ -12,7 +12,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from types import ModuleType
 from typing import Any, TypeVar
@@ -60,6 +60,27 @@ def thread(target: Callable[[], object], name: str) -> threading.Thread | _RealT
     """Create a real daemon thread."""
     kind = _RealThread if under_gevent() else threading.Thread
     return kind(target=target, name=name, daemon=True)
+
+
+def in_thread(work: Callable[[], Result], name: str) -> asyncio.Future[Result]:
+    """Run a blocking function in a new thread. Unlike an executor's, it does not delay the end of
+    the program. The future need not be awaited."""
+    loop = asyncio.get_running_loop()
+    future: asyncio.Future[Result] = loop.create_future()
+    future.add_done_callback(lambda done: done.cancelled() or done.exception())
+
+    def finish(settle: Callable[[Any], None], outcome: object) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(lambda: None if future.done() else settle(outcome))
+
+    def run() -> None:
+        try:
+            finish(future.set_result, work())
+        except Exception as error:
+            finish(future.set_exception, error)
+
+    thread(run, name).start()
+    return future
 
 
 @contextmanager

@@ -332,7 +332,7 @@ class Connections:
         try:
             async with asyncio.timeout(self.settings.attempt_timeout_s):
                 channel = await self.reach(address)
-            return self.answers_to(channel, address, WATCH_TOPICS, frame)
+            return await self.answers_to(channel, address, WATCH_TOPICS, frame)
         except TimeoutError as error:
             raise self._no_answer(address) from error
         except LinkLost:
@@ -408,11 +408,11 @@ class Connections:
         attempt_s = self.settings.attempt_timeout_s
         return 0.9 * max(attempt_s / len(self._url.addresses), min(attempt_s, SEED_S))
 
-    def _credentials(self) -> tuple[tuple[str, str], ...] | None:
+    async def _credentials(self) -> tuple[tuple[str, str], ...] | None:
         """What goes with a call that begins now."""
         authentication = self.settings.authentication
-        return None if authentication is None else (
-            ("authorization", f"Bearer {authentication.token()}"),)
+        header = "" if authentication is None else await authentication.header()
+        return (("authorization", header),) if header else None
 
     async def call_on(
         self, channel: grpc.aio.Channel, address: str, method: str, request: bytes,
@@ -423,7 +423,7 @@ class Connections:
             call: Any = channel.unary_unary(method)
             with self._channels.call(channel):
                 reply: bytes = await call(
-                    request, timeout=timeout_s, metadata=self._credentials())
+                    request, timeout=timeout_s, metadata=await self._credentials())
             return reply
         except grpc.aio.AioRpcError as error:
             raise _translated(error, address) from error
@@ -432,14 +432,14 @@ class Connections:
         except asyncio.CancelledError as error:
             raise _cancelled(error, address) from None
 
-    def answers_to(
+    async def answers_to(
         self, channel: grpc.aio.Channel, address: str, method: str, frame: bytes
     ) -> Stream:
         """Send this frame and return the stream of answers; raises LinkLost."""
         try:
             call: Any = channel.unary_stream(method)
             return Stream(
-                self._channels.stream(channel, call(frame, metadata=self._credentials())),
+                self._channels.stream(channel, call(frame, metadata=await self._credentials())),
                 address, channel)
         except grpc.aio.UsageError as error:
             raise LinkLost(f"{address}: the channel was closed") from error
@@ -449,7 +449,7 @@ class Connections:
         try:
             call: Any = channel.stream_stream(method)
             stream = Stream(
-                self._channels.stream(channel, call(metadata=self._credentials())), address,
+                self._channels.stream(channel, call(metadata=await self._credentials())), address,
                 channel)
         except grpc.aio.UsageError as error:
             raise LinkLost(f"{address}: the channel was closed") from error

@@ -42,7 +42,7 @@ class OwnerCalls:
         """Send a request once and yield the answers."""
         owner = await self._find()
         channel = await self._connections.reach(owner.address)
-        stream = self._connections.answers_to(
+        stream = await self._connections.answers_to(
             channel, owner.address, SERVICE + method, request(owner.relay))
         try:
             while True:

@@ -1,0 +1,107 @@
+"""Access tokens from an identity provider, by the client credentials grant (RFC 6749, 4.4)."""
+
+from __future__ import annotations
+
+import asyncio
+from base64 import b64decode
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote_plus
+
+from magnetar.authentication.basic import basic_header
+from magnetar.authentication.parameters import fields_of, path_of
+from magnetar.concurrency.real_threads import in_thread
+from magnetar.errors import InvalidArgument, Unauthorized
+from magnetar.runtime.clock import Clock, SystemClock
+from magnetar.runtime.openid import discover, fetch, secure_url
+from magnetar.runtime.small_files import text_of
+
+TIMEOUT_S: Final = 10.0
+RETRY_MS: Final = 5_000
+"""Pause between attempts to renew a token that is still valid."""
+DEFAULT_LIFETIME_S: Final = 60
+"""Assumed if the provider does not say when a token expires."""
+RENEW_AT: Final = 0.5
+DISCARD_AT: Final = 0.9
+"""Fractions of a token's lifetime."""
+
+_INLINE: Final = "data:application/json;base64,"
+
+
+class _Token(NamedTuple):
+    header: str = ""
+    renew_ms: float = 0
+    discard_ms: float = 0
+
+
+class AuthenticationOauth2:
+    """Gets tokens from an identity provider, and renews them before they expire.
+
+    `auth_params_string` is a JSON object with `issuer_url`, `client_id`, `client_secret`, and
+    optionally `audience` and `scope`. Its field `private_key` may name a JSON file (a path, a
+    `file:` URL or a `data:` URL) with some of these, which is read again for each new token.
+    """
+
+    def __init__(self, auth_params_string: str, *, clock: Clock | None = None) -> None:
+        self._given = fields_of(auth_params_string, "the OAuth2 parameters")
+        self._issuer = secure_url(self._parameters()["issuer_url"], "issuer_url")
+        self._clock = clock or SystemClock()
+        self._token = _Token()
+        self._renewal: asyncio.Future[None] | None = None
+
+    async def header(self) -> str:
+        """Waits only if there is no valid token. Raises Unauthorized and ConnectionFailed."""
+        now_ms, token = self._clock.wall_ms(), self._token
+        if now_ms >= token.discard_ms:
+            await asyncio.shield(self._renew())
+        elif now_ms >= token.renew_ms:
+            self._token = token._replace(renew_ms=now_ms + RETRY_MS)
+            self._renew()
+        return self._token.header
+
+    def _renew(self) -> asyncio.Future[None]:
+        """All calls of an event loop share one request."""
+        renewal = self._renewal
+        if not renewal or renewal.done() or renewal.get_loop() is not asyncio.get_running_loop():
+            renewal = self._renewal = in_thread(self._fetch, "magnetar oauth2")
+        return renewal
+
+    def _fetch(self) -> None:
+        began_ms = self._clock.wall_ms()
+        response = self._request(self._parameters(), discover(self._issuer, TIMEOUT_S))
+        try:
+            header = "Bearer " + response["access_token"]
+            lifetime_ms = 1000 * float(response.get("expires_in") or DEFAULT_LIFETIME_S)
+        except (KeyError, TypeError, ValueError):
+            raise Unauthorized(
+                f"the response of {self._issuer} has no valid access_token or expires_in") from None
+        self._token = _Token(
+            header, began_ms + RENEW_AT * lifetime_ms, began_ms + DISCARD_AT * lifetime_ms)
+
+    def _request(self, parameters: dict[str, str], provider: dict[str, Any]) -> dict[str, Any]:
+        url = secure_url(provider.get("token_endpoint"), f"the token_endpoint of {self._issuer}")
+        form = {name: parameters[name] for name in ("audience", "scope") if parameters.get(name)}
+        form["grant_type"] = "client_credentials"
+        client = {name: parameters[name] for name in ("client_id", "client_secret")}
+        # Pulsar's clients post the secret, so existing registrations allow that.
+        if "client_secret_post" in provider.get("token_endpoint_auth_methods_supported", ()):
+            return fetch(url, TIMEOUT_S, form | client)
+        return fetch(url, TIMEOUT_S, form, basic_header(*map(quote_plus, client.values())))
+
+    def _parameters(self) -> dict[str, str]:
+        location = self._given.get("private_key")
+        found = (_key_file(location) if location else {}) | self._given
+        for name in ("issuer_url", "client_id", "client_secret"):
+            if not found.get(name):
+                raise InvalidArgument(
+                    f"OAuth2 needs {name}, in its parameters or in the file that private_key names")
+        return found
+
+
+def _key_file(location: str) -> dict[str, str]:
+    if not location.lstrip().startswith(("data:", "{")):
+        return fields_of(text_of(path_of(location)), location)
+    try:
+        content = b64decode(location.removeprefix(_INLINE), validate=True)
+    except ValueError:
+        raise InvalidArgument(f"private_key must be a file name, or {_INLINE}BASE64") from None
+    return fields_of(content, "private_key")

@@ -1,0 +1,28 @@
+"""The text formats in which Pulsar's clients take the parameters of authentication."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+from magnetar.errors import InvalidArgument
+
+
+def fields_of(text: str | bytes, what: str) -> dict[str, str]:
+    """The strings in a JSON object. `issuerUrl`, as Java has it, becomes `issuer_url`. Raises
+    InvalidArgument."""
+    try:
+        found = json.loads(text.removeprefix("\ufeff") if isinstance(text, str) else text)
+    except (TypeError, ValueError) as error:
+        raise InvalidArgument(f"{what} must be a JSON object: {error}") from None
+    if not isinstance(found, dict):
+        raise InvalidArgument(f"{what} must be a JSON object, not a {type(found).__name__}")
+    return {
+        re.sub("(?<=[a-z])(?=[A-Z])", "_", name).lower(): value
+        for name, value in found.items() if isinstance(value, str)}
+
+
+def path_of(location: str) -> Path:
+    """`/path`, `file:/path` or `file:///path`."""
+    return Path(re.sub("^file:(//)?", "", location))

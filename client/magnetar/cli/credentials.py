@@ -1,0 +1,45 @@
+"""The global options that say who runs a command. Clients read them from the environment."""
+
+from __future__ import annotations
+
+import os
+from typing import Annotated
+
+import typer
+
+from magnetar.authentication import (
+    OAUTH2_FILE_VARIABLE,
+    PASSWORD_FILE_VARIABLE,
+    TOKEN_FILE_VARIABLE,
+    USERNAME_VARIABLE,
+    VARIABLES,
+)
+from magnetar.errors import InvalidArgument
+
+TokenFile = Annotated[str, typer.Option(
+    metavar="FILE", envvar=TOKEN_FILE_VARIABLE,
+    help="Your token; MAGNETAR_TOKEN can hold the token itself.")]
+Oauth2File = Annotated[str, typer.Option(
+    metavar="FILE", envvar=OAUTH2_FILE_VARIABLE,
+    help="JSON with issuer_url, client_id, client_secret and audience.")]
+Username = Annotated[str, typer.Option(
+    metavar="NAME", envvar=USERNAME_VARIABLE,
+    help="Your name in the brokers' password file or LDAP directory.")]
+PasswordFile = Annotated[str, typer.Option(
+    metavar="FILE", envvar=PASSWORD_FILE_VARIABLE,
+    help="Your password; MAGNETAR_PASSWORD can hold the password itself.")]
+
+
+def export(context: typer.Context) -> None:
+    """A typed option overrides whichever identity the environment has. Raises InvalidArgument."""
+    typed = {
+        str(option.envvar): context.params[option.name] for option in context.command.params
+        if option.name and option.envvar in (*VARIABLES, PASSWORD_FILE_VARIABLE)
+        and getattr(context.get_parameter_source(option.name), "name", "") == "COMMANDLINE"}
+    identities = typed.keys() & VARIABLES
+    if len(identities) > 1:
+        raise InvalidArgument("give only one of --token-file, --oauth2-file and --username")
+    if identities:
+        for variable in VARIABLES:
+            os.environ.pop(variable, None)
+    os.environ.update(typed)
