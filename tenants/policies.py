@@ -127,6 +127,18 @@ def _setting(
     return dataclasses.field(default=default, metadata=line)
 
 
+def _limit(doc: str, narrowest: Level = Level.TOPIC) -> Any:
+    """Off by default. Pulsar's tools write both 0 and -1 for that."""
+    return _setting(
+        UNLIMITED, f"{doc}; 0 or -1 means no limit.", minimum=UNLIMITED, maximum=INT64_MAX,
+        narrowest=narrowest,
+    )
+
+
+def _period(doc: str) -> Any:
+    return _setting(1, doc, minimum=1, maximum=24 * 3_600)
+
+
 @dataclass(frozen=True, slots=True)
 class TopicPolicies:
     """The effective policies of a topic, always valid. Create them with `overlay` or keyword
@@ -233,6 +245,31 @@ class TopicPolicies:
     deduplication: bool = _setting(
         True, "Whether a batch that is sent again is recognised and stored only once.",
     )
+    publish_rate_messages: int = _limit(
+        "Messages per second that a topic or partition accepts from all its producers")
+    publish_rate_bytes: int = _limit(
+        "Bytes per second that a topic or partition accepts from all its producers")
+    dispatch_rate_messages: int = _limit(
+        "Messages per period that a topic or partition delivers to all consumers and readers")
+    dispatch_rate_bytes: int = _limit(
+        "Bytes per period that a topic or partition delivers to all consumers and readers")
+    dispatch_rate_period_s: int = _period("The period of the two dispatch rates, in seconds.")
+    subscription_dispatch_rate_messages: int = _limit(
+        "Messages per period that each subscription or reader gets from a topic or partition")
+    subscription_dispatch_rate_bytes: int = _limit(
+        "Bytes per period that each subscription or reader gets from a topic or partition")
+    subscription_dispatch_rate_period_s: int = _period(
+        "The period of the two subscription dispatch rates, in seconds.")
+    subscribe_rate: int = _limit(
+        "Times per period that one consumer may connect to a topic or partition")
+    subscribe_rate_period_s: int = _period("The period of `subscribe_rate`, in seconds.")
+    max_producers_per_topic: int = _limit("Maximum number of producers of a topic or partition")
+    max_consumers_per_topic: int = _limit(
+        "Maximum number of consumers and readers of a topic or partition")
+    max_consumers_per_subscription: int = _limit("Maximum number of consumers of a subscription")
+    max_subscriptions_per_topic: int = _limit("Maximum number of subscriptions of a topic")
+    max_topics_per_namespace: int = _limit(
+        "Maximum number of topics in a namespace, counting each partition", Level.NAMESPACE)
 
     kept_by_size: bool = False
     """Not a setting: `retention_bytes` is set at some level, and `retention_minutes` at none."""
