@@ -27,8 +27,9 @@ def commands() -> str:
 
     lines = [
         "# Commands of `magnetar admin`", "", GENERATED, "",
-        "Every command takes `--url` (or `MAGNETAR_SERVICE_URL`); any broker will do. `--json`"
-        " prints JSON instead of text for people. What deletes or gives up something asks to be"
+        "Every command takes `--url` (or `MAGNETAR_SERVICE_URL`); any broker will do. `-o json`"
+        " (or `--json`) and `-o yaml` print for programs."
+        " What deletes or gives up something asks to be"
         " confirmed, unless `--yes` is said. An error is one line and exit status 1. See"
         " [the cookbook](../cookbook/administration.md) for what to use when.",
     ]
@@ -44,7 +45,7 @@ def _command(path: str, command: Any) -> Iterator[str]:
     arguments = [one for one in command.params if one.param_type_name == "argument"]
     options = [
         one for one in command.params if one.param_type_name == "option"
-        and one.name not in ("url", "help", "json")
+        and one.name not in ("url", "help", "json", "output")
     ]
     shown = " ".join(_place(one) for one in arguments)
     yield f"### {noun_and_verb(path)}"

@@ -8,6 +8,7 @@ import sys
 from typing import Any
 
 import pytest
+import yaml
 from typer.testing import CliRunner, Result
 
 from broker.administration import stored_messages
@@ -55,6 +56,20 @@ def shell(url: str) -> Shell:
 def publish(url: str, topic: str, *contents: bytes, **options: Any) -> list[MessageId]:
     with Client(url) as client, client.create_producer(topic, producer_name="p") as producer:
         return [producer.send(content, **options) for content in contents]
+
+
+@pytest.mark.parametrize("line", [
+    "tenants list", "policies effective", "topics get orders", "subscriptions peek orders s"])
+def test_yaml_and_json_have_the_same_values(shell: Shell, url: str, line: str) -> None:
+    publish(url, "orders", b"before")
+    shell.text("subscriptions create orders s")
+    publish(url, "orders", "no\n\x85ü: 1".encode(), properties={"on": "1:30"})
+
+    as_yaml = shell.text(f"{line} -o YAML")
+
+    assert yaml.safe_load(as_yaml) == json.loads(shell.text(f"{line} -o json")) == shell.json(line)
+    assert as_yaml[0] not in "[{"
+    assert shell.text(f"{line} --json -o table") == shell.text(line)
 
 
 def test_tenants_namespaces_and_policies(shell: Shell) -> None:

@@ -82,6 +82,16 @@ def test_only_what_was_read_is_acknowledged(url: str, command: str) -> None:
     assert left.stdout == b"3\n", left.stderr
 
 
+def test_a_message_of_many_lines_that_is_read_in_part_is_not_acknowledged(url: str) -> None:
+    long = b"line\n" * 10_000
+    with Client(url) as client:
+        client.create_producer("t").send(long)
+
+        shell(url, "magnetar consume t -s s | head -1")
+
+        assert client.admin.subscriptions.stats("t", "s").backlog_messages == 1
+
+
 @pytest.mark.parametrize("command", ["consume t -s s", "read t --follow"])
 def test_a_command_ends_with_its_reader_though_nothing_comes(url: str, command: str) -> None:
     publish(url, "t", 3)

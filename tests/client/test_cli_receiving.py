@@ -8,6 +8,7 @@ import sys
 from typing import Any
 
 import pytest
+import yaml
 from typer.testing import CliRunner, Result
 
 from magnetar.admin.sync import Messages
@@ -272,3 +273,12 @@ def test_a_request_prints_its_reply(shell: Shell, url: str) -> None:
 def test_a_request_that_nobody_answers_in_time_is_an_error(shell: Shell) -> None:
     assert isinstance(
         shell.error("request", "prices", "apples", "--timeout-ms", "1"), OperationTimeout)
+
+
+def test_messages_in_yaml_are_one_document_each(shell: Shell) -> None:
+    shell.lines("produce", "t", "-m", "one\n---\ntwo", "-m", "no", "-p", "a=1")
+
+    documents = [*yaml.safe_load_all("\n".join(shell.lines("read", "t", "-o", "yaml")))]
+
+    assert [one["data"] for one in documents] == ["one\n---\ntwo", "no"]
+    assert documents == shell.json("read", "t")

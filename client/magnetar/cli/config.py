@@ -8,9 +8,9 @@ from typing import Annotated, Any
 
 import typer
 
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.option_sources import place_of, tell_where
-from magnetar.cli.options import Json
-from magnetar.cli.printing import as_json, table
+from magnetar.cli.printing import dump, table
 from magnetar.cli.rooms import open_rooms
 from magnetar.cli.servers import Changes, ConfigFile, settings_of
 
@@ -32,20 +32,21 @@ def _config() -> None:
 
 
 @app.command()
+@with_json_switch
 def show(
     context: typer.Context,
     process: Annotated[Process, typer.Argument(help="The server command.")] = Process.STANDALONE,
     config: ConfigFile = None,
     changes: Changes = None,
-    json: Json = False,
+    output: OutputFormat = Format.TABLE,
 ) -> None:
     """Print each setting, its value, and where that comes from.
 
     It reads the same files and variables as the server would."""
     open_rooms()
     rows = [*_rows(_as_started(context, process), process, changes)]
-    if json:
-        as_json({row["key"]: {"value": row["plain"], "from": row["from"]} for row in rows})
+    if output.structured:
+        dump(output, {row["key"]: {"value": row["plain"], "from": row["from"]} for row in rows})
     else:
         table([{key: row[key] for key in ("key", "value", "from")} for row in rows], "")
 

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from magnetar.cli.connected import connected, now_ms, tell_of_new
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, TOPIC_HELP, Count, Filter, ServiceUrl, Tags
-from magnetar.cli.received import Details, JsonLines, Printer, messages_wanted
+from magnetar.cli.received import Details, Printer, messages_wanted
 from magnetar.cli.subscribing import (
     DeadLetterTopic,
     HoldFailedKeys,
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from magnetar.sync import Consumer
 
 
+@with_json_switch
 def consume(
     subscription: Subscription,
     topics: Annotated[
@@ -55,7 +57,7 @@ def consume(
     latest: Latest = False,
     filter: Filter = "",
     tags: Tags = "*",
-    json: JsonLines = False,
+    output: OutputFormat = Format.TABLE,
     details: Details = None,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -80,7 +82,7 @@ def consume(
         ) as consumer,
     ):
         tell_of_new(client, topics or (), began_ms, may_be_patterns=True)
-        _print(consumer, count, wait_ms, Printer(json, details))
+        _print(consumer, count, wait_ms, Printer(output, details))
 
 
 def _print(consumer: Consumer, count: int, wait_ms: int, printer: Printer) -> None:

@@ -9,8 +9,9 @@ import typer
 
 from magnetar.cli.connected import connected
 from magnetar.cli.filters import checked_filter
-from magnetar.cli.options import DEFAULT_URL, Json, ServiceUrl, Tags
-from magnetar.cli.printing import as_json, iso_time, table, tell_where_stopped
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Tags
+from magnetar.cli.printing import dump, iso_time, table, tell_where_stopped
 from magnetar.cli.units import in_unit
 from magnetar.dead_letter import REDRIVE, DeadLetter
 from magnetar.errors import SubscriptionNotFound
@@ -34,11 +35,12 @@ Count = Annotated[int, typer.Option("-n", "--count", min=1, help="Maximum number
 
 
 @app.command("list")
+@with_json_switch
 def list_(
     topic: Topic,
     subscription: Subscription = REDRIVE,
     count: Count = 100,
-    json: Json = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """List dead letters that are not redriven yet. Consumes nothing."""
@@ -53,7 +55,7 @@ def list_(
             "failed_at": iso_time(letter.failed_at_ms) if letter else "",
             "reason": letter.reason if letter else "no dead letter",
         })
-    as_json(rows) if json else table(rows, NONE)
+    dump(output, rows) if output.structured else table(rows, NONE)
 
 
 @app.command()
@@ -80,6 +82,7 @@ def peek(
 
 
 @app.command()
+@with_json_switch
 def redrive(
     topic: Topic,
     to: Annotated[str, typer.Option(
@@ -100,7 +103,7 @@ def redrive(
             parser=in_unit("patience_s", 1), metavar="SPAN",
             help="Fail when no message moves for this time.")
     ] = 30,
-    json: Json = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Move dead letters back to their topics, each once. The exit status is 1 if some could not be
@@ -110,8 +113,8 @@ def redrive(
             topic, subscription=subscription, to=to or None, max_messages=count or None,
             filter=filter, tags=tags, patience_millis=patience_s * 1000, on_progress=_tell)
     rows = [{"moved": moved, "topic": target} for target, moved in sorted(report.targets.items())]
-    if json:
-        as_json(rows)
+    if output.structured:
+        dump(output, rows)
     elif rows:
         table(rows, "")
     for number, text in (

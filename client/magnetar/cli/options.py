@@ -37,7 +37,6 @@ Tags = Annotated[
 ]
 Count = Annotated[int, typer.Option(
     "-n", "--count", min=0, help="Stop after this many messages; 0 means no limit.")]
-Json = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 DEFAULT_URL = "magnetar://127.0.0.1:6650"
 TIMEOUT_S = 10.0
 """How long a command waits for a server; a person waits, so less than a program would."""

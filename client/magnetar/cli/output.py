@@ -13,6 +13,7 @@ import stat
 import sys
 import time
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Final
 
 PAGE_BYTES: Final = 4096
@@ -80,7 +81,10 @@ class Output:
         except BrokenPipeError:
             pass
         read = written - _unread_bytes(sys.stdout.fileno())
-        return len(lines) if read == len(text) else text.count(b"\n", 0, max(read, 0))
+        if read == len(text):
+            return len(lines)
+        # By length, since a message may contain newlines.
+        return sum(end <= read for end in accumulate(len(line) + 1 for line in lines))
 
 
 def _small_pipe() -> select.poll | None:

@@ -1,8 +1,7 @@
-"""Prints what commands found: aligned text for people, JSON for programs."""
+"""Prints what commands found: aligned text for people, JSON or YAML for programs."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime
@@ -10,6 +9,8 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 import typer
+
+from magnetar.cli.formats import Format
 
 if TYPE_CHECKING:
     from magnetar.admin.topic_values import PeekedMessages
@@ -50,9 +51,9 @@ def readable(name: str, value: bytes) -> dict[str, str]:
         return {f"{name}_base64": b64encode(value).decode()}
 
 
-def as_json(value: Any) -> None:
-    """Print one JSON document."""
-    typer.echo(json.dumps(plain(value), indent=2))
+def dump(output: Format, value: Any) -> None:
+    """Print one JSON or YAML document."""
+    typer.echo(output.document(plain(value)))
 
 
 def table(rows: Iterable[Mapping[str, Any]], none: str) -> None:
@@ -136,10 +137,10 @@ def rate(messages: float, size_bytes: float) -> str:
     return f"{messages:,.1f}/s, {size(int(size_bytes))}/s"
 
 
-def names(found: Sequence[str], json_wanted: bool, none: str) -> None:
+def names(found: Sequence[str], output: Format, none: str) -> None:
     """Print a list of names, one a line."""
-    if json_wanted:
-        as_json(found)
+    if output.structured:
+        dump(output, found)
     elif not found:
         typer.echo(none, err=True)
     else:

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from magnetar.cli.connected import connected, now_ms, tell_of_new
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, Filter, ServiceUrl, Tags, Topic
-from magnetar.cli.received import Details, JsonLines, Printer, messages_wanted
+from magnetar.cli.received import Details, Printer, messages_wanted
 from magnetar.cli.subscribing import (
     DeadLetterTopic,
     HoldFailedKeys,
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from magnetar.sync.pull import PullConsumer
 
 
+@with_json_switch
 def pull(
     topic: Topic,
     subscription: Subscription,
@@ -45,7 +47,7 @@ def pull(
     latest: Latest = False,
     filter: Filter = "",
     tags: Tags = "*",
-    json: JsonLines = False,
+    output: OutputFormat = Format.TABLE,
     details: Details = None,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -70,7 +72,7 @@ def pull(
             tags=tags,
         ) as puller,
     ):
-        if not _print(puller, count, wait_ms, Printer(json, details)):
+        if not _print(puller, count, wait_ms, Printer(output, details)):
             typer.echo("no messages", err=True)
             tell_of_new(client, [topic], began_ms)
 

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from magnetar.cli.connected import connected
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, Count, Filter, ServiceUrl, Tags, Topic
 from magnetar.cli.places import WHERE, where
-from magnetar.cli.received import Details, JsonLines, Printer, messages_wanted
+from magnetar.cli.received import Details, Printer, messages_wanted
 from magnetar.cli.units import in_unit
 from magnetar.errors import EndOfTopic, InvalidArgument, OperationTimeout
 
@@ -28,6 +29,7 @@ Ends = dict[int, "MessageId"]
 """By partition: the message to stop at."""
 
 
+@with_json_switch
 def read(
     topic: Topic,
     at: Annotated[
@@ -44,7 +46,7 @@ def read(
     ] = 0,
     filter: Filter = "",
     tags: Tags = "*",
-    json: JsonLines = False,
+    output: OutputFormat = Format.TABLE,
     details: Details = None,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -65,7 +67,7 @@ def read(
     with connected(url) as client:
         ends = _ends(client, topic, place)  # first: opening a reader would make the topic
         with _reader(client, topic, place, filter, tags) as reader:
-            _print(reader, None if follow else ends, count, wait_ms, Printer(json, details))
+            _print(reader, None if follow else ends, count, wait_ms, Printer(output, details))
 
 
 def _reader(client: Client, topic: str, place: Where, filter: str, tags: str) -> Reader:

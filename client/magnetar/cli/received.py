@@ -1,4 +1,4 @@
-"""How received messages are printed, one a line: their content, or a JSON object."""
+"""How received messages are printed: a line of content or of JSON, or a YAML document."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from magnetar.cli.formats import Format
 from magnetar.cli.output import Output
 from magnetar.cli.printing import plain, readable
 from magnetar.errors import OperationTimeout
@@ -20,9 +21,6 @@ MESSAGES_A_CALL = 1000
 LOOK_MS = 500
 """How often to check that the output is still read while no message comes."""
 
-JsonLines = Annotated[
-    bool, typer.Option("--json", help="Print each message as a JSON object with all its fields.")
-]
 Details = Annotated[
     bool | None,
     typer.Option(
@@ -34,11 +32,14 @@ Settle = Callable[[Sequence["Message"]], object]
 class Printer:
     """Prints messages until nobody reads them any more."""
 
-    def __init__(self, as_json: bool, details: bool | None = None) -> None:
+    def __init__(self, output: Format, details: bool | None = None) -> None:
         self._output = Output()
         if details is None:
             details = sys.stdout.isatty()
-        self._line = _json_line if as_json else _detailed_line if details else _content
+        self._line = {
+            Format.TABLE: _detailed_line if details else _content,
+            Format.JSON: _json_line, Format.YAML: _yaml_document,
+        }[output]
 
     @property
     def abandoned(self) -> bool:
@@ -107,6 +108,10 @@ def _word(text: str) -> str:
 
 def _json_line(message: Message) -> bytes:
     return json.dumps(_fields(message)).encode()
+
+
+def _yaml_document(message: Message) -> bytes:
+    return f"---\n{Format.YAML.document(plain(_fields(message)))}".encode()
 
 
 def _fields(message: Message) -> dict[str, Any]:

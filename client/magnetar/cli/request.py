@@ -6,11 +6,13 @@ from typing import Annotated
 
 import typer
 
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, Properties, ServiceUrl, Topic, pairs
-from magnetar.cli.received import Details, JsonLines, Printer
+from magnetar.cli.received import Details, Printer
 from magnetar.cli.units import in_unit
 
 
+@with_json_switch
 def request(
     topic: Topic,
     text: Annotated[str, typer.Argument(metavar="TEXT", help="Content of the request.")] = "",
@@ -21,7 +23,7 @@ def request(
     ] = 10_000,
     property: Properties = None,
     key: Annotated[str, typer.Option(help="Partition key of the request.")] = "",
-    json: JsonLines = False,
+    output: OutputFormat = Format.TABLE,
     details: Details = None,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -33,4 +35,4 @@ def request(
         reply = client.request(
             topic, text.encode(), timeout_ms / 1000, properties=pairs(property),
             partition_key=key or None)
-        Printer(json, details).print([reply])
+        Printer(output, details).print([reply])

@@ -13,8 +13,9 @@ from typing import Annotated, Any
 
 import typer
 
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.option_sources import ServerCommand, variables_of
-from magnetar.cli.options import Json, LogLevel
+from magnetar.cli.options import LogLevel
 from magnetar.cli.rooms import open_rooms
 from magnetar.cli.settings_file import use_file
 from magnetar.cli.units import in_unit
@@ -282,19 +283,20 @@ def broker(
 
 
 @cluster_commands.command("init")
+@with_json_switch
 def initialize(
-    metadata: MetadataUrl, policy: Policies = None, json: Json = False
+    metadata: MetadataUrl, policy: Policies = None, output: OutputFormat = Format.TABLE
 ) -> None:
     """Make the cluster's records. Run again, it changes nothing but the policies named."""
     open_rooms()
     import asyncio
 
-    from magnetar.cli.printing import as_json, record
+    from magnetar.cli.printing import dump, record
     from server.parts import initialize_metadata
 
     cluster_id, policies = asyncio.run(initialize_metadata(metadata, policy or []))
     made = {"cluster": cluster_id, **policies}
-    as_json(made) if json else record(made)
+    dump(output, made) if output.structured else record(made)
 
 
 @cluster_commands.callback()

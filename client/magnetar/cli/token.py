@@ -12,8 +12,8 @@ from typing import Annotated, Any, Final
 import typer
 
 from magnetar.authentication import AuthenticationToken, from_environment
-from magnetar.cli.options import Json
-from magnetar.cli.printing import as_json, record
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.printing import dump, record
 from magnetar.cli.rooms import require_libraries
 from magnetar.errors import InvalidArgument
 from magnetar.quantity import span_ms
@@ -91,13 +91,14 @@ def create(
 
 
 @app.command()
+@with_json_switch
 def show(
     file: Annotated[
         str, typer.Argument(
             metavar="[FILE]", help="Has the token; - is standard input. Else the one that commands"
             " use: --token-file or MAGNETAR_TOKEN.")
     ] = "",
-    json: Json = False,
+    output: OutputFormat = Format.TABLE,
 ) -> None:
     """Show what a token says, unchecked, and not the token."""
     require_libraries()
@@ -110,8 +111,8 @@ def show(
     except jwt.InvalidTokenError:
         raise InvalidArgument("this is no JSON Web Token; `magnetar token create` makes one"
                               ) from None
-    if json:
-        as_json({"algorithm": header.get("alg"), **claims})
+    if output.structured:
+        dump(output, {"algorithm": header.get("alg"), **claims})
         return
     times = {"iat": "made", "nbf": "valid from", "exp": "expires"}
     names = {"sub": "role", "aud": "audience", "iss": "issuer"}

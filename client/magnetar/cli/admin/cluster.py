@@ -5,8 +5,9 @@ from __future__ import annotations
 import typer
 
 from magnetar.cli.admin.arguments import administration
-from magnetar.cli.options import DEFAULT_URL, Json, ServiceUrl
-from magnetar.cli.printing import as_json, plain, table
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, ServiceUrl
+from magnetar.cli.printing import dump, plain, table
 
 brokers = typer.Typer(
     help="The brokers of the cluster.", no_args_is_help=True, rich_markup_mode=None
@@ -27,16 +28,18 @@ def _bookies() -> None:
 
 
 @brokers.command("list")
-def list_brokers(json: Json = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def list_brokers(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """List the live brokers."""
     with administration(url) as admin:
         found = admin.brokers.list()
-    as_json(found) if json else table(map(plain, found), "no brokers")
+    dump(output, found) if output.structured else table(map(plain, found), "no brokers")
 
 
 @bookies.command("list")
-def list_bookies(json: Json = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def list_bookies(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """List all bookies, including those that are down."""
     with administration(url) as admin:
         found = admin.bookies.list()
-    as_json(found) if json else table(map(plain, found), "no bookies")
+    dump(output, found) if output.structured else table(map(plain, found), "no bookies")

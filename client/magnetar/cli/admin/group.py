@@ -41,6 +41,6 @@ app = typer.Typer(cls=LoadedWhenUsed, no_args_is_help=True, rich_markup_mode=Non
 def _admin() -> None:
     """Administer topics, subscriptions, policies and the cluster.
 
-    Any broker takes any command. Each prints a table for people, or JSON with --json. Commands
-    that delete or skip messages ask for confirmation, unless --yes is given.
+    Any broker takes any command. Each prints a table for people, or JSON or YAML with -o.
+    Commands that delete or skip messages ask for confirmation, unless --yes is given.
     """

@@ -7,8 +7,9 @@ from typing import Annotated
 import typer
 
 from magnetar.cli.admin.arguments import Yes, administration, confirm
-from magnetar.cli.options import DEFAULT_URL, Json, ServiceUrl
-from magnetar.cli.printing import as_json, plain, table, when
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, ServiceUrl
+from magnetar.cli.printing import dump, plain, table, when
 
 app = typer.Typer(
     help="Ledgers that are missing in restored metadata.", no_args_is_help=True,
@@ -18,12 +19,13 @@ LedgerIds = Annotated[list[int], typer.Argument(metavar="LEDGER...", min=0, help
 
 
 @app.command()
-def unclaimed(json: Json = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def unclaimed(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """List ledgers that are kept until somebody adopts or drops them."""
     with administration(url) as admin:
         found = admin.ledgers.unclaimed()
-    if json:
-        as_json(found)
+    if output.structured:
+        dump(output, found)
         return
     rows = [plain(one) for one in found]
     for row in rows:

@@ -10,9 +10,10 @@ import typer
 
 from magnetar.cli.admin.arguments import administration
 from magnetar.cli.connected import connected
-from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, Json, ServiceUrl, Topic
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, ServiceUrl, Topic
 from magnetar.cli.places import message_id
-from magnetar.cli.printing import as_json, names, record, size, when
+from magnetar.cli.printing import dump, names, record, size, when
 from magnetar.errors import MessageNotFound
 
 if TYPE_CHECKING:
@@ -48,13 +49,14 @@ def show(message: StoredMessage) -> None:
 
 
 @app.command()
+@with_json_switch
 def get(
     topic: Topic,
     id: Annotated[
         str, typer.Argument(metavar="ID", help="Message id: LEDGER:ENTRY:PARTITION:INDEX.")
     ],
     raw: Annotated[bool, typer.Option(help="Print only the content, unchanged.")] = False,
-    json: Json = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Show a message by its id.
@@ -68,12 +70,12 @@ def get(
     wanted = message_id(id)
     with connected(url) as client:
         found = client.admin.messages.get(topic, wanted)
-        if raw or json:
+        if raw or output.structured:
             found = _whole(client, found)
     if raw:
         sys.stdout.buffer.write(found.data)
-    elif json:
-        as_json(found)
+    elif output.structured:
+        dump(output, found)
     else:
         show(found)
 
@@ -94,8 +96,11 @@ def _whole(client: Client, found: StoredMessage) -> StoredMessage:
 
 
 @app.command("last-id")
-def last_id(topic: Topic, json: Json = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def last_id(
+    topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
+) -> None:
     """Show the id of the newest message, for each partition."""
     with administration(url) as admin:
         found = admin.messages.last_ids(topic)
-    names([str(one) for one in found], json, "no messages")
+    names([str(one) for one in found], output, "no messages")

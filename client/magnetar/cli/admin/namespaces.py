@@ -13,8 +13,9 @@ from magnetar.cli.admin.arguments import (
     administration,
     confirm,
 )
-from magnetar.cli.options import DEFAULT_URL, Json, ServiceUrl
-from magnetar.cli.printing import as_json, names, plain, record
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, ServiceUrl
+from magnetar.cli.printing import dump, names, plain, record
 
 app = typer.Typer(
     help="Namespaces: groups of topics with common policies.", no_args_is_help=True,
@@ -23,13 +24,14 @@ app = typer.Typer(
 
 
 @app.command()
+@with_json_switch
 def create(
     namespace: Namespace,
     policy: Annotated[
         list[str] | None,
         typer.Option(metavar="NAME=VALUE", help="Policy of the namespace; can be repeated."),
     ] = None,
-    json: Json = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Create a namespace.
@@ -41,26 +43,30 @@ def create(
         name: value for name, value in policy_changes(policy or []).items() if value is not None}
     with administration(url) as admin:
         made = admin.namespaces.create(namespace, policies)
-    as_json(made) if json else record(plain(made))
+    dump(output, made) if output.structured else record(plain(made))
 
 
 @app.command("list")
+@with_json_switch
 def list_namespaces(
     tenant: Annotated[str, typer.Argument(metavar="TENANT", help="Tenant.")],
-    json: Json = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """List the namespaces of a tenant."""
     with administration(url) as admin:
-        names(admin.namespaces.list(tenant), json, "no namespaces")
+        names(admin.namespaces.list(tenant), output, "no namespaces")
 
 
 @app.command()
-def get(namespace: Namespace, json: Json = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def get(
+    namespace: Namespace, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
+) -> None:
     """Show a namespace and the policies set on it."""
     with administration(url) as admin:
         found = admin.namespaces.get(namespace)
-    as_json(found) if json else record(plain(found))
+    dump(output, found) if output.structured else record(plain(found))
 
 
 @app.command()

@@ -7,8 +7,9 @@ from typing import Annotated
 import typer
 
 from magnetar.cli.admin.arguments import OfNamespace, OfTopic, administration
-from magnetar.cli.options import DEFAULT_URL, Json, ServiceUrl
-from magnetar.cli.printing import as_json, plain, table
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, ServiceUrl
+from magnetar.cli.printing import dump, plain, table
 
 app = typer.Typer(
     help="Permissions: who may produce, consume and administer.", no_args_is_help=True,
@@ -19,6 +20,7 @@ OfTenant = Annotated[str, typer.Option("--tenant", help="Name of a tenant.")]
 
 
 @app.command()
+@with_json_switch
 def grant(
     role: Role,
     actions: Annotated[
@@ -29,7 +31,7 @@ def grant(
     topic: OfTopic = "",
     subscription_prefix: Annotated[
         str, typer.Option(help="Consume by subscriptions whose names begin so.")] = "",
-    json: Json = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Let a role do this, in the place of what it might do there before.
@@ -40,34 +42,36 @@ def grant(
     with administration(url) as admin:
         _print(admin.permissions.grant(
             role, actions.split(","), tenant=tenant, namespace=namespace, topic=topic,
-            subscription_prefix=subscription_prefix), json)
+            subscription_prefix=subscription_prefix), output)
 
 
 @app.command()
+@with_json_switch
 def revoke(
     role: Role, tenant: OfTenant = "", namespace: OfNamespace = "", topic: OfTopic = "",
-    json: Json = False, url: ServiceUrl = DEFAULT_URL,
+    output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Take back what a role was granted right there. Its clients are cut off within 2 s."""
     with administration(url) as admin:
         _print(
-            admin.permissions.revoke(role, tenant=tenant, namespace=namespace, topic=topic), json)
+            admin.permissions.revoke(role, tenant=tenant, namespace=namespace, topic=topic), output)
 
 
 @app.command("list")
+@with_json_switch
 def list_permissions(
-    tenant: OfTenant = "", namespace: OfNamespace = "", json: Json = False,
+    tenant: OfTenant = "", namespace: OfNamespace = "", output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """List who may do what with a namespace, or administer a tenant."""
     with administration(url) as admin:
-        _print(admin.permissions.list(tenant=tenant, namespace=namespace), json)
+        _print(admin.permissions.list(tenant=tenant, namespace=namespace), output)
 
 
-def _print(found: object, json: bool) -> None:
+def _print(found: object, output: Format) -> None:
     rows = plain(found)
-    if json:
-        as_json(rows)
+    if output.structured:
+        dump(output, rows)
     else:
         table(
             [{**row, "actions": ",".join(row["actions"])} for row in rows],

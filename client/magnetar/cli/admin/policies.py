@@ -15,8 +15,9 @@ from magnetar.cli.admin.arguments import (
     administration,
 )
 from magnetar.cli.connected import alike
-from magnetar.cli.options import DEFAULT_URL, Json, ServiceUrl
-from magnetar.cli.printing import as_json, table
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, ServiceUrl
+from magnetar.cli.printing import dump, table
 from magnetar.errors import InvalidArgument, MagnetarError, TopicNotFound
 from magnetar.topic import TopicName
 
@@ -30,6 +31,7 @@ app = typer.Typer(
 
 
 @app.command("set")
+@with_json_switch
 def set_policies(
     changes: Annotated[
         list[str],
@@ -40,7 +42,7 @@ def set_policies(
     cluster: Annotated[
         bool, typer.Option("--cluster", help="The whole cluster, which is the default.")
     ] = False,
-    json: Json = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Change policies, and print those set at that level.
@@ -62,7 +64,7 @@ def set_policies(
             " to avoid this warning", err=True)
     if found.get("retention_minutes") == 0 and int(found.get("retention_bytes", 0)) > 0:
         typer.echo("retention_bytes keeps nothing while retention_minutes is 0", err=True)
-    _show(found, json)
+    _show(found, output)
 
 
 def _tell_of_missing(admin: Admin, topic: str) -> None:
@@ -78,21 +80,22 @@ def _tell_of_missing(admin: Admin, topic: str) -> None:
 
 
 @app.command()
+@with_json_switch
 def get(
-    namespace: OfNamespace = "", topic: OfTopic = "", json: Json = False,
+    namespace: OfNamespace = "", topic: OfTopic = "", output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Show the policies set at one level, without inherited ones."""
     with administration(url) as admin:
         found = admin.policies.get(namespace=namespace, topic=topic)
         _tell_of_missing(admin, topic)
-    _show(found, json)
+    _show(found, output)
 
 
-def _show(found: Mapping[str, object], json: bool) -> None:
+def _show(found: Mapping[str, object], output: Format) -> None:
     """Under the names that `set` takes."""
-    if json:
-        as_json(found)
+    if output.structured:
+        dump(output, found)
         return
     table(
         ({"policy": name, "value": value} for name, value in found.items()),
@@ -100,8 +103,9 @@ def _show(found: Mapping[str, object], json: bool) -> None:
 
 
 @app.command()
+@with_json_switch
 def effective(
-    namespace: OfNamespace = "", topic: OfTopic = "", json: Json = False,
+    namespace: OfNamespace = "", topic: OfTopic = "", output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Show every effective policy, and the level it comes from.
@@ -112,8 +116,8 @@ def effective(
     with administration(url) as admin:
         found = admin.policies.effective(namespace=namespace, topic=topic)
         _tell_of_missing(admin, topic)
-    if json:
-        as_json(found)
+    if output.structured:
+        dump(output, found)
         return
     table(
         ({"policy": one.name, "value": one.value, "source": one.source, "meaning": one.meaning}

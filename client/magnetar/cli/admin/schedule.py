@@ -12,8 +12,9 @@ from magnetar.cli.admin.arguments import (
     confirm,
     scheduled_id,
 )
-from magnetar.cli.options import DEFAULT_URL, Json, ServiceUrl, Topic
-from magnetar.cli.printing import as_json, plain, size, table, when
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
+from magnetar.cli.printing import dump, plain, size, table, when
 from magnetar.cli.times import WHEN, due_ms
 
 if TYPE_CHECKING:
@@ -29,12 +30,13 @@ Id = Annotated[
 
 
 @app.command("list")
+@with_json_switch
 def list_scheduled(
     topic: Topic,
     after: Annotated[str, typer.Option(help=f"Only messages due from then on: {WHEN}.")] = "",
     before: Annotated[str, typer.Option(help="Only messages due before then.")] = "",
     limit: Annotated[int, typer.Option(min=1, help="Maximum number.")] = 100,
-    json: Json = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """List waiting messages by time, for each partition.
@@ -55,8 +57,8 @@ def list_scheduled(
             page = some.next_page
             if not page:
                 break
-    if json:
-        as_json(found)
+    if output.structured:
+        dump(output, found)
         return
     table(({
         "id": one.scheduled_id, "due": when(one.deliver_at_ms), "producer": one.producer_name,
@@ -65,16 +67,19 @@ def list_scheduled(
 
 
 @app.command()
-def count(topic: Topic, json: Json = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def count(topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """Count waiting messages."""
     with administration(url) as admin:
         found = admin.schedule.count(topic)
-    as_json({"messages": found}) if json else typer.echo(str(found))
+    dump(output, {"messages": found}) if output.structured else typer.echo(str(found))
 
 
 @app.command()
+@with_json_switch
 def cancel(
-    topic: Topic, id: Id, yes: Yes = False, json: Json = False, url: ServiceUrl = DEFAULT_URL
+    topic: Topic, id: Id, yes: Yes = False, output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Cancel a message. The exit status is 1 if it was already delivered, or is unknown.
 
@@ -84,14 +89,15 @@ def cancel(
     wanted = scheduled_id(id)
     confirm(yes, f"cancels {id} of {topic}", id)
     with administration(url) as admin:
-        _tell(admin.schedule.cancel(topic, wanted), "cancelled", json)
+        _tell(admin.schedule.cancel(topic, wanted), "cancelled", output)
 
 
 @app.command()
+@with_json_switch
 def move(
     topic: Topic, id: Id,
     to: Annotated[str, typer.Argument(metavar="TIME", help=f"{WHEN}.")],
-    json: Json = False, url: ServiceUrl = DEFAULT_URL,
+    output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Deliver a message at another time. The exit status is 1 if it no longer waits.
 
@@ -100,10 +106,10 @@ def move(
     """
     wanted, at_ms = scheduled_id(id), due_ms(to)
     with administration(url) as admin:
-        _tell(admin.schedule.move(topic, wanted, at_ms), "moved", json)
+        _tell(admin.schedule.move(topic, wanted, at_ms), "moved", output)
 
 
-def _tell(outcome: ScheduleOutcome, wanted: str, json: bool) -> None:
-    as_json({"outcome": plain(outcome)}) if json else typer.echo(outcome.value)
+def _tell(outcome: ScheduleOutcome, wanted: str, output: Format) -> None:
+    dump(output, {"outcome": plain(outcome)}) if output.structured else typer.echo(outcome.value)
     if outcome.value != wanted:
         raise typer.Exit(1)

@@ -15,9 +15,10 @@ from magnetar.cli.admin.arguments import (
 )
 from magnetar.cli.admin.messages import show
 from magnetar.cli.admin.topic_report import report_subscription
-from magnetar.cli.options import DEFAULT_URL, Json, ServiceUrl, Topic
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
 from magnetar.cli.places import WHERE, where
-from magnetar.cli.printing import as_json, counted, names, tell_where_stopped
+from magnetar.cli.printing import counted, dump, names, tell_where_stopped
 from magnetar.cli.times import age_ms
 from magnetar.quantity import SPAN_EXAMPLES
 
@@ -28,9 +29,9 @@ app = typer.Typer(
 Force = Annotated[bool, typer.Option(help="Also if consumers are connected.")]
 
 
-def _given_up(messages: int, json: bool) -> None:
+def _given_up(messages: int, output: Format) -> None:
     told = f"{counted(messages, 'message')} skipped"
-    as_json({"messages": messages}) if json else typer.echo(told)
+    dump(output, {"messages": messages}) if output.structured else typer.echo(told)
 
 
 def _named(topic: str, subscription: str, member: str) -> str:
@@ -56,21 +57,26 @@ def create(
 
 
 @app.command("list")
-def list_subscriptions(topic: Topic, json: Json = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def list_subscriptions(
+    topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
+) -> None:
     """List the subscriptions of a topic."""
     with administration(url) as admin:
-        names(admin.subscriptions.list(topic), json, "no subscriptions")
+        names(admin.subscriptions.list(topic), output, "no subscriptions")
 
 
 @app.command()
+@with_json_switch
 def stats(
-    topic: Topic, subscription: Subscription, member: Member = "", json: Json = False,
+    topic: Topic, subscription: Subscription, member: Member = "",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Show the backlog, the consumers, and what is blocked."""
     with administration(url) as admin:
         found = admin.subscriptions.stats(topic, subscription, member=member)
-    as_json(found) if json else report_subscription(found)
+    dump(output, found) if output.structured else report_subscription(found)
 
 
 @app.command()
@@ -89,10 +95,12 @@ def delete(
 
 
 @app.command()
+@with_json_switch
 def skip(
     topic: Topic, subscription: Subscription,
     messages: Annotated[int, typer.Argument(min=1, help="Number of messages in each partition.")],
-    member: Member = "", yes: Yes = False, json: Json = False, url: ServiceUrl = DEFAULT_URL,
+    member: Member = "", yes: Yes = False, output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Skip the next messages of a backlog.
 
@@ -104,28 +112,31 @@ def skip(
     confirm(yes, what, subscription)
     with administration(url) as admin:
         _given_up(
-            admin.subscriptions.skip(topic, subscription, messages, member=member), json)
+            admin.subscriptions.skip(topic, subscription, messages, member=member), output)
 
 
 @app.command("clear-backlog")
+@with_json_switch
 def clear_backlog(
     topic: Topic, subscription: Subscription, member: Member = "", yes: Yes = False,
-    json: Json = False, url: ServiceUrl = DEFAULT_URL,
+    output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Skip the whole backlog."""
     what = f"skips the whole backlog of {_named(topic, subscription, member)}"
     confirm(yes, what, subscription)
     with administration(url) as admin:
-        _given_up(admin.subscriptions.clear_backlog(topic, subscription, member=member), json)
+        _given_up(admin.subscriptions.clear_backlog(topic, subscription, member=member), output)
 
 
 @app.command()
+@with_json_switch
 def expire(
     topic: Topic, subscription: Subscription,
     older_than: Annotated[
         str, typer.Argument(metavar="AGE", help=f"{SPAN_EXAMPLES}.")
     ],
-    member: Member = "", yes: Yes = False, json: Json = False, url: ServiceUrl = DEFAULT_URL,
+    member: Member = "", yes: Yes = False, output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Skip messages that were stored longer ago than this.
 
@@ -137,7 +148,7 @@ def expire(
     what = f"skips messages of {_named(topic, subscription, member)} older than {older_than}{unit}"
     confirm(yes, what, subscription)
     with administration(url) as admin:
-        _given_up(admin.subscriptions.expire(topic, subscription, oldest_ms, member=member), json)
+        _given_up(admin.subscriptions.expire(topic, subscription, oldest_ms, member=member), output)
 
 
 @app.command()
@@ -162,10 +173,11 @@ def seek(
 
 
 @app.command()
+@with_json_switch
 def peek(
     topic: Topic, subscription: Subscription,
     count: Annotated[int, typer.Option("-n", "--count", min=1, help="Maximum number.")] = 1,
-    member: Member = "", json: Json = False, url: ServiceUrl = DEFAULT_URL,
+    member: Member = "", output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Show the next messages without consuming them.
 
@@ -176,8 +188,8 @@ def peek(
     """
     with administration(url) as admin:
         found = admin.subscriptions.peek(topic, subscription, count, member=member)
-    if json:
-        as_json(found)
+    if output.structured:
+        dump(output, found)
     else:
         for number, message in enumerate(found):
             if number:

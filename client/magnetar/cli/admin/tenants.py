@@ -7,8 +7,9 @@ from typing import Annotated
 import typer
 
 from magnetar.cli.admin.arguments import Yes, administration, confirm
-from magnetar.cli.options import DEFAULT_URL, Json, Properties, ServiceUrl, pairs
-from magnetar.cli.printing import as_json, names, plain, record
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, pairs
+from magnetar.cli.printing import dump, names, plain, record
 
 app = typer.Typer(
     help="Tenants: teams or customers that share the"
@@ -18,6 +19,7 @@ Tenant = Annotated[str, typer.Argument(metavar="TENANT", help="Name of the tenan
 
 
 @app.command()
+@with_json_switch
 def create(
     tenant: Tenant,
     admin_role: Annotated[
@@ -28,7 +30,7 @@ def create(
             help="Cluster that the tenant may use; can be repeated. Default: all.")
     ] = None,
     property: Properties = None,
-    json: Json = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Create a tenant.
@@ -41,22 +43,24 @@ def create(
             tenant, admin_roles=admin_role or (), allowed_clusters=cluster or (),
             properties=pairs(property),
         )
-    as_json(made) if json else record(plain(made))
+    dump(output, made) if output.structured else record(plain(made))
 
 
 @app.command("list")
-def list_tenants(json: Json = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def list_tenants(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """List all tenants."""
     with administration(url) as admin:
-        names(admin.tenants.list(), json, "no tenants")
+        names(admin.tenants.list(), output, "no tenants")
 
 
 @app.command()
-def get(tenant: Tenant, json: Json = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def get(tenant: Tenant, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """Show a tenant."""
     with administration(url) as admin:
         found = admin.tenants.get(tenant)
-    as_json(found) if json else record(plain(found))
+    dump(output, found) if output.structured else record(plain(found))
 
 
 @app.command()

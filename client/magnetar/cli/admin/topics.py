@@ -8,8 +8,9 @@ import typer
 
 from magnetar.cli.admin.arguments import Yes, administration, confirm
 from magnetar.cli.admin.topic_report import report, report_space
-from magnetar.cli.options import DEFAULT_URL, Json, Properties, ServiceUrl, Topic, pairs
-from magnetar.cli.printing import as_json, counted, names, record, table, when
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, Topic, pairs
+from magnetar.cli.printing import counted, dump, names, record, table, when
 
 if TYPE_CHECKING:
     from magnetar.admin.topic_values import TopicInfo
@@ -25,9 +26,9 @@ Force = Annotated[
 ]
 
 
-def _show(info: TopicInfo, json: bool) -> None:
-    if json:
-        as_json(info)
+def _show(info: TopicInfo, output: Format) -> None:
+    if output.structured:
+        dump(output, info)
         return
     record({
         "topic": info.name, "partitions": info.partitions or "", "owner": info.owner,
@@ -37,8 +38,10 @@ def _show(info: TopicInfo, json: bool) -> None:
 
 
 @app.command()
+@with_json_switch
 def create(
-    topic: Topic, partitions: Partitions = 0, property: Properties = None, json: Json = False,
+    topic: Topic, partitions: Partitions = 0, property: Properties = None,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Create a topic, with or without partitions.
@@ -47,14 +50,15 @@ def create(
     magnetar admin topics create orders --partitions 4
     """
     with administration(url) as admin:
-        _show(admin.topics.create(topic, partitions, pairs(property)), json)
+        _show(admin.topics.create(topic, partitions, pairs(property)), output)
 
 
 @app.command()
+@with_json_switch
 def grow(
     topic: Topic,
     partitions: Annotated[int, typer.Argument(min=1, help="New total number of partitions.")],
-    json: Json = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Add partitions to a partitioned topic.
@@ -63,10 +67,11 @@ def grow(
     magnetar admin topics grow orders 8
     """
     with administration(url) as admin:
-        _show(admin.topics.grow(topic, partitions), json)
+        _show(admin.topics.grow(topic, partitions), output)
 
 
 @app.command("list")
+@with_json_switch
 def list_topics(
     namespace: Annotated[
         str, typer.Argument(metavar="[NAMESPACE]", help="tenant/namespace.")
@@ -75,7 +80,7 @@ def list_topics(
         str, typer.Option(help="Only matching names, for example 'orders-*'.")
     ] = "",
     limit: Annotated[int, typer.Option(min=0, help="Maximum number; 0 means all.")] = 0,
-    json: Json = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """List the topics of a namespace.
@@ -95,7 +100,7 @@ def list_topics(
             if not page or (limit and len(found) >= limit):
                 break
     found = found[:limit] if limit else found
-    as_json(found) if json else table(found, "no topics")
+    dump(output, found) if output.structured else table(found, "no topics")
     if unreachable:
         typer.echo(
             f"not asked, and what they have in memory is missing: {', '.join(sorted(unreachable))}",
@@ -104,52 +109,64 @@ def list_topics(
 
 
 @app.command()
-def get(topic: Topic, json: Json = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def get(topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """Show the partitions, the owner and the properties of a topic."""
     with administration(url) as admin:
-        _show(admin.topics.get(topic), json)
+        _show(admin.topics.get(topic), output)
 
 
 @app.command()
-def stats(topic: Topic, json: Json = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def stats(topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """Show the activity of a topic.
 
     Rates, storage, producers, subscriptions, and what is blocked.
     """
     with administration(url) as admin:
         found = admin.topics.stats(topic)
-    as_json(found) if json else report(found)
+    dump(output, found) if output.structured else report(found)
 
 
 @app.command("why-space")
-def why_space(topic: Topic, json: Json = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def why_space(
+    topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
+) -> None:
     """Show a topic's ledgers, and why each is kept."""
     with administration(url) as admin:
         found = admin.topics.why_space(topic)
-    as_json(found) if json else report_space(found)
+    dump(output, found) if output.structured else report_space(found)
 
 
 @app.command()
+@with_json_switch
 def terminate(
-    topic: Topic, yes: Yes = False, json: Json = False, url: ServiceUrl = DEFAULT_URL
+    topic: Topic, yes: Yes = False, output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Take no more messages, permanently; consumers read to the end. Prints the last message
     ids."""
     confirm(yes, f"ends publishing to {topic}, for ever", topic)
     with administration(url) as admin:
         last = admin.topics.terminate(topic)
-    names([str(one) for one in last], json, "it had no messages")
+    names([str(one) for one in last], output, "it had no messages")
 
 
 @app.command()
+@with_json_switch
 def truncate(
-    topic: Topic, yes: Yes = False, json: Json = False, url: ServiceUrl = DEFAULT_URL
+    topic: Topic, yes: Yes = False, output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete all messages of a topic, consumed or not."""
     confirm(yes, f"deletes all messages of {topic}", topic)
     with administration(url) as admin:
         deleted = admin.topics.truncate(topic)
-    as_json({"messages": deleted}) if json else typer.echo(f"{counted(deleted, 'message')} deleted")
+    if output.structured:
+        dump(output, {"messages": deleted})
+    else:
+        typer.echo(f"{counted(deleted, 'message')} deleted")
 
 
 @app.command()

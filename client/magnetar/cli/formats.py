@@ -1,0 +1,61 @@
+"""The option `-o table|json|yaml`, and `--json`, which is short for `-o json`."""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Callable
+from enum import StrEnum
+from functools import wraps
+from typing import Annotated, Any
+
+import typer
+
+
+class Format(StrEnum):
+    """How a command prints its result."""
+
+    TABLE = "table"
+    JSON = "json"
+    YAML = "yaml"
+
+    @property
+    def structured(self) -> bool:
+        """Whether programs can parse it."""
+        return self is not Format.TABLE
+
+    def document(self, value: object) -> str:
+        """A value made of JSON's types as one document, without the last newline."""
+        if self is not Format.YAML:
+            return json.dumps(value, indent=2)
+        import yaml
+
+        text: str = yaml.safe_dump(value, sort_keys=False)
+        return text.removesuffix("\n")
+
+
+OutputFormat = Annotated[
+    Format, typer.Option(
+        "-o", "--output", case_sensitive=False, help="Text for people, or JSON or YAML.")
+]
+_JSON_SWITCH = inspect.Parameter(
+    "json", inspect.Parameter.KEYWORD_ONLY, default=False,
+    annotation=Annotated[bool, typer.Option("--json", help="Same as -o json.")])
+_CONTEXT = inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
+
+
+def with_json_switch(command: Callable[..., None]) -> Callable[..., None]:
+    """Add `--json` to a command with the parameter `output`. A typed `-o` overrides it."""
+    own = inspect.signature(command, eval_str=True).parameters
+
+    @wraps(command)
+    def run(*, json: bool, **given: Any) -> None:
+        context = given["context"] if "context" in own else given.pop("context")
+        if json and context.get_parameter_source("output").name != "COMMANDLINE":
+            given["output"] = Format.JSON
+        command(**given)
+
+    added = [one for one in (_JSON_SWITCH, _CONTEXT) if one.name not in own]
+    vars(run)["__signature__"] = inspect.Signature([*own.values(), *added])
+    run.__annotations__ = {}  # the signature has them, already evaluated
+    return run
