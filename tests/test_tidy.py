@@ -43,6 +43,8 @@ RANDOM_CLASSES = {"Random", "SystemRandom"}
 EXCEPTIONS = {
     # Repositories take no clock; the loop's own timers are virtual in the simulator too.
     ("metadata", "asyncio.sleep"),
+    # Imports the routes; the simulator has no HTTP.
+    ("broker/http/rest/api.py", "asyncio.to_thread"),
 }
 
 PATH_ROOTS = (
@@ -153,7 +155,8 @@ def test_time_chance_and_sockets_are_reached_through_the_seams() -> None:
                 is_argument = isinstance(node, ast.Attribute) and text.startswith("random.")
                 if is_argument and not _module_random_is_meant(tree, node):
                     continue
-                if (_shown(path).partition("/")[0], text.partition(":")[0]) in EXCEPTIONS:
+                if any(_shown(path).startswith(place) and text.startswith(f"{call}:")
+                       for place, call in EXCEPTIONS):
                     continue
                 yield _complaint(path, node, text)
 

@@ -19,7 +19,7 @@ from broker.door import DoorCounters, Served
 from broker.health import BrokerHealth
 from broker.http.credentials import judge_pages
 from broker.http.metrics import BrokerMetrics
-from broker.http.rest.serving import RestApi
+from broker.http.rest.api import RestApi
 from broker.state.subscription_name import group_of
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address

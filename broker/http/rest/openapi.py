@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from functools import cache
 from http import HTTPStatus
 from typing import Any, Final
@@ -106,7 +107,12 @@ def _name_of(route: Route) -> str:
 
 
 @cache
-def document() -> Json:
+def document_text() -> str:
+    """In JSON."""
+    return json.dumps(_document())
+
+
+def _document() -> Json:
     """As OpenAPI 3.1 has it."""
     schemas = _Schemas()
     schemas.models["Reason"] = schemas.of(Reason, "serialization")

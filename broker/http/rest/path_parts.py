@@ -6,11 +6,14 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Literal
+from urllib.parse import unquote
 
 from pydantic import TypeAdapter
 
 from broker.access.rules import Resource
 from broker.http.rest.models import Count
+from magnetar.errors import InvalidArgument
+from magnetar.topic import check_name
 
 PLACEHOLDER: Final = re.compile(r"{(\w+)}")
 
@@ -42,13 +45,21 @@ PARTS: Final[dict[str, Part]] = {
 _ADAPTERS: Final = {name: TypeAdapter(part.type) for name, part in PARTS.items()}
 
 
-def path_pattern(path: str) -> str:
-    """As aiohttp routes it: the domain is told by its value, anything else by its place."""
-    return path.replace("{domain}", "{domain:persistent|non-persistent}")
+def path_pattern(path: str) -> re.Pattern[str]:
+    """Matches percent-encoded paths: the domain by its value, any other part by its place."""
+    path = path.replace("{domain}", "(?P<domain>persistent|non-persistent)")
+    return re.compile(PLACEHOLDER.sub(r"(?P<\1>[^/]+)", path))
 
 
-def parsed_path(found: Mapping[str, str]) -> dict[str, Any]:
-    """Raises ValidationError."""
+def parsed_path(encoded: Mapping[str, str]) -> dict[str, Any]:
+    """Raises ValidationError, InvalidArgument."""
+    try:
+        found = {name: unquote(text, errors="strict") for name, text in encoded.items()}
+    except UnicodeDecodeError:
+        raise InvalidArgument("names in the path must be percent-encoded UTF-8") from None
+    for name in ("tenant", "namespace"):
+        if name in found:
+            check_name(found[name], name)
     return {name: _ADAPTERS[name].validate_python(text) for name, text in found.items()}
 
 

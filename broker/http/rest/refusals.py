@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Collection
 from http import HTTPStatus
 from typing import Final
 
@@ -10,6 +11,7 @@ from aiohttp import web
 from pydantic import ValidationError
 
 from broker.conversation import NotPermitted, NotServing
+from broker.http.rest.route import Route
 from magnetar.errors import (
     AlreadyExists,
     BadVersion,
@@ -58,8 +60,9 @@ def refused(status: int, reason: str) -> web.Response:
     return web.json_response({"reason": reason}, status=status)
 
 
-def refusal(error: Exception, what: str, in_use: HTTPStatus) -> web.Response:
-    """For what a handler raised; `what` was asked for."""
+def refusal(error: Exception, route: Route) -> web.Response:
+    """For what a handler raised."""
+    what = f"{route.method} {route.path}"
     if isinstance(error, ValidationError):
         return refused(HTTPStatus.BAD_REQUEST, _told(error))
     if isinstance(error, web.HTTPException):
@@ -69,7 +72,7 @@ def refusal(error: Exception, what: str, in_use: HTTPStatus) -> web.Response:
             HTTPStatus.SERVICE_UNAVAILABLE,
             f"{what} took too long; whether it was done is unknown")
     if isinstance(error, ResourceInUse):
-        return refused(in_use, str(error))
+        return refused(route.in_use, str(error))
     for kinds, status in STATUSES:
         if isinstance(error, kinds):
             return refused(status, str(error))
@@ -90,16 +93,17 @@ def _told(error: ValidationError) -> str:
     return "; ".join(found[:3]) + more
 
 
-def no_route(path: str, error: web.HTTPException) -> web.Response:
-    """For a request that no route fits."""
+def no_route(method: str, path: str, allowed: Collection[str]) -> web.Response:
+    """For a request that no route fits; `allowed` are the methods that its path has."""
     missing = next((NOT_YET[part] for part in path.split("/") if part in NOT_YET), None)
     if missing is not None:
         return refused(HTTPStatus.NOT_IMPLEMENTED, f"Magnetar has no {missing} yet")
-    if isinstance(error, web.HTTPMethodNotAllowed):
-        allowed = ", ".join(sorted(error.allowed_methods))
-        answer = refused(error.status, f"{error.method} is not possible here; {allowed} is")
-        answer.headers["Allow"] = allowed
+    if allowed:
+        methods = ", ".join(sorted(allowed))
+        answer = refused(
+            HTTPStatus.METHOD_NOT_ALLOWED, f"{method} is not possible here; use {methods}")
+        answer.headers["Allow"] = methods
         return answer
     return refused(
-        error.status, "there is no such path; /docs has all there are. A slash within a name is"
-        " written %2F")
+        HTTPStatus.NOT_FOUND,
+        "there is no such path; /docs lists all. A slash within a name is written %2F")

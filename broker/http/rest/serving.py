@@ -1,13 +1,14 @@
-"""Puts the routes into the broker's HTTP server: requests to calls, results to answers."""
+"""Turns requests into calls of the routes, and their results into answers."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import nullcontext
+from functools import cache
 from http import HTTPStatus
-from importlib.resources import files
+from itertools import chain
 from typing import Any, Final
 
 from aiohttp import web
@@ -17,7 +18,6 @@ from broker.access.asking import asking
 from broker.access.audit import audited
 from broker.door import Served
 from broker.http.credentials import principal_of
-from broker.http.rest.openapi import document
 from broker.http.rest.paging import Listed
 from broker.http.rest.path_parts import parsed_path, path_pattern, resource_of
 from broker.http.rest.refusals import no_route, refusal
@@ -25,65 +25,62 @@ from broker.http.rest.route import JSON, Call, Route
 from broker.http.rest.routes import ROUTES
 from magnetar.errors import NotOwner
 
-OURS: Final = ("/admin/", "/lookup/")
 BODY_TYPES: Final = "application/json, or leave the header Content-Type out"
 
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+_adapter: Callable[[Any], TypeAdapter[Any]] = cache(TypeAdapter)
 
 
-class RestApi:
-    """Every route; `served` answers None as long as the broker starts."""
+class _Endpoint:
+    """A route with the codecs of its body and its answer."""
 
-    def __init__(self, served: Callable[[], Served | None]) -> None:
-        self._served = served
-        self.calls = 0
-        self.failed_calls = 0
+    def __init__(self, route: Route) -> None:
+        self.route = route
+        self._body = None if route.body is None else _adapter(route.body)
+        self._answer = None if route.answer is None else _adapter(route.answer)
 
-    def add_to(self, application: web.Application) -> None:
-        """With the documentation."""
-        application.middlewares.append(_reasons_for_missing)
-        for routes in ROUTES.values():
-            for route in routes:
-                application.router.add_route(
-                    route.method, path_pattern(route.path), self._handler(route))
-        application.router.add_get("/openapi.json", _documentation)
-        application.router.add_get("/docs", _page)
-
-    def _handler(self, route: Route) -> Handler:
-        body = None if route.body is None else TypeAdapter[Any](route.body)
-        answer = None if route.answer is None else TypeAdapter[Any](route.answer)
-        what = f"{route.method} {route.path}"
-
-        async def handle(request: web.Request) -> web.StreamResponse:
-            self.calls += 1
-            try:
-                served = self._served_now()
-                limits = served.broker.settings.limits.administration
-                principal = principal_of(served.broker.access, request)
-                asking.set(principal)
-                with served.administration.admission.call():
-                    async with asyncio.timeout(limits.timeout_s):
-                        path = parsed_path(request.match_info)
-                        await served.broker.permit(principal, route.operation, resource_of(path))
-                        call = Call(
-                            principal, served.administration, served.broker, path,
-                            _parsed_query(request, route),
-                            None if body is None else await _parsed_body(request, body))
-                        with nullcontext() if route.method == "GET" else audited(
-                            principal, f"{route.method} {request.rel_url}"
-                        ):
-                            return _response(route, answer, await route.do(call))
-            except Exception as error:
-                self.failed_calls += 1
-                return refusal(error, what, route.in_use)
-
-        return handle
-
-    def _served_now(self) -> Served:
-        served = self._served()
+    async def call(
+        self, request: web.Request, parts: Mapping[str, str], served: Served | None
+    ) -> web.StreamResponse:
         if served is None:
             raise NotOwner("this broker is starting; try again, or ask another")
-        return served
+        route, limits = self.route, served.broker.settings.limits.administration
+        principal = principal_of(served.broker.access, request)
+        asking.set(principal)
+        with served.administration.admission.call():
+            async with asyncio.timeout(limits.timeout_s):
+                path = parsed_path(parts)
+                await served.broker.permit(principal, route.operation, resource_of(path))
+                call = Call(
+                    principal, served.administration, served.broker, path,
+                    _parsed_query(request, route),
+                    None if self._body is None else await _parsed_body(request, self._body))
+                with nullcontext() if route.method == "GET" else audited(
+                    principal, f"{route.method} {request.rel_url}"
+                ):
+                    return _response(route, self._answer, await route.do(call))
+
+
+class Router:
+    """Finds the route of a request, and turns every error into a status with a reason."""
+
+    def __init__(self, routes: Iterable[Route]) -> None:
+        self._endpoints = [(path_pattern(route.path), _Endpoint(route)) for route in routes]
+
+    async def answer(self, request: web.Request, served: Served | None) -> web.StreamResponse:
+        """`served` is None while the broker starts."""
+        allowed = set()
+        for pattern, endpoint in self._endpoints:
+            if match := pattern.fullmatch(request.rel_url.raw_path):
+                if endpoint.route.method == request.method:
+                    try:
+                        return await endpoint.call(request, match.groupdict(), served)
+                    except Exception as error:
+                        return refusal(error, endpoint.route)
+                allowed.add(endpoint.route.method)
+        return no_route(request.method, request.rel_url.raw_path, allowed)
+
+
+ROUTER: Final = Router(chain.from_iterable(ROUTES.values()))
 
 
 def _parsed_query(request: web.Request, route: Route) -> object:
@@ -120,27 +117,3 @@ def _response(route: Route, answer: TypeAdapter[Any] | None, result: object) -> 
     # What a handler made needs no second check, except that a list may be a tuple.
     body = answer.dump_json(result, by_alias=True, warnings=False)
     return web.Response(body=body, content_type=JSON, headers=headers)
-
-
-@web.middleware
-async def _reasons_for_missing(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """aiohttp answers in plain text where no route fits."""
-    try:
-        return await handler(request)
-    except web.HTTPException as error:
-        if not request.path.startswith(OURS):
-            raise
-        return no_route(request.path, error)
-
-
-async def _documentation(_: web.Request) -> web.Response:
-    """The administration calls in OpenAPI, for code generators."""
-    return web.json_response(document())
-
-
-async def _page(_: web.Request) -> web.Response:
-    """All administration calls, to read and to try.
-
-    The page reads /openapi.json."""
-    text = files(__package__).joinpath("docs.html").read_text("utf-8")
-    return web.Response(text=text, content_type="text/html")
