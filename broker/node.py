@@ -22,16 +22,19 @@ from broker.health import BrokerHealth
 from broker.http.server import BrokerHttp
 from broker.rpc.administration.peers import Peers
 from broker.rpc.door import GrpcDoor
+from broker.rpc.peer_channels import plain_channel, tls_channels
 from broker.rpc.probe import GrpcProbe
 from broker.settings import BrokerSettings
 from ledger.bookie_client import FramedBookieClient
 from ledger.driver import LedgerStore
 from magnetar.authentication import Authentication, AuthenticationToken
 from magnetar.errors import MagnetarError
+from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network, announced
+from magnetar.runtime.tls import Tls
 from metadata.bookies import BookieDirectory, BookieRepository
-from metadata.brokers import GRPC, HTTP
+from metadata.brokers import GRPC, GRPC_TLS, HTTP
 from metadata.cluster import read_cluster
 from metadata.ledgers import LedgerRepository
 from metadata.store import MetadataStore
@@ -46,6 +49,7 @@ class BrokerNode:
         self, settings: BrokerSettings, store: MetadataStore, network: Network, clock: Clock,
         random: Random, *, defaults: TopicPolicies | None = None,
         on_replaced: Callable[[MagnetarError], None] = lambda _error: None,
+        tls: Tls | None = None,
     ) -> None:
         """`on_replaced`: another broker has this one's id; the process may as well end."""
         self.settings = settings
@@ -56,11 +60,16 @@ class BrokerNode:
         self._defaults = defaults
         self._resolver = PolicyResolver(store, defaults=defaults)
         self._access = AccessControl()
-        self._peers = Peers(settings.limits.administration.timeout_s, lambda: self._access)
+        self._tls = tls
+        self._open_channel = plain_channel if tls is None else tls_channels(
+            tls, lambda: () if self.broker is None else self.broker.directory.all())
+        self._peers = Peers(
+            settings.limits.administration.timeout_s, lambda: self._access, self._open_channel)
         self._on_replaced = on_replaced
         self._bookies = BookieDirectory(BookieRepository(store))
         self._client: FramedBookieClient | None = None
         self._forwarder: SdkForwarder | None = None
+        self._grpc = GrpcDoor(settings, self._open_channel, tls)
         self._doors = self._make_doors()
         self._listening: dict[str, Address] = {}
         """Addresses of the open doors, by protocol."""
@@ -69,17 +78,22 @@ class BrokerNode:
     def _make_doors(self) -> list[Door]:
         """Each with limits of its own."""
         settings = self.settings
-        doors: list[Door] = [GrpcDoor(settings.listen, settings.limits.relays)]
+        doors: list[Door] = [self._grpc]
         if settings.admin_listen is not None:
             health = BrokerHealth(self._store, self._resolver, self._bookies)
             doors.append(BrokerHttp(
-                settings.admin_listen, settings.broker_id, health, settings.advertised))
+                settings.admin_listen, settings.broker_id, health, settings.advertised, self._tls))
         return doors
 
     @property
     def address(self) -> Address:
         """Where clients reach it."""
         return self._announced(GRPC)
+
+    @property
+    def tls_address(self) -> Address | None:
+        """Where clients reach it with TLS, if they can."""
+        return self._announced(GRPC_TLS) if GRPC_TLS in self._listening else None
 
     @property
     def admin_address(self) -> Address | None:
@@ -103,12 +117,14 @@ class BrokerNode:
         )
         for door in self._doors:
             await self._open(door)
+        if self._grpc.tls_address is not None:
+            self._listening[GRPC_TLS] = self._grpc.tls_address
         self._forwarder = SdkForwarder(
-            self._listening[GRPC].from_here, self._clock, self._random,
-            self.settings.forwarding, self._authentication)
+            (self._grpc.tls_address or self._listening[GRPC]).from_here, self._clock, self._random,
+            self.settings.forwarding, self._authentication, self._client_tls())
         self.broker = Broker(
             self._store, ledgers, self._resolver, self._clock, self._random, self.settings,
-            GrpcProbe(), self.address,
+            GrpcProbe(self._open_channel), self.address,
             {name: self._announced(name) for name in self._listening if name != GRPC},
             self._forwarder, on_replaced=self._on_replaced, access=self._access,
         )
@@ -120,6 +136,12 @@ class BrokerNode:
         for door in self._doors:
             await door.serve(served)
         await self.broker.start()
+
+    def _client_tls(self) -> ClientTls | None:
+        if self._tls is None:
+            return None
+        files = self._tls.settings
+        return ClientTls(files.trust_certs, files.certificate, files.key, self.address.host)
 
     def _authentication(self, principal: Principal) -> Authentication | None:
         """For what this broker does as a client, for itself or for somebody else."""
@@ -145,10 +167,11 @@ class BrokerNode:
             self._listening[door.protocol] = await door.open()
 
     def _announced(self, protocol: str) -> Address:
-        """What others are told. The advertised port is that of gRPC; the other doors are reached
-        on the same host."""
+        """What others are told. The advertised port stands for that of `listen`; the other
+        ports are reached on the same host."""
         listening, advertised = self._listening[protocol], self.settings.advertised
-        if advertised is not None and protocol != GRPC:
+        on_tls_port = self.settings.tls_port is not None and listening == self._grpc.tls_address
+        if advertised is not None and (protocol not in (GRPC, GRPC_TLS) or on_tls_port):
             advertised = Address(advertised.host, 0)
         return announced(listening, advertised)
 

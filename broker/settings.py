@@ -310,6 +310,8 @@ class BrokerSettings:
     listen: Address = DEFAULT_LISTEN
     advertised: Address | None = None
     admin_listen: Address | None = None
+    tls_port: int | None = None
+    """The port for gRPC over TLS, if it is not that of `listen`."""
     machine: str = ""
     """Tells this running system from others with the same name and addresses."""
     access: AccessSettings = AccessSettings()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection
+from typing import Any, Final
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
@@ -11,7 +12,12 @@ from aiohttp.http_exceptions import HttpProcessingError
 from magnetar.runtime.network import Address
 from magnetar.runtime.ports import EVERY_INTERFACE, cannot_listen, open_every_interface
 from magnetar.runtime.strangers import Strangers
-from metadata.web_pages import refuse_other_sites
+from magnetar.runtime.tls import Tls
+from magnetar.runtime.tls_server import TlsServer
+from metadata.web_pages import Handler, refuse_other_sites
+
+HEALTH_CHECKS: Final = ("/healthz", "/readyz")
+"""Answered without TLS too, since they hold no secret and many probes cannot use it."""
 
 
 class _OneLine(logging.Filter):
@@ -38,17 +44,59 @@ class _OneLine(logging.Filter):
 _one_line = _OneLine()
 
 
+class _TlsSite(web.BaseSite):
+    """HTTPS and HTTP on one port; `_require` decides what each may ask for."""
+
+    def __init__(self, runner: web.AppRunner, address: Address, tls: Tls) -> None:
+        super().__init__(runner)
+        self._address = address
+        self._tls = tls
+
+    @property
+    def name(self) -> str:
+        return f"https://{self._address}"
+
+    async def start(self) -> None:
+        await super().start()
+        assert self._runner.server is not None
+        self._server = TlsServer(  # type: ignore[assignment]
+            self._address, self._runner.server, lambda: self._tls.current().http_server,
+            admit_plain=lambda _host: True)
+
+
+def _require(tls: Tls) -> Any:
+    @web.middleware
+    async def require(request: web.Request, handler: Handler) -> web.StreamResponse:
+        if request.path in HEALTH_CHECKS:
+            return await handler(request)
+        # Not `request.secure`, which believes the scheme in the request line.
+        if request.get_extra_info("ssl_object") is None:
+            if not tls.admit_plain(f"the HTTP client {request.remote}"):
+                return web.json_response(
+                    {"reason": "this port requires TLS; begin the URL with https://"}, status=400)
+        elif tls.settings.client_ca and not request.get_extra_info("peercert"):
+            return web.json_response(
+                {"reason": "this port requires a client certificate; with curl, add --cert FILE"
+                           " --key FILE"}, status=403)
+        return await handler(request)
+
+    return require
+
+
 async def open_admin_port(
-    runner: web.AppRunner, address: Address, names: Collection[str] = ()
+    runner: web.AppRunner, address: Address, names: Collection[str] = (), tls: Tls | None = None
 ) -> Address:
     """Serve at `address` and say which port it is; raises OSError with what to do. `names` are
     those that others know it by."""
     runner.app.middlewares.insert(0, refuse_other_sites(address, names))
     logging.getLogger("aiohttp.server").addFilter(_one_line)
+    if tls is not None:
+        runner.app.middlewares.insert(0, _require(tls))
     await runner.setup()
     try:
         site: web.BaseSite = (
-            web.SockSite(runner, open_every_interface(address.port))
+            _TlsSite(runner, address, tls) if tls is not None
+            else web.SockSite(runner, open_every_interface(address.port))
             if address.host == EVERY_INTERFACE
             else web.TCPSite(runner, address.host, address.port))
         await site.start()

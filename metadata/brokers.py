@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -17,6 +17,7 @@ from metadata.registration import Registrations
 from metadata.store import Cancel, MetadataStore
 
 GRPC: Final = "grpc"
+GRPC_TLS: Final = "grpc+tls"
 HTTP: Final = "http"
 
 
@@ -43,6 +44,24 @@ class BrokerRegistration:
         """All addresses by protocol."""
         admin = {} if self.admin_address is None else {HTTP: self.admin_address}
         return {GRPC: self.address, **admin, **self.more_addresses}
+
+    @property
+    def tls_address(self) -> Address | None:
+        """Where it serves gRPC over TLS. A broker that does also serves HTTPS."""
+        return self.more_addresses.get(GRPC_TLS)
+
+    @property
+    def plain_address(self) -> Address | None:
+        """Where it serves gRPC without TLS; None if it requires TLS."""
+        return None if self.address == self.tls_address else self.address
+
+
+def broker_at(brokers: Iterable[BrokerRegistration], address: str) -> BrokerRegistration | None:
+    """The broker with this gRPC address, with or without TLS."""
+    for one in brokers:
+        if address in (str(one.address), str(one.tls_address or one.address)):
+            return one
+    return None
 
 
 def encode_broker(registration: BrokerRegistration, session_id: int) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from magnetar.admin.values import BookieInfo, BrokerInfo
 from metadata.bookies import BookieRegistration, BookieRepository
-from metadata.brokers import BrokerRepository
+from metadata.brokers import BrokerRegistration, BrokerRepository
 from metadata.store import MetadataStore
 
 
@@ -24,6 +24,10 @@ class ClusterMembers:
             )
             for one in await self._brokers.list()
         )
+
+    async def registrations(self) -> list[BrokerRegistration]:
+        """Live brokers with all their addresses, by id."""
+        return await self._brokers.list()
 
     async def bookies(self) -> tuple[BookieInfo, ...]:
         """All bookies that ever joined, by id, including those that are down."""

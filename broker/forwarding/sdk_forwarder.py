@@ -20,6 +20,7 @@ from magnetar.authentication import Authentication
 from magnetar.client import Client
 from magnetar.enums import InitialPosition
 from magnetar.errors import AlreadyClosed, ConsumerBusy, MagnetarError
+from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
 from magnetar.sending.partitioned_producer import AnyProducer
@@ -38,7 +39,9 @@ class SdkForwarder:
         self, broker: Address, clock: Clock, random: Random,
         limits: ForwarderLimits | None = None,
         authentication: Callable[[Principal], Authentication | None] = lambda _principal: None,
+        tls: ClientTls | None = None,
     ) -> None:
+        self._tls = tls
         self._authentication = authentication
         self._broker = broker
         self._clock = clock
@@ -131,8 +134,11 @@ class SdkForwarder:
         return self._client
 
     def _new_client(self, principal: Principal) -> Client:
+        scheme, tls = ("magnetar+tls", self._tls) if self._tls else ("magnetar", ClientTls())
         return Client(
-            f"magnetar://{self._broker}", clock=self._clock, random=self._random,
+            f"{scheme}://{self._broker}", clock=self._clock, random=self._random,
+            tls_trust_certs_file_path=tls.trust_certs, tls_server_name=tls.server_name,
+            tls_certificate_file_path=tls.certificate, tls_private_key_file_path=tls.key,
             operation_timeout_seconds=self._limits.open_timeout_s,
             authentication=self._authentication(principal))
 

@@ -23,6 +23,7 @@ from broker.http.rest.api import RestApi
 from broker.state.subscription_name import group_of
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
+from magnetar.runtime.tls import Tls
 from metadata.admin_port import open_admin_port
 from metadata.brokers import HTTP
 from metadata.operator_pages import add_operator_pages
@@ -35,9 +36,10 @@ class BrokerHttp:
 
     def __init__(
         self, listen: Address, broker_id: BrokerId, health: BrokerHealth,
-        advertised: Address | None = None,
+        advertised: Address | None = None, tls: Tls | None = None,
     ) -> None:
         self._listen = listen
+        self._tls = tls
         self._names = () if advertised is None else (advertised.host,)
         self._broker_id = broker_id
         self._health = health
@@ -62,7 +64,7 @@ class BrokerHttp:
             admin_calls=self._rest.calls, admin_failed_calls=self._rest.failed_calls)
 
     async def open(self) -> Address:
-        return await open_admin_port(self._runner, self._listen, self._names)
+        return await open_admin_port(self._runner, self._listen, self._names, self._tls)
 
     async def serve(self, served: Served) -> None:
         self._served = served

@@ -2,27 +2,35 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import grpc
 
 from broker.door import DoorCounters, Served
 from broker.rpc.administration.service import AdminService
+from broker.rpc.peer_channels import OpenChannel
 from broker.rpc.service import BrokerService
+from broker.settings import BrokerSettings
 from magnetar.runtime.network import Address
 from magnetar.runtime.ports import cannot_listen
+from magnetar.runtime.tls import Tls
 from magnetar.wire.options import SERVER_OPTIONS
 from metadata.brokers import GRPC
 
 
 class GrpcDoor:
-    """A `Door`. `relays` limits the streams that it passes on to other brokers at a time."""
+    """A `Door`. gRPC cannot serve TLS and plain connections on one port, so in permissive mode it
+    has two."""
 
     protocol: Final = GRPC
 
-    def __init__(self, listen: Address, relays: int) -> None:
-        self._listen = listen
-        self._relays = relays
+    def __init__(
+        self, settings: BrokerSettings, open_channel: OpenChannel, tls: Tls | None
+    ) -> None:
+        self._settings = settings
+        self._open_channel = open_channel
+        self._tls = tls
+        self.tls_address: Address | None = None
         self._server: grpc.aio.Server | None = None
         self._service: BrokerService | None = None
         self._admin: AdminService | None = None
@@ -37,15 +45,30 @@ class GrpcDoor:
     async def open(self) -> Address:
         """Take the port; it answers once there is something to serve."""
         self._server = grpc.aio.server(options=SERVER_OPTIONS)
+        tls, listen, tls_port = self._tls, self._settings.listen, self._settings.tls_port
+        if tls is not None:
+            self.tls_address = (
+                self._add_port(listen, "--port", tls) if tls_port is None
+                else self._add_port(Address(listen.host, tls_port), "--tls-port", tls))
+            if tls.required:
+                return self.tls_address
+        return self._add_port(listen, "--port", None)
+
+    def _add_port(self, address: Address, option: str, tls: Tls | None) -> Address:
+        assert self._server is not None
         try:
-            port = self._server.add_insecure_port(str(self._listen))
+            port = (
+                self._server.add_insecure_port(str(address)) if tls is None
+                else self._server.add_secure_port(str(address), _credentials(tls)))
         except RuntimeError as error:
-            raise cannot_listen(self._listen, "--port") from error
-        return Address(self._listen.host, port)
+            raise cannot_listen(address, option) from error
+        return Address(address.host, port)
 
     async def serve(self, served: Served) -> None:
         assert self._server is not None, "not open"
-        self._service = BrokerService(served.broker, served.cluster_id, self._relays)
+        self._service = BrokerService(
+            served.broker, served.cluster_id, self._settings.limits.relays, self._open_channel,
+            self._tls)
         self._admin = AdminService(
             served.administration, served.broker, served.broker.settings.limits.administration)
         self._server.add_generic_rpc_handlers((self._service.handlers(), self._admin.handlers()))
@@ -54,3 +77,19 @@ class GrpcDoor:
     async def close(self, grace_s: float | None) -> None:
         if self._server is not None:
             await self._server.stop(grace_s)
+
+
+def _credentials(tls: Tls) -> grpc.ServerCredentials:
+    used = tls.current()
+
+    def configuration() -> grpc.ServerCertificateConfiguration:
+        return grpc.ssl_server_certificate_configuration([used.key_and_chain], used.client_ca)
+
+    def renewed() -> Any:
+        """gRPC calls this in one of its threads before each handshake; None means no change."""
+        nonlocal used
+        previous, used = used, tls.current()
+        return None if used is previous else configuration()
+
+    return grpc.dynamic_ssl_server_credentials(
+        configuration(), renewed, require_client_authentication=used.client_ca is not None)

@@ -7,17 +7,20 @@ from typing import Any
 import grpc
 
 from broker.ownership.ownership import ProbeResult
+from broker.rpc.peer_channels import OpenChannel, plain_channel
 from broker.rpc.relay import SERVICE
 from magnetar.runtime.network import Address
-from magnetar.wire.options import CLIENT_OPTIONS
 
 
 class GrpcProbe:
     """A Hello with a short deadline, on a connection of its own."""
 
+    def __init__(self, open_channel: OpenChannel = plain_channel) -> None:
+        self._open_channel = open_channel
+
     async def probe(self, address: Address, timeout_s: float) -> ProbeResult:
         """REFUSED only when the port itself said no; every doubt is SILENT."""
-        async with grpc.aio.insecure_channel(str(address), options=CLIENT_OPTIONS) as channel:
+        async with self._open_channel(str(address)) as channel:
             hello: Any = channel.unary_unary(f"/{SERVICE}/Hello")
             try:
                 await hello(b"", timeout=timeout_s)

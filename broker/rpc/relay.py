@@ -15,10 +15,10 @@ import grpc
 
 from broker.access.control import AccessControl
 from broker.rpc.credentials import Metadata, passed_on, principal_of
+from broker.rpc.peer_channels import OpenChannel
 from broker.rpc.stream_writer import Context
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Address
-from magnetar.wire.options import CLIENT_OPTIONS
 
 SERVICE = "magnetar.v1.Broker"
 
@@ -26,7 +26,8 @@ SERVICE = "magnetar.v1.Broker"
 class Relay:
     """Bounded in the number of streams. The owner is told who asks, and gets nobody's secret."""
 
-    def __init__(self, limit: int, access: AccessControl) -> None:
+    def __init__(self, limit: int, access: AccessControl, open_channel: OpenChannel) -> None:
+        self._open_channel = open_channel
         self._limit = limit
         self._access = access
         self.streams = 0
@@ -72,7 +73,7 @@ class Relay:
                 " try another broker")
         self.streams += 1
         try:
-            async with grpc.aio.insecure_channel(str(owner), options=CLIENT_OPTIONS) as channel:
+            async with self._open_channel(str(owner)) as channel:
                 yield channel
         except grpc.aio.AioRpcError as error:
             raise ConnectionFailed(

@@ -7,16 +7,18 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
+from urllib.parse import unquote
 
 import grpc
 from google.protobuf.message import DecodeError
 
 from broker.broker import Broker
-from broker.conversation import NotServing
+from broker.conversation import LookupResult, NotServing
 from broker.rpc.consumer_stream import ConsumerStream
 from broker.rpc.credentials import principal_of
+from broker.rpc.peer_channels import OpenChannel, plain_channel
 from broker.rpc.producer_stream import ProducerStream
 from broker.rpc.pull_service import PullService
 from broker.rpc.redrive_service import RedriveService
@@ -26,7 +28,9 @@ from broker.rpc.stream_writer import Context
 from broker.rpc.topic_watch_stream import TopicWatchStream
 from magnetar import __version__
 from magnetar.errors import InvalidFrame, MagnetarError
+from magnetar.runtime.tls import Tls
 from magnetar.wire import broker_pb2 as pb
+from metadata.brokers import broker_at
 
 PROTOCOL_VERSION = 1
 FEATURES = ("relay", "batch-indexes", "filters", "partitions", "watch-topics", "pull", "redrive")
@@ -53,13 +57,21 @@ _CONSUME = _Conversation(
 )
 
 
+def _is_encrypted(context: Context) -> bool:
+    return b"ssl" in context.auth_context().get("transport_security_type", ())
+
+
 class BrokerService:
     """Handlers over one Broker."""
 
-    def __init__(self, broker: Broker, cluster_id: str, relays: int) -> None:
+    def __init__(
+        self, broker: Broker, cluster_id: str, relays: int,
+        open_channel: OpenChannel = plain_channel, tls: Tls | None = None,
+    ) -> None:
+        self._tls = tls
         self._broker = broker
         self._cluster_id = cluster_id
-        self.relay = Relay(relays, broker.access)
+        self.relay = Relay(relays, broker.access, open_channel)
         self._pulls = PullService(broker, self.relay)
         self._redrives = RedriveService(broker, self.relay)
         self.streams = 0
@@ -78,7 +90,10 @@ class BrokerService:
         }
         return grpc.method_handlers_generic_handler(SERVICE, methods)
 
-    async def _hello(self, frame: bytes, _context: Context) -> bytes:
+    async def _hello(self, frame: bytes, context: Context) -> bytes:
+        if self._tls is not None and not _is_encrypted(context):
+            host = unquote(context.peer()).partition(":")[2].rpartition(":")[0]
+            self._tls.admit_plain(f"the client {host}")
         return pb.HelloReply(
             protocol_version=PROTOCOL_VERSION, server_version=__version__, features=FEATURES,
             broker_id=self._broker.settings.broker_id, cluster_id=self._cluster_id,
@@ -92,7 +107,7 @@ class BrokerService:
                 raise InvalidFrame(f"invalid LookupRequest: {error}") from error
             found = await self._broker.lookup(
                 principal_of(self._broker.access, context), request.topic,
-                request.unreachable_address,
+                self._registered(request.unreachable_address),
                 must_exist=request.must_exist,
             )
         except NotServing as error:
@@ -103,10 +118,26 @@ class BrokerService:
         except Exception as error:
             _log.exception("lookup failed")
             return pb.LookupReply(error=error_of(error)).SerializeToString()
+        found = self._for_transport(found, _is_encrypted(context))
         return pb.LookupReply(
             owner_address=found.owner_address, topic=found.topic, relay=found.relay,
             partitions=found.partitions, here=found.here,
         ).SerializeToString()
+
+    def _registered(self, address: str) -> str:
+        """The address by which the core knows the broker that a client knows by `address`."""
+        broker = broker_at(self._broker.directory.all(), address) if address else None
+        return address if broker is None else str(broker.address)
+
+    def _for_transport(self, found: LookupResult, encrypted: bool) -> LookupResult:
+        """Name the owner's port of the kind that the client uses; relay if it has none."""
+        owner = broker_at(self._broker.directory.all(), found.owner_address)
+        if owner is None:
+            return found
+        address = owner.tls_address if encrypted else owner.plain_address
+        if address is None:
+            return replace(found, relay=True)
+        return replace(found, owner_address=str(address))
 
     async def _produce(self, frames: AsyncIterator[bytes], context: Context) -> None:
         await self._converse(_PRODUCE, frames, context)

@@ -38,6 +38,7 @@ from magnetar.interceptors import (
 from magnetar.links.connection import Connections, ConnectionSettings
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.topic_watch import TopicWatches
+from magnetar.links.trust import ClientTls
 from magnetar.many_topics.multi_topic_consumer import MultiTopicConsumer
 from magnetar.many_topics.multi_topic_reader import AnyReader, MultiTopicReader, Start, single_start
 from magnetar.many_topics.topic_choice import TopicPattern, Topics, chosen_topics
@@ -79,6 +80,8 @@ class Client(Handling, Closable):
 
     `magnetar+tls://` connections trust the certificate authorities in `tls_trust_certs_file_path`.
     The default is the file named by MAGNETAR_TLS_TRUST_CERTS, or else the system's authorities.
+    For mutual TLS, give `tls_certificate_file_path` and `tls_private_key_file_path`. Host names are
+    always checked; `tls_server_name` replaces those of the URL in this check, as for a tunnel.
 
     `authentication` says who the client is. The default comes from MAGNETAR_TOKEN_FILE,
     MAGNETAR_TOKEN, MAGNETAR_OAUTH2_FILE, or MAGNETAR_USERNAME with MAGNETAR_PASSWORD.
@@ -96,6 +99,9 @@ class Client(Handling, Closable):
         connection_timeout_ms: int = 5000,
         keep_alive_interval_seconds: float = 10,
         tls_trust_certs_file_path: str | None = None,
+        tls_certificate_file_path: str | None = None,
+        tls_private_key_file_path: str | None = None,
+        tls_server_name: str | None = None,
         authentication: Authentication | None = None,
         interceptors: Sequence[Interceptor] = (),
         clock: Clock | None = None,
@@ -106,8 +112,11 @@ class Client(Handling, Closable):
             raise InvalidArgument("timeouts must be above 0")
         if keep_alive_interval_seconds < 0.05:
             raise InvalidArgument("keep_alive_interval_seconds is 0.05 or more")
+        tls = ClientTls(
+            tls_trust_certs_file_path, tls_certificate_file_path, tls_private_key_file_path,
+            tls_server_name)
         self._settings = ConnectionSettings(
-            operation_timeout_seconds, connection_timeout_ms / 1000, tls_trust_certs_file_path,
+            operation_timeout_seconds, connection_timeout_ms / 1000, tls,
             keep_alive_interval_seconds, authentication or from_environment())
         self._clock = clock or SystemClock()
         self._connections = Connections(url, self._settings, self._clock, random or Random())

@@ -73,6 +73,13 @@ def check_choice(name: str, given: object, kind: type[Enum]) -> None:
         raise InvalidArgument(f"{name} takes one of {choices}; not {given!r}")
 
 
+class TlsMode(StrEnum):
+    """Whether a server that has a certificate still allows connections without TLS."""
+
+    PERMISSIVE = "permissive"
+    REQUIRED = "required"
+
+
 class AccessControlMode(StrEnum):
     """What happens to clients who may not do what they ask for."""
 

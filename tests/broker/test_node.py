@@ -18,6 +18,7 @@ from magnetar.ids import BookieId, BrokerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
 from magnetar.runtime.tcp import TcpNetwork
+from magnetar.runtime.tls import Tls, TlsSettings
 from metadata.cluster import initialize_cluster
 from metadata.embedded import EmbeddedStore
 from tenants.policies import TopicPolicies
@@ -36,15 +37,17 @@ class Machine:
     @asynccontextmanager
     async def broker(
         self, name: str, listen: Address = ANY_PORT, advertised: Address | None = None,
-        access: AccessSettings | None = None,
+        access: AccessSettings | None = None, tls: TlsSettings | None = None,
     ) -> AsyncIterator[BrokerNode]:
         session = self.store.open_session()
+        own_tls = None if tls is None else Tls(tls)
         node = BrokerNode(
             BrokerSettings(
                 BrokerId(name), listen=listen, advertised=advertised, admin_listen=ANY_PORT,
+                tls_port=0 if own_tls and not own_tls.required else None,
                 access=access or AccessSettings()),
             session, TcpNetwork(), SystemClock(), random.Random(name),
-            defaults=TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1),
+            defaults=TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1), tls=own_tls,
         )
         await node.start()
         try:

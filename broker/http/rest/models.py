@@ -131,6 +131,7 @@ class Lookup(Model):
     broker_url: str
     broker_url_tls: str = ""
     http_url: str = ""
+    http_url_tls: str = ""
     native_url: str
 
 

@@ -6,18 +6,19 @@ from typing import Final
 
 from broker.http.rest.models import Bookie, Bookies, Bundles, Leader, Lookup
 from broker.http.rest.route import CLUSTER, TEXT, Call, Route
+from broker.http.rest.urls import urls_of
 from magnetar import __version__
-from magnetar.admin.values import BrokerInfo
 from magnetar.errors import NotOwner, ResourceNotFound
 from magnetar.setting import values_of
+from metadata.brokers import BrokerRegistration
 
 
-async def _with_http(call: Call) -> list[BrokerInfo]:
-    return [one for one in await call.administration.members.brokers() if one.admin_address]
+async def _with_http(call: Call) -> list[BrokerRegistration]:
+    return [one for one in await call.administration.members.registrations() if one.admin_address]
 
 
 async def _brokers(call: Call) -> list[str]:
-    return [one.admin_address for one in await _with_http(call)]
+    return [str(one.admin_address) for one in await _with_http(call)]
 
 
 async def _leader(call: Call) -> Leader:
@@ -25,8 +26,8 @@ async def _leader(call: Call) -> Leader:
     found = await _with_http(call)
     if not found:
         raise ResourceNotFound("no broker serves HTTP to others")
-    return Leader(
-        broker_id=found[0].admin_address, service_url=f"http://{found[0].admin_address}")
+    urls = urls_of(found[:1])
+    return Leader(broker_id=str(found[0].admin_address), service_url=urls.http or urls.https)
 
 
 async def _health(call: Call) -> str:
@@ -50,10 +51,11 @@ async def _bookies(call: Call) -> Bookies:
 
 async def _lookup(call: Call) -> Lookup:
     found = await call.broker.lookup(call.principal, call.topic)
-    http = {one.address: one.admin_address for one in await _with_http(call)}
-    url = f"magnetar://{found.owner_address}"
-    owner = http.get(found.owner_address, "")
-    return Lookup(broker_url=url, native_url=url, http_url=f"http://{owner}" if owner else "")
+    brokers = await call.administration.members.registrations()
+    urls = urls_of([one for one in brokers if str(one.address) == found.owner_address])
+    return Lookup(
+        broker_url=urls.grpc, broker_url_tls=urls.grpc_tls, native_url=urls.grpc or urls.grpc_tls,
+        http_url=urls.http, http_url_tls=urls.https)
 
 
 async def _bundle(call: Call) -> str:

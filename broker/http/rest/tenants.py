@@ -8,6 +8,7 @@ from typing import Final
 from broker.http.rest.models import Bundles, Cluster, Force, NamespacePolicies, Tenant
 from broker.http.rest.pulsar_policies import changes_of, namespace_policies
 from broker.http.rest.route import CLUSTER, Call, Route
+from broker.http.rest.urls import urls_of
 from magnetar.admin.values import TenantInfo
 from magnetar.errors import InvalidArgument, NotSupported, ResourceNotFound
 
@@ -23,12 +24,10 @@ async def _cluster(call: Call) -> Cluster:
     if call.path["cluster"] != CLUSTER:
         raise ResourceNotFound(
             f"there is no cluster {call.path['cluster']}; this one is called {CLUSTER}")
-    brokers = await call.administration.members.brokers()
-    http = [one.admin_address for one in brokers if one.admin_address]
+    urls = urls_of(await call.administration.members.registrations())
     return Cluster(
-        service_url=f"http://{','.join(http)}" if http else "",
-        broker_service_url=f"magnetar://{','.join(one.address for one in brokers)}",
-    )
+        service_url=urls.http, service_url_tls=urls.https, broker_service_url=urls.grpc,
+        broker_service_url_tls=urls.grpc_tls)
 
 
 async def _tenants(call: Call) -> tuple[str, ...]:

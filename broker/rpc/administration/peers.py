@@ -15,10 +15,10 @@ from broker.access.control import AccessControl
 from broker.administration.limits import REACH_S
 from broker.administration.routing import OwnerAdministration, OwnerUnreachable
 from broker.rpc.credentials import Metadata, passed_on
+from broker.rpc.peer_channels import OpenChannel, plain_channel
 from magnetar.admin.admin import Admin
 from magnetar.admin.transport import SERVICE
 from magnetar.errors import ConnectionFailed, OperationTimeout
-from magnetar.wire.options import CLIENT_OPTIONS
 
 MAX_CHANNELS: Final = 64
 """Links kept to other brokers; past it the one used longest ago is closed when it is idle."""
@@ -28,7 +28,11 @@ class Peers:
     """`peers(address)` is the administration of the broker there. Addresses come from the
     registered brokers, never from a client. `access` makes the credentials."""
 
-    def __init__(self, timeout_s: float, access: Callable[[], AccessControl]) -> None:
+    def __init__(
+        self, timeout_s: float, access: Callable[[], AccessControl],
+        open_channel: OpenChannel = plain_channel,
+    ) -> None:
+        self._open_channel = open_channel
         self.timeout_s = timeout_s
         self._access = access
         self._channels: OrderedDict[str, _Peer] = OrderedDict()
@@ -40,8 +44,7 @@ class Peers:
         """The link to a broker, made when it is first needed."""
         found = self._channels.get(address)
         if found is None:
-            channel = grpc.aio.insecure_channel(address, options=CLIENT_OPTIONS)
-            found = self._channels[address] = _Peer(channel)
+            found = self._channels[address] = _Peer(self._open_channel(address))
         self._channels.move_to_end(address)
         return found
 

@@ -16,7 +16,8 @@ from weakref import WeakSet
 
 from magnetar.concurrency.after_fork import grpc, use_grpc
 from magnetar.concurrency.real_threads import for_grpc
-from magnetar.links.trust import trusted_roots
+from magnetar.links.service_url import ServiceUrl
+from magnetar.links.trust import SERVER_NAME_VARIABLE, ClientTls, trusted_roots
 from magnetar.wire.options import CLIENT_OPTIONS, through_proxy
 
 PROXY_VARIABLE: Final = "MAGNETAR_HTTP_PROXY"
@@ -31,9 +32,9 @@ _open: WeakSet[Channels] = WeakSet()
 class Channels:
     """The channels of one client."""
 
-    def __init__(self, tls: bool, trust_certs_file_path: str | None) -> None:
+    def __init__(self, url: ServiceUrl, tls: ClientTls) -> None:
         self._tls = tls
-        self._trust_certs_file_path = trust_certs_file_path
+        self._url = url
         self._by_address: dict[str, list[grpc.aio.Channel]] = {}
         self._calls: Counter[grpc.aio.Channel] = Counter()
         self._closing: set[asyncio.Task[None]] = set()
@@ -56,11 +57,14 @@ class Channels:
         proxy = os.environ.get(PROXY_VARIABLE)
         options = through_proxy(proxy) if proxy else CLIENT_OPTIONS
         with for_grpc(grpc):
-            if not self._tls:
+            if not self._url.tls:
                 return grpc.aio.insecure_channel(address, options=options)
-            roots = trusted_roots(self._trust_certs_file_path)
-            return grpc.aio.secure_channel(
-                address, grpc.ssl_channel_credentials(roots), options=options)
+            server_name = self._tls.server_name or os.environ.get(SERVER_NAME_VARIABLE)
+            if server_name and address in self._url.addresses:
+                options = (*options, ("grpc.ssl_target_name_override", server_name))
+            credentials = grpc.ssl_channel_credentials(
+                trusted_roots(self._tls.trust_certs), *self._tls.key_and_chain())
+            return grpc.aio.secure_channel(address, credentials, options=options)
 
     def keep(self, address: str, channel: grpc.aio.Channel) -> grpc.aio.Channel:
         """Store the channel, unless another task has stored one; return the stored one."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from asyncio import _get_running_loop
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -33,7 +34,7 @@ from magnetar.links.attempts import Attempts
 from magnetar.links.channels import Channels
 from magnetar.links.detours import Detours
 from magnetar.links.service_url import DEFAULT_PORT, ServiceUrl
-from magnetar.links.trust import TRUST_VARIABLE
+from magnetar.links.trust import SERVER_NAME_VARIABLE, TRUST_VARIABLE, ClientTls
 from magnetar.runtime.clock import Clock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
@@ -47,6 +48,12 @@ CONSUME = SERVICE + "Consume"
 WATCH_TOPICS = SERVICE + "WatchTopics"
 _HELLO = pb.HelloRequest(
     protocol_version=PROTOCOL_VERSION, client_version=__version__).SerializeToString()
+_HUNG_UP = re.compile("Socket closed|reset by peer|Broken pipe|End of TCP stream|_ALERT_")
+"""A server that refuses a connection because of TLS cannot tell the client why."""
+_NO_TLS = "if the broker requires TLS, begin its URL with magnetar+tls://"
+_NO_CERTIFICATE = (
+    "if the broker requires a client certificate, give one from an authority that it trusts"
+    " (tls_certificate_file_path)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +64,7 @@ class ConnectionSettings:
     """For a whole operation, including all attempts."""
     attempt_timeout_s: float = 5.0
     """For one attempt at one broker."""
-    tls_trust_certs_file_path: str | None = None
+    tls: ClientTls = field(default_factory=ClientTls)
     keep_alive_s: float = 10.0
     """Longest time without a frame, in either direction of a stream."""
     authentication: Authentication | None = field(default=None, repr=False)
@@ -72,7 +79,7 @@ class LinkLost(ConnectionFailed):
 
 
 class WrongPort(LinkLost):
-    """The server at this address is not a broker, or does not use TLS although the URL says so."""
+    """The server at this address is not a broker, lacks TLS, or has another host's certificate."""
 
 
 class NoBroker(ConnectionFailed, NotSupported):
@@ -93,9 +100,16 @@ def _translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
             f" connect to a broker's own port, by default {DEFAULT_PORT}")
     if "WRONG_VERSION_NUMBER" in text:
         return WrongPort(
-            f"{address} takes no encrypted links: begin its URL with magnetar://, or name the port"
-            " of the load balancer that ends the encryption")
-    if "CERTIFICATE_VERIFY_FAILED" in text:
+            f"{address} takes no encrypted links: begin its URL with magnetar://, or name the"
+            " broker's --tls-port, or the port of the load balancer that ends the encryption")
+    if "Hostname Verification" in text or "is not in peer certificate" in text:
+        return WrongPort(
+            f"the certificate of {address} is for another host, so nothing was sent; connect by a"
+            " name that the certificate has, or give that name as tls_server_name or"
+            f" {SERVER_NAME_VARIABLE}")
+    if "certificate has expired" in text:
+        text += "; the broker's operator must renew it"
+    elif "CERTIFICATE_VERIFY_FAILED" in text:
         text += (
             "; name the authority that signed it with tls_trust_certs_file_path,"
             f" {TRUST_VARIABLE}, or `magnetar --tls-trust-certs FILE COMMAND`")
@@ -211,7 +225,7 @@ class Connections:
         self.settings = settings
         self.clock = clock
         self.random = random
-        self._channels = Channels(url.tls, settings.tls_trust_certs_file_path)
+        self._channels = Channels(url, settings.tls)
         self._detours = Detours(clock)
         self._met_broker = False
         self._wrong_ports: set[str] = set()
@@ -491,6 +505,11 @@ class Connections:
             if self._met_broker or not self._wrong_ports.issuperset(self._url.addresses):
                 raise
             raise NoBroker(str(error)) from error
+        except LinkLost as error:
+            self._channels.close_soon(channel)
+            if self._met_broker or not _HUNG_UP.search(str(error)):
+                raise
+            raise LinkLost(f"{error}; {_NO_CERTIFICATE if self._url.tls else _NO_TLS}") from error
         except BaseException:
             self._channels.close_soon(channel)
             raise

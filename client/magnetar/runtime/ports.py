@@ -20,6 +20,27 @@ def open_every_interface(port: int) -> socket.socket:
         dualstack_ipv6=socket.has_dualstack_ipv6())
 
 
+def open_sockets(address: Address) -> list[socket.socket]:
+    """A listening socket for each address of the host that this machine has, all on one port."""
+    if address.host == EVERY_INTERFACE:
+        return [open_every_interface(address.port)]
+    found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    opened: list[socket.socket] = []
+    for family, _, _, _, (host, port, *scope) in dict.fromkeys(found):
+        port = opened[0].getsockname()[1] if opened else port
+        try:
+            opened.append(
+                socket.create_server((host, port, *scope), family=family, backlog=BACKLOG))
+        except OSError as error:
+            if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                for one in opened:
+                    one.close()
+                raise
+    if not opened:
+        raise OSError(errno.EADDRNOTAVAIL, address.host)
+    return opened
+
+
 def cannot_listen(address: Address, option: str, error: OSError | None = None) -> OSError:
     """The same error in words: why the port cannot be had, which option chose it, who may have it.
     Without an `error`, as from gRPC, which gives none, the port is tried to find out."""

@@ -27,6 +27,8 @@ from magnetar.runtime.ports import (
     open_every_interface,
 )
 from magnetar.runtime.strangers import Strangers
+from magnetar.runtime.tls import Tls, explain
+from magnetar.runtime.tls_server import TlsServer
 
 MAX_FRAME_BYTES: Final = 64 << 20
 """Longest frame accepted or sent by default."""
@@ -42,6 +44,7 @@ _PROBES: Final = {"TCP_KEEPIDLE": 20, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 
 _HTTP_BEGINNINGS: Final = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC", b"PRI ")
 _HTTP_ANSWER: Final = b"HTTP"
+_TLS_HELLO: Final = b"\x16\x03"
 _NO_HTTP: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"this port speaks a Magnetar protocol of length-prefixed frames, not HTTP or gRPC\n"
@@ -215,6 +218,8 @@ class TcpLink(asyncio.Protocol):
             return
         if beginning == _HTTP_ANSWER:
             self._say_once("%s speaks HTTP: it is a server's --http-port, or another program's")
+        elif beginning.startswith(_TLS_HELLO):
+            self._say_once("%s asks for TLS, but this process has no --tls-certificate")
         else:
             self._say_once(f"%s is no peer of ours: a frame of {length} bytes")
         self.abort()
@@ -257,7 +262,9 @@ def _keep_alive(endpoint: socket.socket | None) -> None:
 class TcpListener:
     """An open TCP port."""
 
-    def __init__(self, server: asyncio.Server, links: dict[TcpLink, None], host: str) -> None:
+    def __init__(
+        self, server: asyncio.Server | TlsServer, links: dict[TcpLink, None], host: str
+    ) -> None:
         self._server = server
         self._links = links
         self._address = Address(host, server.sockets[0].getsockname()[1])
@@ -276,18 +283,12 @@ class TcpListener:
 
 
 class TcpNetwork:
-    """`Network` over TCP, or TLS where contexts are given."""
+    """`Network` over TCP, or over TLS. In permissive mode it accepts both, and connects without
+    TLS to a server that hangs up on the handshake, but never to one with a wrong certificate."""
 
-    def __init__(
-        self,
-        *,
-        max_frame_bytes: int = MAX_FRAME_BYTES,
-        server_tls: ssl.SSLContext | None = None,
-        client_tls: ssl.SSLContext | None = None,
-    ) -> None:
+    def __init__(self, *, max_frame_bytes: int = MAX_FRAME_BYTES, tls: Tls | None = None) -> None:
         self._max_frame_bytes = max_frame_bytes
-        self._server_tls = server_tls
-        self._client_tls = client_tls
+        self._tls = tls
 
     async def connect(
         self, address: Address, on_frame: OnFrame, on_closed: OnClosed, timeout_s: float
@@ -295,21 +296,28 @@ class TcpNetwork:
         """Open a link; raises ConnectionFailed."""
 
         def make() -> TcpLink:
-            link = TcpLink(self._max_frame_bytes, lambda _: None)
-            link.on_frame, link.on_closed = on_frame, on_closed
-            return link
+            return _OpenedLink(self._max_frame_bytes, on_frame, on_closed)
 
-        loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(timeout_s):
-                _, link = await loop.create_connection(
-                    make, address.host, address.port, ssl=self._client_tls
-                )
+                return await self._open(address, make)
         except TimeoutError as error:
             raise ConnectionFailed(f"no answer from {address} in {timeout_s} s") from error
         except OSError as error:
             raise ConnectionFailed(f"{address} cannot be reached: {error}") from error
-        return link
+
+    async def _open(self, address: Address, make: Callable[[], TcpLink]) -> TcpLink:
+        loop, host, port = asyncio.get_running_loop(), address.host, address.port
+        if (tls := self._tls) is not None:
+            try:
+                return (await loop.create_connection(make, host, port, ssl=tls.current().client))[1]
+            except (ssl.SSLError, ConnectionResetError) as error:
+                if isinstance(error, ssl.SSLError) or not tls.admit_plain(str(address)):
+                    problem = f"cannot connect to {address}: {explain(error, host)}"
+                    if _strangers.is_news(str(address)):
+                        _log.warning(problem)
+                    raise ConnectionFailed(problem) from error
+        return (await loop.create_connection(make, host, port))[1]
 
     async def listen(self, address: Address, accept: Accept) -> TcpListener:
         """Listen; port 0 takes a free one. Raises OSError when the port is taken."""
@@ -318,15 +326,30 @@ class TcpNetwork:
         def make() -> _AcceptedLink:
             return _AcceptedLink(self._max_frame_bytes, links, accept)
 
-        create = partial(asyncio.get_running_loop().create_server, make, ssl=self._server_tls)
+        create = partial(asyncio.get_running_loop().create_server, make)
+        server: asyncio.Server | TlsServer
         try:
-            if address.host == EVERY_INTERFACE:
+            if (tls := self._tls) is not None:
+                server = TlsServer(address, make, lambda: tls.current().server, tls.admit_plain)
+            elif address.host == EVERY_INTERFACE:
                 server = await create(sock=open_every_interface(address.port))
             else:
                 server = await create(address.host, address.port, backlog=BACKLOG)
         except OSError as error:
             raise cannot_listen(address, "--port", error) from error
         return TcpListener(server, links, address.host)
+
+
+class _OpenedLink(TcpLink):
+    """A link that reports nothing until it is up: a failed handshake is not a closed link."""
+
+    def __init__(self, max_frame_bytes: int, on_frame: OnFrame, on_closed: OnClosed) -> None:
+        super().__init__(max_frame_bytes, lambda _: None)
+        self._callbacks = on_frame, on_closed
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self.on_frame, self.on_closed = self._callbacks
 
 
 class _AcceptedLink(TcpLink):

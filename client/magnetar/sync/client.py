@@ -57,6 +57,9 @@ class Client(Closable):
         connection_timeout_ms: int = 5000,
         keep_alive_interval_seconds: float = 10,
         tls_trust_certs_file_path: str | None = None,
+        tls_certificate_file_path: str | None = None,
+        tls_private_key_file_path: str | None = None,
+        tls_server_name: str | None = None,
         authentication: Authentication | None = None,
         interceptors: Sequence[Interceptor] = (),
         clock: Clock | None = None,
@@ -70,6 +73,9 @@ class Client(Closable):
                 connection_timeout_ms=connection_timeout_ms,
                 keep_alive_interval_seconds=keep_alive_interval_seconds,
                 tls_trust_certs_file_path=tls_trust_certs_file_path,
+                tls_certificate_file_path=tls_certificate_file_path,
+                tls_private_key_file_path=tls_private_key_file_path,
+                tls_server_name=tls_server_name,
                 authentication=authentication, interceptors=interceptors, clock=clock,
                 random=random)
 

@@ -1,0 +1,29 @@
+"""The URLs of brokers. Each names those that serve it, and is empty if none does."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+from magnetar.runtime.network import Address
+from metadata.brokers import BrokerRegistration
+
+
+class Urls(NamedTuple):
+    grpc: str
+    grpc_tls: str
+    http: str
+    https: str
+
+
+def urls_of(brokers: Collection[BrokerRegistration]) -> Urls:
+    return Urls(
+        _url("magnetar", (one.plain_address for one in brokers)),
+        _url("magnetar+tls", (one.tls_address for one in brokers)),
+        _url("http", (one.admin_address for one in brokers if one.plain_address)),
+        _url("https", (one.admin_address for one in brokers if one.tls_address)))
+
+
+def _url(scheme: str, addresses: Iterable[Address | None]) -> str:
+    listed = ",".join(str(address) for address in addresses if address)
+    return listed and f"{scheme}://{listed}"

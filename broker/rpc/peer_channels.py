@@ -1,0 +1,36 @@
+"""Opens gRPC channels to other brokers, with TLS wherever both have it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+import grpc
+
+from magnetar.links.trust import trusted_roots
+from magnetar.runtime.tls import Tls
+from magnetar.wire.options import CLIENT_OPTIONS
+from metadata.brokers import BrokerRegistration, broker_at
+
+OpenChannel = Callable[[str], grpc.aio.Channel]
+"""Takes the address under which a broker is registered."""
+
+
+def plain_channel(address: str) -> grpc.aio.Channel:
+    """The `OpenChannel` of a broker without TLS."""
+    return grpc.aio.insecure_channel(address, options=CLIENT_OPTIONS)
+
+
+def tls_channels(tls: Tls, brokers: Callable[[], Iterable[BrokerRegistration]]) -> OpenChannel:
+    """The `OpenChannel` of a broker with TLS."""
+
+    def open_channel(address: str) -> grpc.aio.Channel:
+        peer = broker_at(brokers(), address)
+        encrypted = None if peer is None else peer.tls_address
+        if encrypted is None and not tls.required:
+            return plain_channel(address)
+        loaded = tls.current()
+        credentials = grpc.ssl_channel_credentials(
+            loaded.trust_certs or trusted_roots(None), *loaded.key_and_chain)
+        return grpc.aio.secure_channel(str(encrypted or address), credentials, CLIENT_OPTIONS)
+
+    return open_channel

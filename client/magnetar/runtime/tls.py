@@ -1,0 +1,164 @@
+"""The TLS configuration of a server process, for the connections that it accepts and opens.
+
+The files are compared before each handshake, so a renewed certificate needs no restart. New files
+are used only after a handshake with them has succeeded in memory.
+"""
+
+from __future__ import annotations
+
+import logging
+import ssl
+import threading
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from magnetar.enums import TlsMode
+from magnetar.errors import InvalidArgument
+from magnetar.runtime.pem import load_pair, read_certificates
+from magnetar.runtime.strangers import Strangers
+
+_OTHER_HOST: Final = (62, 64)
+_OUT_OF_DATE: Final = (9, 10)
+"""OpenSSL's X509_V_ERR codes."""
+_ROUND_TRIPS: Final = 3
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class TlsSettings:
+    """Paths of PEM files. `trust_certs` has the authorities of servers; empty means the system's.
+    With `client_ca`, clients need a certificate from one of its authorities."""
+
+    certificate: str = ""
+    key: str = ""
+    trust_certs: str = ""
+    client_ca: str = ""
+    mode: TlsMode = TlsMode.REQUIRED
+
+
+@dataclass(frozen=True, slots=True)
+class Loaded:
+    """One version of the files: contexts for asyncio, and PEM for gRPC."""
+
+    client: ssl.SSLContext
+    server: ssl.SSLContext
+    http_server: ssl.SSLContext
+    """Also admits clients without a certificate, because health checks have none."""
+    key_and_chain: tuple[bytes, bytes] = field(repr=False)
+    trust_certs: bytes | None
+    client_ca: bytes | None
+
+
+class Tls:
+    """`host` is the name that others connect to, if it is known. A process that `calls_peers` must
+    accept its own certificate from a client. Raises InvalidArgument. Safe to use from threads."""
+
+    def __init__(self, settings: TlsSettings, host: str = "", *, calls_peers: bool = False) -> None:
+        self.settings = settings
+        self.required = settings.mode is TlsMode.REQUIRED
+        self._host = host
+        self._calls_peers = calls_peers
+        self._unencrypted = Strangers()
+        self._failures = Strangers()
+        self._lock = threading.Lock()
+        self._seen = self._contents()
+        self._loaded = self._load()
+
+    def current(self) -> Loaded:
+        """The newest version of the files that worked."""
+        with self._lock:
+            contents = self._contents()
+            try:
+                if contents != self._seen:
+                    self._loaded, self._seen = self._load(), contents
+            except InvalidArgument as error:
+                # Tried again at the next handshake: the certificate may not be valid yet.
+                if self._failures.is_news(str(error)):
+                    _log.error("keeping the previous TLS certificate: %s", error)
+            return self._loaded
+
+    def admit_plain(self, peer: str) -> bool:
+        """Whether to go on with a peer that does not use TLS. Logs each once a minute."""
+        if self._unencrypted.is_news(peer):
+            outcome = "refused" if self.required else "would be refused with --tls-mode required"
+            _log.warning("%s does not use TLS: %s", peer, outcome)
+        return not self.required
+
+    def _contents(self) -> dict[str, bytes]:
+        files, found = self.settings, {}
+        for path in {files.certificate, files.key, files.trust_certs, files.client_ca} - {""}:
+            with suppress(OSError):  # loading reports it
+                found[path] = Path(path).read_bytes()
+        return found
+
+    def _load(self) -> Loaded:
+        files = self.settings
+        server, http_server = (ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER) for _ in range(2))
+        for context, verify in ((server, ssl.CERT_REQUIRED), (http_server, ssl.CERT_OPTIONAL)):
+            key_and_chain = load_pair(context, files.certificate, files.key)
+            if files.client_ca:
+                _trust(context, files.client_ca)
+                context.verify_mode = verify
+        authorities = [
+            read_certificates(path) if path else None
+            for path in (files.trust_certs, files.client_ca)]
+        expiry = self._try_out(http_server)
+        _log.info("using the TLS certificate %s, valid until %s", files.certificate, expiry)
+        return Loaded(client_context(files), server, http_server, key_and_chain, *authorities)
+
+    def _try_out(self, context: ssl.SSLContext) -> str:
+        """Connect to `context` in memory as another process would, and return the expiry date."""
+        files = self.settings
+        calling = client_context(
+            files if self._calls_peers else TlsSettings(trust_certs=files.trust_certs))
+        calling.check_hostname = bool(self._host)
+        forth, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+        client = calling.wrap_bio(back, forth, server_hostname=self._host or None)
+        server = context.wrap_bio(forth, back, server_side=True)
+        for side in (client, server) * _ROUND_TRIPS:
+            try:
+                with suppress(ssl.SSLWantReadError):
+                    side.do_handshake()
+            except ssl.SSLError as error:
+                problem = explain(error, self._host) if side is client else (
+                    "brokers also present it to each other as clients, so it must allow client"
+                    f" authentication and come from an authority in --tls-client-ca ({error})")
+                raise InvalidArgument(f"cannot use {files.certificate}: {problem}") from error
+        return str((client.getpeercert() or {})["notAfter"])
+
+
+def client_context(settings: TlsSettings) -> ssl.SSLContext:
+    """A context that checks the server's authority and host name. Raises InvalidArgument."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    if settings.trust_certs:
+        _trust(context, settings.trust_certs)
+    else:
+        context.load_default_certs()
+    if settings.certificate:
+        load_pair(context, settings.certificate, settings.key)
+    return context
+
+
+def explain(error: OSError, host: str) -> str:
+    """Why the handshake with the server at `host` failed, and what to do."""
+    if not isinstance(error, ssl.SSLCertVerificationError):
+        return f"the TLS handshake failed; check that TLS is on at this port ({error!r})"
+    if error.verify_code in _OTHER_HOST:
+        return (
+            f"the certificate is not for the host {host}; add {host} to its subject alternative"
+            " names, or use a name that it has in --advertised or --metadata")
+    if error.verify_code in _OUT_OF_DATE:
+        return f"the {error.verify_message}; renew it, or correct the clock"
+    return (
+        f"the certificate is not trusted ({error.verify_message}); name the authority that signed"
+        " it with --tls-trust-certs")
+
+
+def _trust(context: ssl.SSLContext, path: str) -> None:
+    try:
+        context.load_verify_locations(cadata=read_certificates(path).decode("ascii"))
+    except (ssl.SSLError, UnicodeDecodeError) as error:
+        raise InvalidArgument(f"a certificate in {path} is damaged: {error}") from error

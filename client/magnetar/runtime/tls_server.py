@@ -1,0 +1,105 @@
+"""A port that tells TLS from plain connections by their first byte.
+
+asyncio's own server can do neither this nor change its context, so this one accepts the sockets
+and then hands them to the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+from collections.abc import Callable
+from typing import Final
+
+from magnetar.runtime.network import Address
+from magnetar.runtime.ports import open_sockets
+from magnetar.runtime.strangers import Strangers
+
+HANDSHAKE_TIMEOUT_S: Final = 10.0
+MAX_HANDSHAKES: Final = 1_024
+"""Beyond this the oldest is dropped, so that silent connections cannot lock others out."""
+
+_ACCEPT_RETRY_S: Final = 0.5
+_TLS_RECORD: Final = b"\x16"
+
+_log = logging.getLogger(__name__)
+
+
+class TlsServer:
+    """Listens until `close`. `admit_plain(host)` decides about a connection without TLS. Raises
+    OSError if the port cannot be opened."""
+
+    def __init__(
+        self, address: Address, protocol: Callable[[], asyncio.BaseProtocol],
+        context: Callable[[], ssl.SSLContext], admit_plain: Callable[[str], bool],
+    ) -> None:
+        self._protocol = protocol
+        self._context = context
+        self._admit_plain = admit_plain
+        self._loop = asyncio.get_running_loop()
+        self._handshakes: dict[asyncio.Task[None], None] = {}
+        self._failed = Strangers()
+        self.sockets = open_sockets(address)
+        for listening in self.sockets:
+            listening.setblocking(False)
+            self._listen(listening)
+
+    def close(self) -> None:
+        """Stop listening and drop unfinished handshakes."""
+        while self.sockets:
+            with self.sockets.pop() as listening:
+                self._loop.remove_reader(listening.fileno())
+        for handshake in self._handshakes:
+            handshake.cancel()
+
+    def _listen(self, listening: socket.socket) -> None:
+        if listening in self.sockets:
+            self._loop.add_reader(listening.fileno(), self._accept, listening)
+
+    def _accept(self, listening: socket.socket) -> None:
+        try:
+            accepted, (host, *_) = listening.accept()
+        except (BlockingIOError, ConnectionError):
+            return
+        except OSError as error:  # out of file descriptors
+            _log.error("cannot accept a connection: %s", error)
+            self._loop.remove_reader(listening.fileno())
+            self._loop.call_later(_ACCEPT_RETRY_S, self._listen, listening)
+            return
+        if len(self._handshakes) >= MAX_HANDSHAKES:
+            oldest = next(iter(self._handshakes))
+            del self._handshakes[oldest]
+            oldest.cancel()
+
+        def ended(task: asyncio.Task[None]) -> None:
+            self._handshakes.pop(task, None)
+            accepted.close()  # does nothing if the event loop has taken it
+
+        handshake = self._loop.create_task(self._hand_over(accepted, host), name="TLS handshake")
+        handshake.add_done_callback(ended)
+        self._handshakes[handshake] = None
+
+    async def _hand_over(self, accepted: socket.socket, host: str) -> None:
+        try:
+            accepted.setblocking(False)
+            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+                first = await self._peek(accepted)
+                context = self._context() if first == _TLS_RECORD else None
+                if context or (first and self._admit_plain(host)):
+                    await self._loop.connect_accepted_socket(
+                        self._protocol, socket.socket(fileno=accepted.detach()), ssl=context)
+        except OSError as error:
+            if isinstance(error, ssl.SSLError) and self._failed.is_news(host):
+                _log.warning("the TLS handshake with %s failed: %s", host, error)
+
+    async def _peek(self, accepted: socket.socket) -> bytes:
+        readable = asyncio.Event()
+        self._loop.add_reader(accepted.fileno(), readable.set)
+        try:
+            await readable.wait()
+        finally:
+            self._loop.remove_reader(accepted.fileno())
+        return accepted.recv(1, socket.MSG_PEEK)

@@ -1,0 +1,56 @@
+"""Certificates for tests.
+
+    authority = Authority(tmp_path)
+    server = authority.issue("broker", mutual=True)  # TlsSettings; options(server) gives the flags
+    alice = authority.issue("alice")                 # its common name is alice
+    Client(url, **client_arguments(alice))
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+import trustme
+
+from magnetar.enums import TlsMode
+from magnetar.runtime.tls import TlsSettings
+
+
+class Authority:
+    """A certificate authority with its files in `folder`; `path` has its own certificate."""
+
+    def __init__(self, folder: Path) -> None:
+        folder.mkdir(parents=True, exist_ok=True)
+        self._folder = folder
+        self._authority = trustme.CA()
+        self.path = str(folder / "ca.pem")
+        self._authority.cert_pem.write_to_path(self.path)
+
+    def issue(
+        self, name: str, hosts: tuple[str, ...] = ("127.0.0.1", "localhost"), *,
+        mutual: bool = False, mode: TlsMode = TlsMode.REQUIRED, not_after: datetime | None = None,
+    ) -> TlsSettings:
+        """Write a certificate for servers and clients, replacing an earlier one of this name."""
+        issued = self._authority.issue_cert(*hosts, common_name=name, not_after=not_after)
+        certificate, key = (str(self._folder / f"{name}.{kind}") for kind in ("pem", "key"))
+        issued.cert_chain_pems[0].write_to_path(certificate)
+        issued.private_key_pem.write_to_path(key)
+        return TlsSettings(certificate, key, self.path, self.path if mutual else "", mode)
+
+
+def options(tls: TlsSettings) -> list[str]:
+    """The options of a server command."""
+    return [
+        f"--tls-certificate={tls.certificate}", f"--tls-key={tls.key}", f"--tls-mode={tls.mode}",
+        f"--tls-trust-certs={tls.trust_certs}", f"--tls-client-ca={tls.client_ca}",
+    ]
+
+
+def client_arguments(tls: TlsSettings) -> dict[str, Any]:
+    """The arguments of a `Client` that presents this certificate."""
+    return {
+        "tls_trust_certs_file_path": tls.trust_certs,
+        "tls_certificate_file_path": tls.certificate, "tls_private_key_file_path": tls.key,
+    }
