@@ -224,17 +224,20 @@ class Log:
     async def _settle(self) -> None:
         """Nothing waits: give new records a moment, then mark the last ones as durable."""
         self._wake.clear()
+        # A plain timer, since this runs between any two commits: asyncio.timeout costs far more.
+        idle = asyncio.get_running_loop().call_later(self._limits.idle_mark_s, self._wake.set)
         try:
-            async with asyncio.timeout(self._limits.idle_mark_s):
-                await self._wake.wait()
-        except TimeoutError:
-            try:
-                await self._write([])
-            except DiskFull:
-                self._marked = True  # it failed, and trying again would gain nothing
-                return
-            self._marked = True
-            self._owner.committed([], self._mark)
+            await self._wake.wait()
+        finally:
+            idle.cancel()
+        if self._waiting or self._stopping:
+            return
+        self._marked = True  # also on a full disk, where trying again would gain nothing
+        try:
+            await self._write([])
+        except DiskFull:
+            return
+        self._owner.committed([], self._mark)
 
     async def _commit(self) -> None:
         batch = self._take()

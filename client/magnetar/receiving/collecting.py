@@ -9,7 +9,7 @@ from typing import Final
 
 from magnetar.runtime.clock import Clock
 
-TOGETHER_S: Final = 0.01
+TOGETHER_S: Final = 0.05
 """Minimum time between two requests, since each costs the broker a write to its bookies."""
 
 
