@@ -375,6 +375,7 @@ class Broker:
         """See Topic.open_consumer."""
         name = await self._may_consume(principal, request)
         opened = await self._open(name, must_exist=request.must_exist)
+        request = replace(request, host=principal.host)
         session = await opened.open_consumer(request, deliver, ended, backlog_bytes, on_event)
         self._admissions.add(
             principal, CONSUME, Resource.of(name, request.subscription), session)
@@ -388,7 +389,7 @@ class Broker:
         opened = await self._open(name)
         return await self._admissions.during(
             principal, CONSUME, Resource.of(name, opening.subscription),
-            opened.pulls.receive(opening, asked))
+            opened.pulls.receive(replace(opening, host=principal.host), asked))
 
     async def settle(self, principal: Principal, topic: str, told: Settlement) -> None:
         """What became of messages that `receive` returned; see PullSessions.settle."""
@@ -509,7 +510,8 @@ class Broker:
         """Take the topic's record, recover its ledgers, rebuild its state."""
         me, parsed = self._me(), TopicName.parse(name)
         if not parsed.persistent:
-            return await self._memory.load(parsed, log_policy)
+            async with self.catalog.room_for(parsed, unrecorded=self._memory.count_beside):
+                return await self._memory.load(parsed, log_policy)
         policies = await self.resolver.resolve(parsed)
         topic: Topic | None = None
 

@@ -49,6 +49,11 @@ class Principal:
     via: str = ""
     """The broker that passed the request on, if one did."""
 
+    @property
+    def host(self) -> str:
+        """The peer without its port."""
+        return self.peer.rpartition(":")[0].removeprefix("ipv4:").removeprefix("ipv6:")
+
     def __str__(self) -> str:
         who = self.role or ("a broker" if self.is_broker else "nobody known")
         return f"{who} from {self.peer}{f' by way of {self.via}' if self.via else ''}"
@@ -155,6 +160,14 @@ class Receipt:
     scheduled: bool = False
 
 
+class Pace(NamedTuple):
+    """A topic's publish rate (0: no limit), and whether it holds one producer back."""
+
+    messages_per_s: int = 0
+    bytes_per_s: int = 0
+    throttled: bool = False
+
+
 class Delivery(NamedTuple):
     """An entry for a consumer, as stored. `skip`: bitmap of batch indexes that are not meant.
 
@@ -216,6 +229,8 @@ class OpenConsumer:
     """The token from its previous connection."""
     in_hand: Sequence[MessagePosition] = ()
     """Messages of that connection that its application still has."""
+    host: str = ""
+    """Where the client is; the broker fills it in."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from broker.administration.merging import group_of_members
 from broker.conversation import SubscriptionKind
 from broker.state.subscription_name import group_of
 from broker.subscriptions.subscription import Subscription
+from broker.subscriptions.subscription_report import some_of
 from broker.topic import space_report
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import (
@@ -47,7 +48,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
             for info in record.ledgers
         ),
         producers=_producers(topic), waiting_producers=topic.publishing.door.waiting,
-        subscriptions=subscriptions, blocked=_blocked(topic),
+        subscriptions=subscriptions, blocked=(*_blocked(topic), *_throttled(topic, now_s)),
         scheduled_messages=topic.schedule.count, next_due_ms=topic.schedule.next_due_ms or 0,
         expired_messages=sum(one.expired_messages for one in subscriptions),
         dead_lettered_messages=sum(one.dead_lettered_messages for one in subscriptions),
@@ -113,6 +114,24 @@ def _blocked(topic: Topic) -> tuple[Blocked, ...]:
     for subscription, problem in topic.lanes.problems.items():
         reasons.append(Blocked("dead_letters", f"{subscription} {problem}"))
     return tuple(reasons)
+
+
+def _throttled(topic: Topic, now_s: float) -> Iterator[Blocked]:
+    """Who a rate holds back, except subscriptions, which report it themselves."""
+    throttle = topic.publishing.throttle
+    if throttle.on and throttle.throttled:
+        names = ", ".join(session.producer_name for session in throttle.throttled)
+        yield Blocked(
+            "publish_rate", f"publishing is limited to {throttle.limit}; slowed down: {names}")
+    for reader in topic.subscriptions():
+        if not reader.name and (limit := reader.dispatcher.throttled_by):
+            yield Blocked(
+                "dispatch_rate",
+                f"delivery is limited to {limit}; slowed down: reader {reader.consumers[0].name}")
+    if held := topic.subscribe_rate.held(now_s):
+        yield Blocked(
+            "subscribe_rate",
+            f"each consumer is limited to {topic.subscribe_rate}; waiting: {some_of(held)}")
 
 
 def _subscriptions(topic: Topic, now_s: float) -> tuple[SubscriptionStats, ...]:

@@ -9,10 +9,12 @@ A name is one of the two. What changed is told to the watchers of the namespace 
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Final
+from weakref import WeakValueDictionary
 
 from broker.catalog.topic_pattern import TopicPattern
 from broker.conversation import CatalogTopic
@@ -54,6 +56,7 @@ class TopicCatalog:
         self._generations = TopicGenerations(store)
         self._resolver = resolver
         self._clock = clock
+        self._creating: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
 
     async def obtain(self, name: TopicName, *, must_exist: bool = False) -> AnyTopicRecord:
         """The topic's record, made now where the policy allows. With `must_exist` only that of a
@@ -116,10 +119,37 @@ class TopicCatalog:
             raise InvalidArgument(f"{name.full} is not partitioned, so it cannot get partitions")
         check_partitions_keep_order(name, await self._resolver.resolve(name), partitions)
         try:
-            await self._partitioned.grow(name.full, partitions)
+            async with self.room_for(name, partitions):
+                await self._partitioned.grow(name.full, partitions)
         except NotFound:
             raise TopicNotFound(f"{name.full} was deleted meanwhile") from None
         await self.tell_changed(name)
+
+    @contextlib.asynccontextmanager
+    async def room_for(
+        self, name: TopicName, partitions: int = 0,
+        unrecorded: Callable[[TopicName], int] = lambda _name: 0,
+    ) -> AsyncIterator[None]:
+        """Create or grow the topic inside this block. Raises InvalidArgument if that would exceed
+        `max_topics_per_namespace`. `unrecorded` counts the namespace's topics without metadata.
+
+        A broker does one at a time; brokers do not wait for each other.
+        """
+        most = (await self._resolver.resolve(name)).max_topics_per_namespace
+        if most <= 0:
+            yield
+            return
+        async with self._creating.setdefault((name.tenant, name.namespace), asyncio.Lock()):
+            found = await self.partitions_by_topic(name.tenant, name.namespace)
+            sizes = {topic: max(count, 1) for topic, count in found.items()}
+            used = sum(sizes.values()) + unrecorded(name)
+            more = max(partitions, 1) - sizes.get(name.full, 0)
+            if more > 0 and used + more > most:
+                raise InvalidArgument(
+                    f"topic limit of namespace {name.tenant}/{name.namespace} reached ({most:,};"
+                    f" policy max_topics_per_namespace): it has {used:,} topics and partitions, and"
+                    f" {name.local} needs {more:,} more; delete topics or raise the limit")
+            yield
 
     async def close_partitions(self, name: TopicName) -> list[TopicName]:
         """Begin the deletion of a partitioned topic: no partition comes into being any more.
@@ -223,14 +253,15 @@ class TopicCatalog:
         self, name: TopicName, partitions: int, properties: Mapping[str, str]
     ) -> None:
         now_ms, pairs = self._clock.wall_ms(), tuple(sorted(properties.items()))
-        if partitions:
-            await self._partitioned.create(PartitionedTopicRecord(
-                name.full, partitions, now_ms, properties=pairs
-            ))
-        else:
-            await self._topics.create(TopicRecord(
-                name.full, created_ms=now_ms, properties=pairs
-            ))
+        async with self.room_for(name, partitions):
+            if partitions:
+                await self._partitioned.create(PartitionedTopicRecord(
+                    name.full, partitions, now_ms, properties=pairs
+                ))
+            else:
+                await self._topics.create(TopicRecord(
+                    name.full, created_ms=now_ms, properties=pairs
+                ))
         await self.tell_changed(name)
 
     async def _obtain_partition(

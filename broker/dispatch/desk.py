@@ -15,6 +15,7 @@ from broker.dispatch.flights import Flights, Key
 from broker.dispatch.masks import in_order
 from broker.dispatch.mode import Mode
 from broker.dispatch.subscription_stats import Block
+from broker.dispatch.throttle import DispatchThrottle
 from broker.dispatch.waiting import Wait, Waiting
 from broker.log.cut_entry import (
     OpenedEntry,
@@ -79,7 +80,8 @@ class Desk:
 
     def __init__(
         self, host: DeskHost, reader: FilteredLog, flights: Flights, waiting: Waiting,
-        bodies: Bodies, limits: BrokerLimits, traffic: TrafficCounter, *, tracked: bool,
+        bodies: Bodies, limits: BrokerLimits, traffic: TrafficCounter, throttle: DispatchThrottle,
+        *, tracked: bool,
     ) -> None:
         self.host = host
         self.reader = reader
@@ -89,6 +91,7 @@ class Desk:
         self.limits = limits
         self.tracked = tracked
         self.traffic = traffic
+        self.throttle = throttle
         self.mode: Mode
         self.choice: Choice
         self.again: deque[Piece] = deque()
@@ -271,7 +274,7 @@ class Desk:
                 return False
         entry = piece.entry
         mask = self.deliverable(entry, piece.mask)
-        rest = 0
+        rest, room = 0, self.throttle.affordable(entry, room)
         if mask.bit_count() > room:
             taken = lowest_bits(mask, room)
             mask, rest = taken, mask ^ taken
@@ -307,6 +310,8 @@ class Desk:
         size_bytes = len(body)
         self.budget -= size_bytes + ENTRY_COST_BYTES
         self.traffic.count(messages, size_bytes)
+        if self.throttle.queues and not self.throttle.spend(messages, size_bytes):
+            self.budget = 0
         self._served[consumer.consumer_id] = consumer
         delivery = Delivery(
             entry.ledger_id, entry.entry_id, body, skip, redelivered, self.host.epoch, picked
@@ -323,7 +328,7 @@ class Desk:
 
     def _cuts(self, consumer: ConsumerSession, entry: StoredEntry, mask: int) -> bool:
         """Whether the consumer is sent only these messages, rather than the whole entry."""
-        return self.reader.filter is not None or consumer.exact or (
+        return self.reader.filter is not None or consumer.exact or bool(self.throttle.queues) or (
             self.mode.sharing and cutting_pays(entry, mask)
         )
 

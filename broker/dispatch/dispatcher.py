@@ -22,10 +22,13 @@ from broker.dispatch.mode import Mode
 from broker.dispatch.ordered_turn import OrderedTurn
 from broker.dispatch.plain_turn import PlainTurn
 from broker.dispatch.returns import Order, Returns, ReturnsHost
+from broker.dispatch.throttle import DispatchThrottle
 from broker.dispatch.waiting import Waiting
 from broker.log.filtered_log import FilteredLog, FilterHost
 from broker.log.log_reader import LogReader
 from broker.log.topic_log import TopicLog
+from broker.rates.rate import Limit
+from broker.rates.rate_queue import RateQueue
 from broker.settings import BrokerLimits
 from broker.traffic import TrafficCounter
 from ledger.position import Position
@@ -48,7 +51,7 @@ class Dispatcher:
 
     def __init__(
         self, host: DispatchHost, log: TopicLog, limits: BrokerLimits, clock: Clock, mode: Mode,
-        *, tracked: bool,
+        topic_rate: RateQueue, *, tracked: bool,
     ) -> None:
         self._host = host
         self._log = log
@@ -68,9 +71,10 @@ class Dispatcher:
         self.traffic = TrafficCounter(clock.monotonic_s())
         self.returns = Returns(
             host, self.flights, self.waiting, self._bodies, clock, self.schedule)
+        self.throttle = DispatchThrottle(topic_rate, host.policies, clock, self._pump)
         self.desk = Desk(
             host, self.reader, self.flights, self.waiting, self._bodies, limits, self.traffic,
-            tracked=tracked,
+            self.throttle, tracked=tracked,
         )
         self.paused = True
         self.beginnings = 0
@@ -118,6 +122,12 @@ class Dispatcher:
     def switching(self) -> bool:
         """Nobody is served until the former active consumer has settled what it has."""
         return self.desk.choice.switching
+
+    @property
+    def throttled_by(self) -> Limit | None:
+        """The dispatch rate that holds messages back now."""
+        limit = self.throttle.held_by
+        return limit if limit and self.consumers and not self.delivered_everything else None
 
     def is_active(self, consumer: ConsumerSession) -> bool:
         """Whether it takes part, or only stands by."""
@@ -210,6 +220,7 @@ class Dispatcher:
     def close(self) -> None:
         """For good."""
         self.paused = True
+        self.throttle.close()
         self.reader.close()
         self.returns.close()
         self._clear()
@@ -231,7 +242,7 @@ class Dispatcher:
         self._scheduled = False
         if self.paused:
             return
-        if not self._host.may_dispatch():
+        if not self._host.may_dispatch() or (self.throttle.queues and not self.throttle.admits()):
             self._host.turn_ended()
             return
         self.reader.begin_turn()

@@ -104,6 +104,7 @@ class OrderedTurn:
         body = desk.bodies.get(entry.key)
         if body is None:
             return False
+        room = desk.throttle.affordable(body, room)
         run, withdrawn, history = 0, False, (-1, "", False)
         while state is not None and run.bit_count() < room:
             ordinal, fresh, holder = state.waiting[0]
@@ -184,7 +185,7 @@ class OrderedTurn:
             if read is None:
                 return False
             entry, mask = read, full_mask(read.count)
-        mask = desk.deliverable(entry, mask)
+        mask, room = desk.deliverable(entry, mask), desk.throttle.affordable(entry, room)
         if mask.bit_count() > room:
             now = lowest_bits(mask, room)
             self._unsorted = Unsorted(entry, mask ^ now)

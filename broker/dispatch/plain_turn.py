@@ -40,7 +40,7 @@ class PlainTurn:
         if entry.first_ordinal in desk.host.counts:
             self._sort_redelivered(entry, mask)
         elif mask:
-            room = min(room, desk.room_found)
+            room = desk.throttle.affordable(entry, min(room, desk.room_found))
             if mask.bit_count() > room:
                 now = lowest_bits(mask, room)
                 desk.spare.append(Piece(entry, mask ^ now, 0, "", None, True))

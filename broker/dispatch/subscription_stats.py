@@ -20,6 +20,7 @@ class Block(Enum):
     LOOK_AHEAD_BOUND = (
         "the subscription has reached its limit of messages set aside for busy keys or consumers"
     )
+    DISPATCH_RATE = "delivery is limited"
     DRAINING_KEY = "a key waits until its former consumer has settled its messages"
     HELD_KEY = "a key waits until a failed message with the same key succeeds"
     DELAYED = "messages wait for their redelivery delay"

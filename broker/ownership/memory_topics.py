@@ -123,6 +123,11 @@ class MemoryTopics:
             raise
         return topic
 
+    def count_beside(self, name: TopicName) -> int:
+        """How many non-persistent topics this broker has in the namespace of this one."""
+        prefix = name.full.removesuffix(name.local)
+        return sum(topic.name.startswith(prefix) for topic in self._registry.all())
+
     def brokers_changed(self) -> None:
         """Give up what is another broker's now."""
         self._ownership.forget_gone()

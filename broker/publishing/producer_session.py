@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
-from broker.conversation import OnEnded, OnReceipts, Receipt
+from broker.conversation import OnEnded, OnReceipts, Pace, Receipt
 from broker.state.deduplication import Source
 from broker.state.producer_access import Admission
 from magnetar.entry import EntryHeader
@@ -25,10 +25,11 @@ class PublishHost(Protocol):
 
     def producer_closed(self, session: ProducerSession, *, for_good: bool) -> None: ...
 
-    @property
-    def congested(self) -> bool: ...
+    def holds(self, session: ProducerSession) -> bool: ...
 
-    async def until_uncongested(self) -> None: ...
+    async def until_released(self, session: ProducerSession) -> None: ...
+
+    def pace_of(self, session: ProducerSession) -> Pace: ...
 
 
 class Arrived(NamedTuple):
@@ -45,7 +46,7 @@ class ProducerSession:
     __slots__ = (
         "_ended", "_flush_scheduled", "_held_up", "_host", "_outstanding", "_reply", "admission",
         "barred", "closed", "held", "last_sequence_id", "max_message_size_bytes", "on_held_up",
-        "producer_epoch", "source",
+        "on_pace", "producer_epoch", "source",
     )
 
     def __init__(
@@ -68,6 +69,8 @@ class ProducerSession:
         self._held_up = ""
         self.on_held_up: Callable[[str], None] = lambda _reason: None
         """Told why nothing can be stored, once for each reason."""
+        self.on_pace: Callable[[], None] = lambda: None
+        """Called when `pace` has changed."""
         self.barred = False
         """After an overlap nothing more is taken: what follows would overtake the rest of it."""
 
@@ -98,12 +101,16 @@ class ProducerSession:
 
     @property
     def congested(self) -> bool:
-        """The bookies are behind: await `ready()` before the next batch."""
-        return self._host.congested
+        """The bookies are behind, or a limit is reached: await `ready()` before the next batch."""
+        return self._host.holds(self)
+
+    @property
+    def pace(self) -> Pace:
+        return self._host.pace_of(self)
 
     async def ready(self) -> None:
         """Wait until the topic has room for more; raises AlreadyClosed when the session ended."""
-        await self._host.until_uncongested()
+        await self._host.until_released(self)
         if self.closed:
             raise AlreadyClosed("the producer's session ended")
 

@@ -19,6 +19,7 @@ from broker.conversation import (
     ChecksumMismatch,
     OnEnded,
     OnReceipts,
+    Pace,
     Receipt,
 )
 from broker.log.stored_entry import StoredEntry
@@ -30,6 +31,7 @@ from broker.publishing.producer_session import Arrived, ProducerSession
 from broker.publishing.publish_gate import PublishGate
 from broker.publishing.resends import settle_if_known
 from broker.publishing.storage_watch import StorageWatch
+from broker.publishing.throttle import PublishThrottle
 from broker.schedule.schedule import Schedule, ScheduleCounters
 from broker.settings import BrokerLimits
 from broker.state.deduplication import BatchInFlight, Deduplication, Source
@@ -47,6 +49,7 @@ from magnetar.errors import (
     MagnetarError,
     MessageTooLarge,
     NotSupported,
+    ProducerBusy,
     ProducerFenced,
 )
 from magnetar.runtime.clock import Clock
@@ -135,6 +138,8 @@ class Publishing:
         """Of batches that wait for earlier ones of their producer in the other chain."""
         self._for_room_or_end = Waiters()
         self._storage = StorageWatch(log, lambda: self.pending_bytes, self._hold_up)
+        self.throttle = PublishThrottle(
+            host.policies, clock, self._admit_throttled, self.release_waiters)
 
     @property
     def name(self) -> str:
@@ -154,6 +159,20 @@ class Publishing:
     def pending_bytes(self) -> int:
         """On their way to the bookies, to the log or to the schedule, or waiting for that."""
         return self._log.pending_bytes + self.delayed.pending_bytes + self._held_bytes
+
+    def holds(self, session: ProducerSession) -> bool:
+        """Whether the producer's stream is not to be read now."""
+        return self.congested or session in self.throttle.waiting
+
+    def pace_of(self, session: ProducerSession) -> Pace:
+        limit = self.throttle.limit
+        return Pace(
+            max(limit.messages, 0), max(limit.size_bytes, 0), session in self.throttle.throttled)
+
+    def policies_changed(self) -> None:
+        if self.throttle.follow(self._host.policies):
+            for session in self.producers.values():
+                session.on_pace()
 
     def loaded(self) -> None:
         """The state is read; producers may come."""
@@ -195,6 +214,7 @@ class Publishing:
                 self._host.refuse_if_closing()
                 if begins:
                     self._host.publish_gate.check_open()
+                self._check_room_for(name)
                 source = self._state.sources.open(name, epoch, new_name=new_name)
                 session = ProducerSession(
                     self, source, admission, reply, ended,
@@ -207,6 +227,13 @@ class Publishing:
         finally:
             self.opening -= 1
         return session
+
+    def _check_room_for(self, name: str) -> None:
+        most = self._host.policies.max_producers_per_topic
+        if 0 < most <= len(self.producers) and name not in self.producers:
+            raise ProducerBusy(
+                f"producer limit of {self.name} reached ({most:,}; policy"
+                " max_producers_per_topic); close a producer or raise the limit")
 
     async def _take_name(self, session: ProducerSession, *, for_good: bool) -> None:
         """End the name's older session, and wait until what it sent is stored and the new epoch
@@ -259,6 +286,7 @@ class Publishing:
         """Called by the session when its stream ended."""
         self._host.touch()
         self._drop_held(session)
+        self.throttle.leave(session)
         self.door.leave(session.admission, for_good=for_good)
         if self.producers.get(session.producer_name) is session:
             del self.producers[session.producer_name]
@@ -296,9 +324,22 @@ class Publishing:
             ))
             return
         arrived = Arrived(receipt, batch, header)
-        if session.held or self._waits_for_other_chain(session, header):
+        if self.throttle.on:
+            self.throttle.submit(session, arrived)
+        else:
+            self._admit(session, arrived)
+
+    def _admit_throttled(self, session: ProducerSession, arrived: Arrived) -> None:
+        if not (session.barred or self._host.closing):
+            try:
+                self._admit(session, arrived)
+            except InvalidFrame as error:  # the caller is a timer, or another producer
+                session.end(error)
+
+    def _admit(self, session: ProducerSession, arrived: Arrived) -> None:
+        if session.held or self._waits_for_other_chain(session, arrived.header):
             session.held.append(arrived)
-            self._held_bytes += len(batch)
+            self._held_bytes += len(arrived.batch)
             return
         self._take(session, arrived)
 
@@ -413,9 +454,9 @@ class Publishing:
         if self.pending_bytes <= self._limits.pending_publish_bytes // 2:
             self.release_waiters()
 
-    async def until_uncongested(self) -> None:
+    async def until_released(self, session: ProducerSession) -> None:
         """Wait for room; returns as well when the topic closes."""
-        while self.congested and not self._host.closing:
+        while self.holds(session) and not self._host.closing:
             await self._for_room_or_end.wait()
 
     def _hold_up(self, reason: str) -> None:

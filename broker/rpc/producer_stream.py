@@ -53,13 +53,14 @@ class ProducerStream:
                 self._reply, self._end, access_of(opening, self._waiting),
             )
             session.on_held_up = self._held_up
+            session.on_pace = lambda: self._tell_pace(session)
             opened = pb.ProducerOpened(
                 producer_name=session.producer_name, producer_epoch=session.producer_epoch,
                 last_sequence_id=session.last_sequence_id,
                 max_message_size_bytes=session.max_message_size_bytes, topic=session.topic,
                 topic_epoch=session.topic_epoch, keep_alive_ms=keep_alive_ms, counts_delays=True,
             )
-            self._writer.put(pb.ProduceReply(opened=opened).SerializeToString())
+            self._tell_pace(session, opened)
             async for frame in frames:
                 if session.congested and decode_batches(frame) is not None:
                     await session.ready()  # whoever wants to close need not wait
@@ -79,6 +80,10 @@ class ProducerStream:
 
     def _held_up(self, reason: str) -> None:
         self._writer.put(pb.ProduceReply(held_up=reason).SerializeToString())
+
+    def _tell_pace(self, session: ProducerSession, opened: pb.ProducerOpened | None = None) -> None:
+        pace = pb.Pace(**session.pace._asdict())
+        self._writer.put(pb.ProduceReply(opened=opened, pace=pace).SerializeToString())
 
     def _still_here(self) -> bytes | None:
         if self._session is not None:

@@ -33,6 +33,7 @@ from broker.dispatch.waiting import Wait
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.on_done import OnDone, done
+from broker.rates.rate_queue import RateQueue
 from broker.settings import BrokerLimits
 from broker.state.cursor import Cursor
 from broker.state.redelivery import RedeliveryCounts, records_of
@@ -67,6 +68,7 @@ class SubscriptionHost(Protocol):
     """What a subscription needs of its topic."""
 
     policies: TopicPolicies
+    dispatch_rate: RateQueue
 
     @property
     def name(self) -> str: ...
@@ -98,6 +100,9 @@ class SubscriptionHost(Protocol):
 
     def next_consumer_id(self) -> int: ...
 
+    def check_room_for_consumer(self) -> None:
+        """Raises ConsumerBusy."""
+
 
 class Subscription:
     """`durable` ones survive in the state ledger; a reader's has an empty name and one consumer.
@@ -122,7 +127,7 @@ class Subscription:
         self.expiry = Expiry(self, clock)
         self._partition = TopicName.parse(host.name).partition
         self.dispatcher = Dispatcher(
-            self, log, limits, clock, self._mode(kind), tracked=bool(name))
+            self, log, limits, clock, self._mode(kind), host.dispatch_rate, tracked=bool(name))
         self.backlog_expiry = BacklogExpiry(
             self, log, self.expiry, self.dispatcher.flights, clock)
         self._acknowledging = Acknowledging(
@@ -222,6 +227,7 @@ class Subscription:
     def policies_changed(self) -> None:
         """What consumers may hold may be more than before."""
         self.backlog_expiry.changed()
+        self.dispatcher.throttle.follow(self.policies)
         self.dispatcher.offer_all()
 
     def may_dispatch(self) -> bool:
@@ -302,6 +308,7 @@ class Subscription:
         name = group_of(self.name)
         if self.deleted:
             raise ConsumerBusy(f"subscription {name!r} is being deleted; try again")
+        self._host.check_room_for_consumer()
         if not self.consumers:
             return
         if kind is not self.kind:
@@ -315,6 +322,10 @@ class Subscription:
             raise ConsumerBusy(
                 f"member {self.member!r} of broadcast subscription {name!r} already has a consumer"
             )
+        if 0 < (most := self.policies.max_consumers_per_subscription) <= len(self.consumers):
+            raise ConsumerBusy(
+                f"consumer limit of subscription {name!r} reached ({most:,}; policy"
+                " max_consumers_per_subscription); close a consumer or raise the limit")
         if len(self.consumers) >= self._limits.consumers_a_subscription:
             raise ConsumerBusy(
                 f"consumer limit of subscription {name!r} reached"

@@ -73,6 +73,9 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
         yield Blocked(Block.SWITCHING, Block.SWITCHING.value)
     if not dispatcher.delivered_everything and subscription.consumers:
         yield from _without_room(subscription)
+    if limit := dispatcher.throttled_by:
+        names = some_of([one.name for one in subscription.consumers if dispatcher.is_active(one)])
+        yield Blocked(Block.DISPATCH_RATE, f"delivery is limited to {limit}; slowed down: {names}")
     if draining:
         yield Blocked(Block.DRAINING_KEY, _draining_text(subscription, draining))
     if held:
@@ -104,7 +107,7 @@ def _without_room(subscription: Subscription) -> Iterator[Blocked]:
         elif not desk.has_way(consumer):
             names.setdefault(Block.CONSUMER_CROWDED, []).append(consumer.name)
     for block, consumers in names.items():
-        yield Blocked(block, f"{block.value}: {_some(consumers)}")
+        yield Blocked(block, f"{block.value}: {some_of(consumers)}")
     for block in desk.bounds_met():
         yield Blocked(block, block.value)
 
@@ -117,9 +120,10 @@ def _draining_text(subscription: Subscription, draining: int) -> str:
         if state.in_flight and state.consumer is not None
         and order.owner(state) is not state.consumer
     })
-    return f"{draining} keys wait for what {_some(names)} has of them"
+    return f"{draining} keys wait for what {some_of(names)} has of them"
 
 
-def _some(names: list[str]) -> str:
+def some_of(names: list[str]) -> str:
+    """The first names, and how many more there are."""
     shown = ", ".join(names[:3])
     return shown if len(names) <= 3 else f"{shown} and {len(names) - 3} more"

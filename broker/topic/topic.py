@@ -22,6 +22,7 @@ from broker.conversation import (
 )
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.subscription_stats import Block
+from broker.dispatch.throttle import topic_limit
 from broker.forwarding.dead_letters import TopicDeadLetters
 from broker.forwarding.lane import LaneOffice
 from broker.forwarding.lanes import TopicLanes
@@ -30,6 +31,8 @@ from broker.on_done import done
 from broker.publishing.publish_gate import PublishGate
 from broker.publishing.publishing import Publishing, TopicCounters
 from broker.pulling.pull_sessions import PullSessions
+from broker.rates.rate_queue import RateQueue
+from broker.rates.subscribe_rate import SubscribeRate
 from broker.schedule.memory import ScheduleMemory
 from broker.schedule.remaining import in_the_way
 from broker.schedule.schedule import Schedule
@@ -46,6 +49,7 @@ from broker.topic.truncation import truncate
 from ledger.managed_log import LogPolicy
 from magnetar.errors import (
     ConnectionFailed,
+    ConsumerBusy,
     InvalidArgument,
     MagnetarError,
     NotOwner,
@@ -85,6 +89,8 @@ class Topic:
         self._session_gate = gate
         self._counters = counters
         self._on_closed = on_closed
+        self.dispatch_rate = RateQueue(topic_limit(policies), clock)
+        self.subscribe_rate = SubscribeRate(policies, limits.consumers_a_subscription)
         self.state = TopicState(log, limits, self._restored_subscription, self.fail, level)
         self.write_state = self.state.write
         self.retention = Retention(self, log, self.state, clock)
@@ -213,6 +219,7 @@ class Topic:
     ) -> ConsumerSession:
         """A consumer or reader. Raises ConsumerBusy, InvalidArgument."""
         self.refuse_if_closing()
+        self.subscribe_rate.admit(request, self._clock.monotonic_s())
         marker = f"consumer of {request.subscription}"
         self._opening.add(marker)
         try:
@@ -220,7 +227,13 @@ class Topic:
                 subscription = await self._subscription(request)
             else:
                 subscription = await self._reader(request)
-            session = await subscription.attach(request, deliver, ended, backlog_bytes, on_event)
+            try:
+                session = await subscription.attach(
+                    request, deliver, ended, backlog_bytes, on_event)
+            except ConsumerBusy:
+                if not subscription.consumers:
+                    self.subscription_idle(subscription)
+                raise
             if subscription.consumers:  # it may have left already
                 self._served[subscription] = None
         finally:
@@ -229,6 +242,14 @@ class Topic:
             session.close()
             self.refuse_if_closing()
         return session
+
+    def check_room_for_consumer(self) -> None:
+        """Raises ConsumerBusy."""
+        most = self.policies.max_consumers_per_topic
+        if 0 < most <= sum(len(one.consumers) for one in self._served):
+            raise ConsumerBusy(
+                f"consumer limit of {self._name} reached ({most:,}; policy"
+                " max_consumers_per_topic); close a consumer or reader, or raise the limit")
 
     async def create_subscription(self, request: OpenConsumer) -> None:
         """A durable one without a consumer. Raises ResourceExists, InvalidArgument."""
@@ -253,6 +274,11 @@ class Topic:
             )
             found = self.state.subscriptions.get(name)
         if found is None:
+            most = self.policies.max_subscriptions_per_topic
+            if 0 < most <= len(self.state.subscriptions):
+                raise InvalidArgument(
+                    f"subscription limit of {self._name} reached ({most:,}; policy"
+                    " max_subscriptions_per_topic); delete a subscription or raise the limit")
             found = self.state.subscriptions[name] = self._make(request, floor)
             if found.durable:
                 found.created = asyncio.ensure_future(self._write(SubscriptionCreated(
@@ -388,6 +414,9 @@ class Topic:
     def follow(self, policies: TopicPolicies, log_policy: LogPolicy) -> None:
         """From now on these policies hold; producers see a new size limit when they reconnect."""
         self.policies = policies
+        self.publishing.policies_changed()
+        self.dispatch_rate.follow(topic_limit(policies))
+        self.subscribe_rate.follow(policies)
         for subscription in self.subscriptions():
             subscription.policies_changed()
         self.quota.look_soon()

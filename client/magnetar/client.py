@@ -150,8 +150,8 @@ class Client(Handling, Closable):
         With a `producer_name`, sequence ids continue from the last one stored under that name. With
         `initial_sequence_id` they continue from that number instead, so that messages sent again
         are recognised as duplicates. A message that is not durable within `send_timeout_millis` (0:
-        no limit) fails with OperationTimeout. Messages are batched while earlier batches are in
-        flight.
+        no limit) fails with OperationTimeout; the timeout does not run while the topic's publish
+        rate holds the producer back. Messages are batched while earlier batches are in flight.
 
         `access_mode` says who else may publish to the topic; raises ProducerBusy if that is not
         possible now. WaitForExclusive waits for its turn without a time limit; cancel it to give

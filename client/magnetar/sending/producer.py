@@ -405,6 +405,9 @@ class Producer(KeptLink, Closable):
                 raise OperationTimeout("messages expired; reconnecting")
 
     def _receipts(self, reply: pb.ProduceReply) -> None:
+        if reply.HasField("pace"):
+            pace = reply.pace
+            self._core.paced(pace.messages_per_s, pace.bytes_per_s, throttled=pace.throttled)
         if reply.held_up:
             if self._held_up is None:
                 _log.warning("%s: messages wait to be stored: %s", self.topic, reply.held_up)

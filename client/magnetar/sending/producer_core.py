@@ -11,6 +11,7 @@ given back as settled have their `outcome`.
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
@@ -40,6 +41,8 @@ LINK_ERRORS = (ConnectionFailed, NotOwner, OperationTimeout)
 """Errors in a receipt after which the outcome of this batch and all later ones is unknown."""
 ROOM_SHARE = 0.5
 """After the queue was full, it has room again when no more than this share is in use."""
+PACED_BATCHES_PER_S = 10
+"""Under a publish rate, batches are kept small enough for this many to pass in a second."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +97,9 @@ class ProducerCore:
         self.max_message_bytes = 5 << 20
         self._batch_bytes = self.limits.batch_bytes
         """The maximum size of a batch. The topic's message size limit applies to batches too."""
+        self._batch_messages = self.limits.batch_messages
+        self._throttled_until_s = -math.inf
+        """The send timeout counts from here at the earliest; infinite while throttled."""
         self.pending_bytes = 0
         self._refused_bytes = 0
         self._free_bytes = 0
@@ -164,13 +170,13 @@ class ProducerCore:
         elif not delayed and batch.sequence_ids is None and (
             batch.first_sequence_id > self._stored_before
         ):
-            eager_bytes = self.limits.eager_bytes
+            eager_bytes = min(self.limits.eager_bytes, self._batch_bytes)
             until_bytes = eager_bytes if batch.size_bytes < eager_bytes else self._batch_bytes
             self._free_bytes = min(
                 until_bytes - 1 - batch.size_bytes,
                 self.limits.queue_bytes - self.pending_bytes,
                 # A message counts with its overhead at least, which bounds how many there are.
-                (self.limits.batch_messages - len(batch.payloads)) * OVERHEAD_BYTES,
+                (self._batch_messages - len(batch.payloads)) * OVERHEAD_BYTES,
             )
         return batch
 
@@ -203,7 +209,7 @@ class ProducerCore:
                 batch = self._new_batch(None)
             start = len(batch.payloads)
             free = self._batch_bytes - batch.size_bytes
-            most = self.limits.batch_messages - start if self.limits.batching else 1
+            most = self._batch_messages - start if self.limits.batching else 1
             if batch.first_sequence_id <= self._stored_before:
                 most = min(most, self._stored_before + 1 - self._upcoming(None))
             stop = bisect_right(ends, before + free, at, min(fitting, at + most))
@@ -279,22 +285,33 @@ class ProducerCore:
     ) -> None:
         """A connection is ready: send everything that is not settled, oldest first."""
         self._back_to_queue()
-        self._free_bytes = 0
         self._linked = True
         self.producer_name, self.producer_epoch = producer_name, producer_epoch
         self.max_message_bytes = max_message_bytes or self.max_message_bytes
-        room_bytes = self.max_message_bytes - HEADER.size - len(producer_name.encode())
-        # Half: with all columns a message takes more than the overhead that is counted for it.
-        self._batch_bytes = min(self.limits.batch_bytes, room_bytes // 2)
+        self.paced(0, 0, throttled=False)
         self._stored_before = max(self._stored_before, last_sequence_id)
         if self._next_sequence_id is None:
             initial = self._initial_sequence_id
             self._next_sequence_id = (last_sequence_id if initial is None else initial) + 1
             self.last_sequence_id = last_sequence_id
 
+    def paced(self, messages_per_s: int, bytes_per_s: int, *, throttled: bool) -> None:
+        """The topic's publish rate (0: no limit), and whether it holds this producer back."""
+        room_bytes = self.max_message_bytes - HEADER.size - len(self.producer_name.encode())
+        # Half: with all columns a message takes more than the overhead that is counted for it.
+        self._batch_bytes = _paced(min(self.limits.batch_bytes, room_bytes // 2), bytes_per_s)
+        self._batch_messages = _paced(self.limits.batch_messages, messages_per_s)
+        self._free_bytes = 0
+        self._set_throttled(throttled)
+
+    def _set_throttled(self, throttled: bool) -> None:
+        self._throttled_until_s = (
+            math.inf if throttled else min(self._throttled_until_s, self._clock.monotonic_s()))
+
     def disconnected(self) -> None:
         """The connection was lost: the outcome of batches in flight is unknown."""
         self._linked = False
+        self._set_throttled(False)
         self._back_to_queue()
 
     @property
@@ -365,7 +382,8 @@ class ProducerCore:
         oldest = self._oldest()
         if oldest is None or self.send_timeout_s <= 0:
             return None
-        return oldest.created_s + self.send_timeout_s - self._clock.monotonic_s()
+        since_s = max(oldest.created_s, self._throttled_until_s)
+        return since_s + self.send_timeout_s - self._clock.monotonic_s()
 
     def expire(self, reason: MagnetarError | None = None) -> list[Batch]:
         """If the oldest message has waited too long, fail all messages, since skipping it would
@@ -404,7 +422,7 @@ class ProducerCore:
 
     def _fits(self, batch: Batch, size: int, sequence_id: int | None) -> bool:
         if batch.size_bytes + size > self._batch_bytes or (
-            len(batch.payloads) >= self.limits.batch_messages
+            len(batch.payloads) >= self._batch_messages
         ):
             return False
         # A batch is wholly stored before this producer began, or wholly new.
@@ -450,6 +468,10 @@ class ProducerCore:
     def _check_told_before(self, first_sequence_id: int) -> None:
         if first_sequence_id > self.last_sequence_id:
             raise InvalidFrame(f"a receipt for {first_sequence_id} is not the oldest batch's")
+
+
+def _paced(most: int, per_s: int) -> int:
+    return min(most, math.ceil(per_s / PACED_BATCHES_PER_S)) if per_s else most
 
 
 def because(reason: MagnetarError | None) -> str:

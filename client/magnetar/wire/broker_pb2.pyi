@@ -544,6 +544,7 @@ class ProduceReply(_message.Message):
     CLOSED_FIELD_NUMBER: _builtins.int
     WAITING_FIELD_NUMBER: _builtins.int
     HELD_UP_FIELD_NUMBER: _builtins.int
+    PACE_FIELD_NUMBER: _builtins.int
     closed: _builtins.bool
     waiting: _builtins.bool
     """for exclusive access; `opened` follows"""
@@ -559,6 +560,10 @@ class ProduceReply(_message.Message):
     def error(self) -> Global___Error:
         """ends the stream"""
 
+    @_builtins.property
+    def pace(self) -> Global___Pace:
+        """with `opened`, and whenever it changes"""
+
     def __init__(
         self,
         *,
@@ -568,14 +573,43 @@ class ProduceReply(_message.Message):
         closed: _builtins.bool = ...,
         waiting: _builtins.bool = ...,
         held_up: _builtins.str = ...,
+        pace: Global___Pace | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "opened", b"opened"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "opened", b"opened", "pace", b"pace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["closed", b"closed", "error", b"error", "held_up", b"held_up", "opened", b"opened", "receipts", b"receipts", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["closed", b"closed", "error", b"error", "held_up", b"held_up", "opened", b"opened", "pace", b"pace", "receipts", b"receipts", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ProduceReply: _TypeAlias = ProduceReply  # noqa: Y015
+
+@_typing.final
+class Pace(_message.Message):
+    """The topic's publish rate, by which a producer sizes its batches; 0: no limit."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MESSAGES_PER_S_FIELD_NUMBER: _builtins.int
+    BYTES_PER_S_FIELD_NUMBER: _builtins.int
+    THROTTLED_FIELD_NUMBER: _builtins.int
+    messages_per_s: _builtins.int
+    bytes_per_s: _builtins.int
+    throttled: _builtins.bool
+    """this producer's batches wait for the rate: its send timeout should not run"""
+    def __init__(
+        self,
+        *,
+        messages_per_s: _builtins.int = ...,
+        bytes_per_s: _builtins.int = ...,
+        throttled: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_per_s", b"bytes_per_s", "messages_per_s", b"messages_per_s", "throttled", b"throttled"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Pace: _TypeAlias = Pace  # noqa: Y015
 
 @_typing.final
 class OpenConsumer(_message.Message):

@@ -1,0 +1,67 @@
+"""Holds a dispatcher to the dispatch rates of its subscription and its topic."""
+
+from __future__ import annotations
+
+from broker.log.stored_entry import StoredEntry
+from broker.rates.rate import Limit
+from broker.rates.rate_queue import RateQueue, Turn
+from magnetar.runtime.clock import Clock
+from tenants.policies import TopicPolicies
+
+
+def topic_limit(policies: TopicPolicies) -> Limit:
+    return Limit(
+        "dispatch_rate", policies.dispatch_rate_messages, policies.dispatch_rate_bytes,
+        policies.dispatch_rate_period_s)
+
+
+def _subscription_limit(policies: TopicPolicies) -> Limit:
+    return Limit(
+        "subscription_dispatch_rate", policies.subscription_dispatch_rate_messages,
+        policies.subscription_dispatch_rate_bytes, policies.subscription_dispatch_rate_period_s)
+
+
+class DispatchThrottle:
+    """`turn` runs the dispatcher when it has waited long enough."""
+
+    __slots__ = ("_of_subscription", "_of_topic", "_turn", "queues")
+
+    def __init__(
+        self, of_topic: RateQueue, policies: TopicPolicies, clock: Clock, turn: Turn
+    ) -> None:
+        self._of_topic = of_topic
+        self._of_subscription = RateQueue(_subscription_limit(policies), clock)
+        self._turn = turn
+        self.queues: list[RateQueue] = []
+        """Those that have a limit."""
+        self.follow(policies)
+
+    def follow(self, policies: TopicPolicies) -> None:
+        """Call it after the topic's queue has followed the same policies."""
+        self._of_subscription.follow(_subscription_limit(policies))
+        self.queues = [one for one in (self._of_subscription, self._of_topic) if one.rate.limit]
+
+    @property
+    def held_by(self) -> Limit | None:
+        """The limit that the dispatcher waits for."""
+        return next((one.rate.limit for one in self.queues if self._turn in one), None)
+
+    def admits(self) -> bool:
+        """Whether a turn may begin."""
+        return all(queue.admits(self._turn) for queue in self.queues)
+
+    def affordable(self, entry: StoredEntry, messages: int) -> int:
+        """How many of these messages of the entry may go now. At least one does, so that a message
+        larger than the byte rate is delivered too."""
+        for queue in self.queues:
+            messages = max(1, queue.rate.affordable(messages, len(entry.body) / entry.count))
+        return messages
+
+    def spend(self, messages: int, size_bytes: int) -> bool:
+        """Count a delivery against every limit. False: the turn must end."""
+        left = [queue.spend(self._turn, messages, size_bytes) for queue in self.queues]
+        return all(left)
+
+    def close(self) -> None:
+        for queue in self.queues:
+            queue.leave(self._turn)

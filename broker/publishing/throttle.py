@@ -1,0 +1,118 @@
+"""Holds the producers of a topic to its publish rate.
+
+Producers take turns, one batch each. A batch takes its tokens first and waits until the debt is
+repaid, so the rate holds for batches of any size. The stream of a waiting producer is not read,
+which bounds the queue to one frame per producer and leaves the rest of its connection alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from broker.publishing.producer_session import Arrived, ProducerSession
+from broker.rates.rate import Limit, Rate
+from magnetar.runtime.clock import Clock
+from tenants.policies import TopicPolicies
+
+LEAST_PAUSE_S: Final = 0.005
+CALM_S: Final = 1.0
+"""A producer counts as throttled until none of its batches has waited for about this long."""
+
+
+class PublishThrottle:
+    """`admit` takes a batch whose turn has come; `release` wakes the streams that wait."""
+
+    def __init__(
+        self, policies: TopicPolicies, clock: Clock,
+        admit: Callable[[ProducerSession, Arrived], None], release: Callable[[], None],
+    ) -> None:
+        self._clock = clock
+        self._admit = admit
+        self._release = release
+        self._rate = Rate(_limit(policies), clock.monotonic_s())
+        self.on = bool(self.limit)
+        self.waiting: dict[ProducerSession, deque[Arrived]] = {}
+        self._paid: Arrived | None = None
+        """The first batch of the first producer, once it has taken its tokens."""
+        self._timer: asyncio.TimerHandle | None = None
+        self.throttled: dict[ProducerSession, asyncio.TimerHandle] = {}
+        """Each with the timer that checks whether it still is."""
+        self._waited: set[ProducerSession] = set()
+
+    @property
+    def limit(self) -> Limit:
+        return self._rate.limit
+
+    def follow(self, policies: TopicPolicies) -> bool:
+        """Apply the policies, also to batches that wait; returns whether the limit changed."""
+        limit = _limit(policies)
+        if limit == self.limit:
+            return False
+        self._rate, self._paid = Rate(limit, self._clock.monotonic_s()), None
+        self.on = bool(limit)
+        self._serve()
+        return True
+
+    def submit(self, session: ProducerSession, arrived: Arrived) -> None:
+        """Admit the batch now, or when the rate allows it."""
+        self.waiting.setdefault(session, deque()).append(arrived)
+        if self._timer is None:
+            self._serve()
+        if session in self.waiting:
+            self._waited.add(session)
+            if session not in self.throttled:
+                self._check_calm(session)
+                session.on_pace()
+
+    def leave(self, session: ProducerSession) -> None:
+        """Drop the batches of a producer that is gone, and return their tokens."""
+        self._waited.discard(session)
+        if (timer := self.throttled.pop(session, None)) is not None:
+            timer.cancel()
+        batches = self.waiting.pop(session, None)
+        if batches and (first := batches[0]) is self._paid:
+            self._rate.take(-first.header.count, -len(first.batch), self._clock.monotonic_s())
+            self._paid = None
+            self._serve_in(0)
+
+    def _serve(self) -> None:
+        now_s, wait_s = self._clock.monotonic_s(), 0.0
+        while self.waiting:
+            session, batches = next(iter(self.waiting.items()))
+            if self._paid is None:
+                self._paid = batches[0]
+                self._rate.take(self._paid.header.count, len(self._paid.batch), now_s)
+            if wait_s := self._rate.wait_s(0, now_s):
+                break
+            arrived, self._paid = batches.popleft(), None
+            del self.waiting[session]
+            if batches:
+                self.waiting[session] = batches
+            else:
+                self._release()
+            self._admit(session, arrived)
+        self._serve_in(wait_s)
+
+    def _serve_in(self, wait_s: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self.waiting:
+            self._timer = asyncio.get_running_loop().call_later(
+                max(wait_s, LEAST_PAUSE_S), self._serve)
+
+    def _check_calm(self, session: ProducerSession) -> None:
+        if session in self._waited or session in self.waiting:
+            self._waited.discard(session)
+            self.throttled[session] = asyncio.get_running_loop().call_later(
+                CALM_S, self._check_calm, session)
+        else:
+            del self.throttled[session]
+            session.on_pace()
+
+
+def _limit(policies: TopicPolicies) -> Limit:
+    return Limit("publish_rate", policies.publish_rate_messages, policies.publish_rate_bytes)

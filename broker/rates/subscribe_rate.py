@@ -1,0 +1,56 @@
+"""Limits how often each consumer connects to a topic."""
+
+from __future__ import annotations
+
+from broker.conversation import OpenConsumer
+from broker.rates.rate import Bucket, per
+from magnetar.errors import ConnectionFailed
+from tenants.policies import TopicPolicies
+
+
+class SubscribeRate:
+    """A consumer is identified by its host, subscription and name. Beyond `most` consumers, the one
+    that came longest ago is forgotten."""
+
+    def __init__(self, policies: TopicPolicies, most: int) -> None:
+        self._most = most
+        self._limit = policies.subscribe_rate, policies.subscribe_rate_period_s
+        self._buckets: dict[str, Bucket] = {}
+        self._held_until_s: dict[str, float] = {}
+
+    def __str__(self) -> str:
+        times, period_s = self._limit
+        return f"{times:,} connections {per(period_s)} (policy subscribe_rate)"
+
+    def follow(self, policies: TopicPolicies) -> None:
+        limit = policies.subscribe_rate, policies.subscribe_rate_period_s
+        if limit != self._limit:
+            self._limit = limit
+            self._buckets.clear()
+            self._held_until_s.clear()
+
+    def admit(self, request: OpenConsumer, now_s: float) -> None:
+        """Raises ConnectionFailed, after which clients try again by themselves."""
+        if self._limit[0] <= 0:
+            return
+        who = _consumer(request)
+        bucket = self._buckets[who] = self._buckets.pop(who, Bucket(*self._limit, now_s))
+        if len(self._buckets) > self._most:
+            oldest = next(iter(self._buckets))
+            del self._buckets[oldest]
+            self._held_until_s.pop(oldest, None)
+        if wait_s := bucket.wait_s(1, now_s):
+            self._held_until_s[who] = now_s + wait_s
+            raise ConnectionFailed(
+                f"{who} is limited to {self} on {request.topic}; try again in {wait_s:.1f} s")
+        bucket.tokens -= 1
+
+    def held(self, now_s: float) -> list[str]:
+        """Consumers that were turned away and may not connect yet."""
+        return [who for who, until_s in self._held_until_s.items() if until_s > now_s]
+
+
+def _consumer(request: OpenConsumer) -> str:
+    name = f" {request.consumer_name!r}" if request.consumer_name else ""
+    who = f"consumer{name} of {request.subscription!r}" if request.subscription else f"reader{name}"
+    return f"{who} at {request.host}" if request.host else who
