@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import replace
 from random import Random
 
@@ -209,6 +209,9 @@ class Broker:
         ]
         if self.access.on:
             self._tasks.append(loop.create_task(self._admissions.run(), name="access"))
+            self._tasks.append(loop.create_task(
+                self._admissions.reauthenticate(self.settings.access.limits.cache_s),
+                name="reauthentication"))
 
     async def stop(self) -> None:
         """Leave in good order: close every topic, tell the clients, take the registration back."""
@@ -298,6 +301,12 @@ class Broker:
         """Every request passes here, whatever protocol and call it came by: the one place that
         decides. `operation` is one of `broker.access.rules`. Raises Unauthorized."""
         await self.access.check(principal, operation, resource)
+
+    async def while_authenticated(
+        self, principal: Principal, relaying: Coroutine[object, object, None]
+    ) -> None:
+        """The owner judges a relayed stream, but only this broker has the client's credentials."""
+        await self._admissions.during(principal, "cluster.get", Resource(), relaying)
 
     def _refuse_unless_serving(self) -> None:
         if not self.serving:

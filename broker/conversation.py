@@ -15,6 +15,7 @@ from magnetar.errors import (
     MagnetarError,
     Unauthorized,
 )
+from magnetar.identity import Credentials
 from magnetar.runtime.network import Address
 
 REDRIVE_PATIENCE_S = 30.0
@@ -48,6 +49,15 @@ class Principal:
     """Asks for the cluster's own work, and may do everything."""
     via: str = ""
     """The broker that passed the request on, if one did."""
+    groups: tuple[str, ...] = ()
+    token_id: str = ""
+    credentials: Credentials | None = None
+    """Kept to check them again while a stream is open; never passed on."""
+
+    @property
+    def roles(self) -> tuple[str, ...]:
+        """It has the permissions of all of them."""
+        return (self.role, *self.groups) if self.role else ()
 
     @property
     def host(self) -> str:
@@ -56,7 +66,8 @@ class Principal:
 
     def __str__(self) -> str:
         who = self.role or ("a broker" if self.is_broker else "nobody known")
-        return f"{who} from {self.peer}{f' by way of {self.via}' if self.via else ''}"
+        token = f" with token {self.token_id}" if self.token_id else ""
+        return f"{who} from {self.peer}{token}{f' by way of {self.via}' if self.via else ''}"
 
 
 ITSELF = Principal("this broker", is_broker=True)

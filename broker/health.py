@@ -19,8 +19,10 @@ class BrokerHealth:
     """Can be asked before the broker has started."""
 
     def __init__(
-        self, store: MetadataStore, resolver: PolicyResolver, bookies: BookieDirectory
+        self, store: MetadataStore, resolver: PolicyResolver, bookies: BookieDirectory,
+        warning: str = "",
     ) -> None:
+        self.warning = warning
         self._store = store
         self._resolver = resolver
         self._bookies = bookies

@@ -8,11 +8,13 @@ are closed, ownership is given up, clients are told, then the ports close.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from random import Random
 
+from broker.access.asking import OnBehalf
 from broker.access.control import AccessControl
-from broker.access.opening import access_control
+from broker.access.opening import access_control, exposure_warning
 from broker.administration.assembly import administration_of
 from broker.broker import Broker
 from broker.conversation import Principal
@@ -27,7 +29,7 @@ from broker.rpc.probe import GrpcProbe
 from broker.settings import BrokerSettings
 from ledger.bookie_client import FramedBookieClient
 from ledger.driver import LedgerStore
-from magnetar.authentication import Authentication, AuthenticationToken
+from magnetar.authentication import Authentication
 from magnetar.errors import MagnetarError
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
@@ -40,6 +42,8 @@ from metadata.ledgers import LedgerRepository
 from metadata.store import MetadataStore
 from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
+
+_log = logging.getLogger(__name__)
 
 
 class BrokerNode:
@@ -70,6 +74,8 @@ class BrokerNode:
         self._client: FramedBookieClient | None = None
         self._forwarder: SdkForwarder | None = None
         self._grpc = GrpcDoor(settings, self._open_channel, tls)
+        self._warning = exposure_warning(
+            settings.access.mode, settings.listen, settings.admin_listen)
         self._doors = self._make_doors()
         self._listening: dict[str, Address] = {}
         """Addresses of the open doors, by protocol."""
@@ -80,7 +86,7 @@ class BrokerNode:
         settings = self.settings
         doors: list[Door] = [self._grpc]
         if settings.admin_listen is not None:
-            health = BrokerHealth(self._store, self._resolver, self._bookies)
+            health = BrokerHealth(self._store, self._resolver, self._bookies, self._warning)
             doors.append(BrokerHttp(
                 settings.admin_listen, settings.broker_id, health, settings.advertised, self._tls))
         return doors
@@ -106,6 +112,8 @@ class BrokerNode:
         self._access = access_control(
             self.settings.access, self._store, cluster.cluster_key, self.settings.broker_id,
             self._clock)
+        if self._warning:
+            _log.warning("%s", self._warning)
         await self._bookies.start()
         self._client = FramedBookieClient(
             self._network, self._bookies.address, cluster.cluster_key, self._clock, self._random,
@@ -145,10 +153,7 @@ class BrokerNode:
 
     def _authentication(self, principal: Principal) -> Authentication | None:
         """For what this broker does as a client, for itself or for somebody else."""
-        if not self._access.on:
-            return None
-        return AuthenticationToken(
-            lambda: self._access.passed_on(principal).removeprefix("Bearer "))
+        return OnBehalf(self._access, principal)
 
     async def open_admin(self) -> None:
         """Answer health checks, before `start` if that has to wait. Raises OSError."""

@@ -290,8 +290,51 @@ class BrokerLimits:
 
 
 @dataclass(frozen=True, slots=True)
+class AuthenticationLimits:
+    """What finding out who a client is may cost."""
+
+    cache_s: float = setting(
+        30.0, 1, 3_600,
+        "Accepted credentials are checked again after this; on open streams, within twice this.",
+        section="Authentication")
+    cached: int = setting(10_000, 1, 1_000_000, "Accepted credentials that are cached.")
+    pending: int = setting(
+        256, 1, 100_000, "Checks in progress per provider; further clients are told to try again.")
+    timeout_s: float = setting(4.0, 0.1, 60, "Timeout for one check by one provider.")
+    hashing_threads: int = setting(
+        2, 1, 64, "Passwords of the users file that are checked at a time; each takes 64 MiB.")
+    ldap_threads: int = setting(8, 1, 256, "Connections to the LDAP directory at a time.")
+    jwks_refresh_s: float = setting(
+        300.0, 1, 86_400, "The keys of an OpenID Connect provider are downloaded again after this.")
+
+
+@dataclass(frozen=True, slots=True)
+class OidcSettings:
+    """The options `--oidc-…`."""
+
+    issuers: tuple[str, ...] = ()
+    audience: str = ""
+    jwks_url: str = ""
+    role_claim: str = "sub"
+    groups_claim: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class LdapSettings:
+    """The options `--ldap-…`."""
+
+    urls: tuple[str, ...] = ()
+    base: str = ""
+    user_attribute: str = "uid"
+    bind_dn: str = ""
+    bind_password_file: str = ""
+    group_roles: tuple[str, ...] = ()
+    trust_certs: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class AccessSettings:
-    """`token_key` is a file, or `env:NAME`; see `magnetar.tokens`."""
+    """`magnetar.cli.access_options` explains them."""
 
     mode: AccessControlMode = AccessControlMode.OFF
     token_key: str = ""
@@ -299,6 +342,12 @@ class AccessSettings:
     token_audience: str = ""
     token_issuer: str = ""
     superusers: tuple[str, ...] = ()
+    certificate_role: str = ""
+    users_file: str = ""
+    plugins: tuple[str, ...] = ()
+    oidc: OidcSettings = OidcSettings()
+    ldap: LdapSettings = LdapSettings()
+    limits: AuthenticationLimits = group(AuthenticationLimits, "authentication")
 
 
 @dataclass(frozen=True, slots=True)
@@ -314,9 +363,9 @@ class BrokerSettings:
     """The port for gRPC over TLS, if it is not that of `listen`."""
     machine: str = ""
     """Tells this running system from others with the same name and addresses."""
-    access: AccessSettings = AccessSettings()
     limits: BrokerLimits = group(BrokerLimits)
     forwarding: ForwarderLimits = group(ForwarderLimits, "forwarding")
     lanes: LaneLimits = group(LaneLimits, "forwarding")
     ledger: LedgerLimits = group(LedgerLimits, "ledger")
     bookie_links: BookieClientLimits = group(BookieClientLimits, "bookie_links")
+    access: AccessSettings = group(AccessSettings)

@@ -2,6 +2,7 @@
 
     /cluster                                    who the cluster is
     /policies/cluster                           policies of the whole cluster
+    /policies/revoked-tokens                    the ids of revoked tokens
     /policies/topics/TENANT/NAMESPACE/BB/TOPIC  policies of one topic
     /tenants/TENANT/NAMESPACE                   tenants and their namespaces
     /topics/TENANT/NAMESPACE/BB/TOPIC           a topic: owner, ledgers, state ledgers; or a
@@ -34,6 +35,7 @@ from magnetar.ids import BookieId, BrokerId, LedgerId
 
 CLUSTER: Final = "/cluster"
 CLUSTER_POLICIES: Final = "/policies/cluster"
+REVOKED_TOKENS: Final = "/policies/revoked-tokens"
 TENANTS: Final = "/tenants"
 LEDGER_PAGES: Final = "/pages"
 SCHEDULED: Final = "/scheduled"

@@ -9,11 +9,11 @@ import logging
 import random
 import secrets
 import socket
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from bookie.http import BookieHttp
 from bookie.identity import name_on_disk
@@ -21,7 +21,7 @@ from bookie.node import BookieNode
 from bookie.rocks_index import RocksIndex
 from bookie.settings import BookieSettings
 from broker.node import BrokerNode
-from broker.settings import AccessSettings, BrokerSettings
+from broker.settings import AccessSettings, BrokerSettings, LdapSettings, OidcSettings
 from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument
 from magnetar.ids import BookieId, BrokerId
@@ -99,13 +99,23 @@ class Broker:
     access: AccessSettings = AccessSettings()  # noqa: RUF009
 
 
-def access_settings(
-    mode: AccessControlMode, token_key: str, token_algorithm: str, token_audience: str,
-    token_issuer: str, superusers: Iterable[str],
-) -> AccessSettings:
-    """Who may do what, as the command line has it."""
+def access_settings(options: Mapping[str, Any]) -> AccessSettings:
+    """From the values of `magnetar.cli.access_options`."""
+    def repeated(name: str) -> tuple[str, ...]:
+        return tuple(options[name] or ())
+
     return AccessSettings(
-        mode, token_key, token_algorithm, token_audience, token_issuer, tuple(superusers))
+        AccessControlMode(options["access_control"]), options["token_key"],
+        options["token_algorithm"], options["token_audience"], options["token_issuer"],
+        repeated("superuser"), options["certificate_role"], options["users_file"],
+        repeated("authentication_provider"),
+        OidcSettings(
+            repeated("oidc_issuer"), options["oidc_audience"], options["oidc_jwks_url"],
+            options["oidc_role_claim"], options["oidc_groups_claim"]),
+        LdapSettings(
+            repeated("ldap_url"), options["ldap_base"], options["ldap_user_attribute"],
+            options["ldap_bind_dn"], options["ldap_bind_password_file"],
+            repeated("ldap_group_role"), options["ldap_trust_certs"]))
 
 
 def _folder(path: Path) -> Path:

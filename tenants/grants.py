@@ -1,11 +1,12 @@
-"""Who may administer a tenant and use its namespaces, as the metadata have it now."""
+"""Administrators, grants and revoked tokens, as the metadata have it now."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from magnetar.errors import NotFound
+from metadata.revoked_tokens import RevokedTokenRepository
 from metadata.store import MetadataStore
 from metadata.tenants import Grant, NamespaceRepository, TenantRepository
 from tenants.kept_records import KeptRecords
@@ -20,8 +21,17 @@ class GrantBook:
     def __init__(self, store: MetadataStore) -> None:
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
+        self._tokens = RevokedTokenRepository(store)
+        self._revoked: KeptRecords[Mapping[str, int]] = KeptRecords(1)
         self._administrators: KeptRecords[tuple[str, ...]] = KeptRecords(MAX_KEPT)
         self._grants: KeptRecords[tuple[Grant, ...]] = KeptRecords(MAX_KEPT)
+
+    async def is_revoked(self, token_id: str) -> bool:
+        """Raises as `administrators`."""
+        async def read() -> Mapping[str, int]:
+            return (await self._tokens.get())[0].tokens
+
+        return token_id in await self._revoked.get("", read, self._tokens.watch)
 
     async def administrators(self, tenant: str) -> tuple[str, ...]:
         """Their roles. Raises what the metadata store raises when it does not answer."""
@@ -48,10 +58,12 @@ class GrantBook:
 
     def on_change(self, callback: Callable[[], None]) -> None:
         """Call back after something that was answered changed, or may have."""
-        self._administrators.on_change(callback)
-        self._grants.on_change(callback)
+        for records in (self._revoked, self._administrators, self._grants):
+            records.on_change(callback)
+            records.on_dropped = callback
 
     def stop(self) -> None:
         """End every watch."""
         self._administrators.stop()
         self._grants.stop()
+        self._revoked.stop()

@@ -35,6 +35,8 @@ class KeptRecords(Generic[Value]):
         self._kept: OrderedDict[str, _Kept[Value]] = OrderedDict()
         self._callbacks: dict[int, Callable[[], None]] = {}
         self._next_callback = 0
+        self.on_dropped: Callable[[], None] = lambda: None
+        """Called when a record loses its watch, so that its next change would go unnoticed."""
 
     def __len__(self) -> int:
         return len(self._kept)
@@ -95,3 +97,4 @@ class KeptRecords(Generic[Value]):
         cancel = self._kept.pop(name).cancel
         if cancel is not None:
             cancel()
+        self.on_dropped()

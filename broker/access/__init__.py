@@ -1,7 +1,7 @@
 """Who asks, and whether they may.
 
-    credentials ─▶ Principal ─▶ AccessControl.check(principal, operation, resource)
+    credentials ─▶ providers ─▶ Principal ─▶ AccessControl.check(principal, operation, resource)
 
-`rules` says what each operation needs. Doors find out who asks; `Broker.permit` is the one place
-that decides, whatever protocol the request came by. Off by default.
+Doors only pass on the credentials. `authenticator` asks the `providers` whose they are, `rules`
+says what each operation needs, and `Broker.permit` is the one place that decides. Off by default.
 """

@@ -1,10 +1,10 @@
-"""What was allowed and goes on: judged again when a token ends, and when grants change."""
+"""What was allowed and goes on: judged again when credentials end or grants change."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from broker.access.control import AccessControl
@@ -16,6 +16,8 @@ from magnetar.runtime.clock import Clock
 AGAIN_S: Final = 1.0
 AT_ONCE: Final = 500
 """Judged before others get their turn."""
+CHECKS_AT_ONCE: Final = 8
+"""Credentials checked again at a time, which leaves providers room for new clients."""
 
 Result = TypeVar("Result")
 
@@ -101,6 +103,20 @@ class Admissions:
         while True:
             await self._clock.sleep(AGAIN_S)
             await self.judge()
+
+    async def reauthenticate(self, interval_s: float) -> None:
+        """For ever. A task of its own, so that a slow provider delays no revocation."""
+        while True:
+            await self._clock.sleep(interval_s)
+            waiting = iter([*self._open])
+            await asyncio.gather(*(self._end_changed(waiting) for _ in range(CHECKS_AT_ONCE)))
+
+    async def _end_changed(self, admissions: Iterator[_Admission]) -> None:
+        for one in admissions:
+            if await self._access.has_changed(one.principal) and not one.session.closed:
+                one.session.end(ConnectionFailed(
+                    f"the credentials or roles of {one.principal.role} changed; connect again"))
+            await asyncio.sleep(0)
 
     async def judge(self) -> None:
         """End what is no longer allowed."""

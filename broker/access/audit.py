@@ -6,10 +6,19 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Final
 
 from broker.conversation import Principal
 
+SHOWN_CHARACTERS: Final = 600
+
 _log = logging.getLogger("audit")
+
+
+def printable(value: object) -> str:
+    """Clients choose names, which must neither forge a line of the log nor fill it."""
+    text = str(value)[:SHOWN_CHARACTERS]
+    return text if text.isprintable() else repr(text)[:SHOWN_CHARACTERS]
 
 
 @contextmanager
@@ -24,4 +33,4 @@ def audited(principal: Principal, what: str) -> Iterator[None]:
         raise
     finally:
         if not principal.via:
-            _log.info("%s by %s: %s", what, principal, result)
+            _log.info("%s by %s: %s", printable(what), printable(principal), printable(result))

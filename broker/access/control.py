@@ -2,34 +2,22 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Collection
-from typing import Final, Protocol
+from typing import TYPE_CHECKING
 
+from broker.access.authenticator import Authenticator, credentials_of
+from broker.access.refusals import Refusals
 from broker.access.rules import RULES, Need, Resource
 from broker.conversation import ITSELF, NotPermitted, Principal
 from magnetar.enums import AccessControlMode
-from magnetar.errors import MagnetarError, Unauthorized
+from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
+from magnetar.identity import token_id
 from magnetar.runtime.clock import Clock, SystemClock
-from magnetar.runtime.recent import Recent
 from metadata.tenants import Grant
 from tenants.grants import GrantBook
 
-QUIET_S: Final = 60.0
-MAX_KNOWN: Final = 10_000
-"""Warnings of the mode LOG that are remembered, so that each comes once a minute."""
-
-_log = logging.getLogger("audit")
-
-
-class Credentials(Protocol):
-    """What requests bring along, as HTTP and gRPC have it in the header `authorization`."""
-
-    def principal(self, peer: str, header: str) -> Principal:
-        """Never raises; what is wrong with them is in `Principal.problem`."""
-
-    def passed_on(self, principal: Principal) -> str:
-        """The header under which another broker believes that it is for this principal."""
+if TYPE_CHECKING:  # without access control, PyJWT is not imported
+    from broker.access.broker_tokens import BrokerTokens
 
 
 class AccessControl:
@@ -37,30 +25,56 @@ class AccessControl:
 
     def __init__(
         self, mode: AccessControlMode = AccessControlMode.OFF, superusers: Collection[str] = (),
-        credentials: Credentials | None = None, book: GrantBook | None = None,
-        clock: Clock | None = None,
+        authenticator: Authenticator | None = None, book: GrantBook | None = None,
+        clock: Clock | None = None, brokers: BrokerTokens | None = None,
     ) -> None:
         self._mode = mode
+        self._enforced = mode is AccessControlMode.ENFORCE
         self._superusers = frozenset(superusers)
-        self._credentials = credentials
+        self._authenticator = authenticator
+        self._brokers = brokers
         self._book = book
         self._clock = clock or SystemClock()
-        self._warned = Recent(self._clock, QUIET_S, MAX_KNOWN)
+        self.refusals = Refusals(self._clock)
 
     @property
     def on(self) -> bool:
         """Whether anybody is judged."""
         return self._mode is not AccessControlMode.OFF
 
-    def principal(self, peer: str, header: str) -> Principal:
-        """Who sent a request from `peer` with this header `authorization`, which may be empty."""
-        if self._credentials is None:
+    async def principal(self, peer: str, header: str, certificate: bytes = b"") -> Principal:
+        """Who sent a request with this `authorization` header and client certificate. What is
+        wrong with them is in `Principal.problem`. Raises ConnectionFailed if a provider is down."""
+        if self._authenticator is None or self._brokers is None:
             return Principal(peer)
-        return self._credentials.principal(peer, header)
+        try:
+            if vouched := self._brokers.principal(peer, header):
+                return vouched
+            credentials = credentials_of(header, certificate)
+            found = await self._authenticator.identify(credentials)
+        except (Unauthorized, ConnectionFailed) as error:
+            if self._enforced and isinstance(error, ConnectionFailed):
+                raise
+            return Principal(peer, problem=str(error))
+        return Principal(
+            peer, found.role, None if found.ends_s is None else found.ends_s * 1000,
+            groups=tuple(found.groups), token_id=credentials.token and token_id(credentials.token),
+            credentials=credentials)
+
+    async def has_changed(self, principal: Principal) -> bool:
+        """Whether its credentials are now refused, or give other roles. While a provider is down
+        they count as unchanged, so that its outage ends no stream."""
+        if not self._enforced or self._authenticator is None or principal.credentials is None:
+            return False
+        try:
+            found = await self._authenticator.identify(principal.credentials)
+        except MagnetarError as error:
+            return isinstance(error, Unauthorized)
+        return {found.role, *found.groups} != {*principal.roles}
 
     def passed_on(self, principal: Principal = ITSELF) -> str:
         """The header for another broker that is asked on behalf of `principal`; empty: none."""
-        return "" if self._credentials is None else self._credentials.passed_on(principal)
+        return "" if self._brokers is None else self._brokers.header(principal)
 
     def on_change(self, callback: Callable[[], None]) -> None:
         """Call back when a decision may have become another."""
@@ -68,7 +82,9 @@ class AccessControl:
             self._book.on_change(callback)
 
     def stop(self) -> None:
-        """End the watches over grants."""
+        """End the watches over grants, and the checks in progress."""
+        if self._authenticator is not None:
+            self._authenticator.stop()
         if self._book is not None:
             self._book.stop()
 
@@ -79,19 +95,13 @@ class AccessControl:
         try:
             refusal = await self._refusal(principal, operation, resource)
         except MagnetarError:  # a permission cannot be read
-            if self._mode is AccessControlMode.ENFORCE:
+            if self._enforced:
                 raise
             return
-        if refusal is None:
-            return
-        if self._mode is AccessControlMode.ENFORCE:
-            _log.warning("%s on %s by %s: refused: %s", operation, resource, principal, refusal)
-            raise refusal
-        case = f"{operation} {resource} {principal.role} {_host(principal.peer)}"
-        if case not in self._warned:
-            self._warned.add(case)
-            _log.warning(
-                "%s on %s by %s: would be refused: %s", operation, resource, principal, refusal)
+        if refusal is not None:
+            self.refusals.add(principal, operation, resource, str(refusal), self._enforced)
+            if self._enforced:
+                raise refusal
 
     async def _refusal(
         self, principal: Principal, operation: str, resource: Resource
@@ -102,16 +112,18 @@ class AccessControl:
         if principal.problem:
             return Unauthorized(principal.problem)
         if principal.ends_ms is not None and principal.ends_ms <= self._clock.wall_ms():
-            return Unauthorized("the token has expired; get a new one")
-        role = principal.role
-        if need is Need.ROLE or role in self._superusers:
+            return Unauthorized("the token or certificate has expired; get a new one")
+        assert self._book is not None
+        if principal.token_id and await self._book.is_revoked(principal.token_id):
+            return Unauthorized("the token was revoked; get a new one")
+        role, roles = principal.role, {*principal.roles}
+        if need is Need.ROLE or roles & self._superusers:
             return None
         if need is Need.CLUSTER or not resource.tenant:
             return NotPermitted(
                 f"role {role!r} may not do {operation} on {resource}, which is for superusers;"
                 " --superuser names them at the brokers")
-        assert self._book is not None
-        if role in await self._book.administrators(resource.tenant):
+        if roles.intersection(await self._book.administrators(resource.tenant)):
             return None
         if need is Need.TENANT:
             return NotPermitted(
@@ -119,18 +131,13 @@ class AccessControl:
                 f" of the tenant; one of them, or a superuser, makes it one: magnetar admin"
                 f" permissions grant {role} admin --tenant {resource.tenant}")
         grants = await self._book.of_namespace(resource.tenant, resource.namespace)
-        if any(_allows(one, role, need, resource) for one in grants):
+        if any(one.role in roles and _allows(one, need, resource) for one in grants):
             return None
         return NotPermitted(_missing(role, need, resource))
 
 
-def _host(peer: str) -> str:
-    """gRPC says `ipv4:HOST:PORT`, with another port for each connection; HTTP says the host."""
-    return peer.rpartition(":")[0] if peer.startswith("ip") else peer
-
-
-def _allows(grant: Grant, role: str, need: Need, resource: Resource) -> bool:
-    if grant.role != role or grant.topic not in ("", resource.topic):
+def _allows(grant: Grant, need: Need, resource: Resource) -> bool:
+    if grant.topic not in ("", resource.topic):
         return False
     if need is Need.USE:
         return True

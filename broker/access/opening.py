@@ -1,13 +1,18 @@
-"""Access control as an operator set it."""
+"""Access control as an operator set it. A provider's libraries are imported only if it is used."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
+from broker.access.authenticator import Authenticator
 from broker.access.control import AccessControl
 from broker.settings import AccessSettings
 from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument
+from magnetar.identity import Provider
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.network import Address, is_loopback
 from metadata.store import MetadataStore
 from tenants.grants import GrantBook
 
@@ -16,20 +21,56 @@ def access_control(
     settings: AccessSettings, store: MetadataStore, cluster_key: bytes, broker_id: BrokerId,
     clock: Clock,
 ) -> AccessControl:
-    """Raises InvalidArgument for a key that cannot be used."""
+    """Raises InvalidArgument for settings or files that cannot be used."""
     if settings.mode is AccessControlMode.OFF:
         return AccessControl()
-    if not settings.token_key:
-        raise InvalidArgument(
-            f"--access-control {settings.mode} needs --token-key, the key that checks tokens;"
-            " `magnetar token create-key FILE` makes one")
-    # Without access control no broker needs these libraries.
-    from broker.access.tokens import TokenCredentials
-    from magnetar.tokens import Key, Verifier
+    from broker.access.broker_tokens import BrokerTokens
 
-    verifier = Verifier(
-        Key.read(settings.token_key, settings.token_algorithm), settings.token_audience,
-        settings.token_issuer)
+    providers = dict(providers_of(settings, clock))
+    if not providers:
+        raise InvalidArgument(
+            f"--access-control {settings.mode} needs --token-key (`magnetar token create-key FILE`"
+            " makes one), --oidc-issuer, --certificate-role, --users-file, --ldap-url or"
+            " --authentication-provider")
     return AccessControl(
-        settings.mode, settings.superusers,
-        TokenCredentials(verifier, cluster_key, broker_id, clock), GrantBook(store), clock)
+        settings.mode, settings.superusers, Authenticator(providers, settings.limits, clock),
+        GrantBook(store), clock, BrokerTokens(cluster_key, broker_id, clock))
+
+
+def providers_of(settings: AccessSettings, clock: Clock) -> Iterator[tuple[str, Provider]]:
+    """In the order in which they are asked, each with what it accepts."""
+    for text in settings.plugins:
+        from broker.access.providers.plugins import load_provider
+
+        name, _, argument = text.partition("=")
+        yield f"credentials of {name}", load_provider(name, argument)
+    for issuer in settings.oidc.issuers:
+        from broker.access.providers.oidc import OidcProvider
+
+        yield f"tokens of {issuer}", OidcProvider(issuer, settings.oidc, settings.limits, clock)
+    if settings.token_key:
+        from broker.access.providers.token_keys import TokenKeysProvider
+
+        yield "tokens of `magnetar token create`", TokenKeysProvider(settings)
+    if settings.certificate_role:
+        from broker.access.providers.certificates import CertificateProvider
+
+        yield "client certificates", CertificateProvider(settings.certificate_role)
+    if settings.users_file:
+        from broker.access.providers.users_file import UsersFileProvider
+
+        yield "passwords", UsersFileProvider(settings.users_file, settings.limits)
+    if settings.ldap.urls:
+        from broker.access.providers.ldap import LdapProvider
+
+        yield "LDAP passwords", LdapProvider(settings.ldap, settings.limits)
+
+
+def exposure_warning(mode: AccessControlMode, *listening: Address | None) -> str:
+    """What to tell operators of a process that other machines can use unchecked; else empty."""
+    hosts = {one.host for one in listening if one is not None and not is_loopback(one.host)}
+    if mode is AccessControlMode.ENFORCE or not hosts:
+        return ""
+    return (
+        f"NO AUTHENTICATION is enforced on {', '.join(sorted(hosts))}: anybody who can connect may"
+        " read, change and delete everything; use --access-control enforce")

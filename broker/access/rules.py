@@ -32,6 +32,8 @@ RULES: Final[Mapping[str, Need]] = {
     "cluster.get": Need.ROLE,
     "cluster.metrics": Need.ROLE,
     "cluster.state": Need.CLUSTER,
+    "access.list": Need.CLUSTER,
+    "access.revoke": Need.CLUSTER,
     "tenants.list": Need.CLUSTER,
     "tenants.get": Need.TENANT,
     "tenants.create": Need.CLUSTER,

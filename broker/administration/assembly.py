@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from broker.administration.access import AccessAdministration
 from broker.administration.admission import Admission
 from broker.administration.catalog import AdministeredCatalog
 from broker.administration.local import LocalAdministration
 from broker.administration.routed import RoutedAdministration
-from broker.administration.routing import OwnerAdministration, Routing
+from broker.administration.routing import Routing
 from broker.administration.unclaimed import UnclaimedAdministration
 from broker.broker import Broker
+from magnetar.admin.admin import Admin
 from magnetar.runtime.clock import Clock
 from metadata.store import MetadataStore
 from tenants.administration import TenantAdministration
@@ -29,6 +31,7 @@ class Administration(NamedTuple):
     here: LocalAdministration
     tenants: TenantAdministration
     permissions: PermissionAdministration
+    access: AccessAdministration
     policies: PolicyView
     members: ClusterMembers
     unclaimed: UnclaimedAdministration
@@ -38,7 +41,7 @@ class Administration(NamedTuple):
 
 def administration_of(
     broker: Broker, store: MetadataStore, clock: Clock,
-    peer: Callable[[str], OwnerAdministration], defaults: TopicPolicies | None = None,
+    peer: Callable[[str], Admin], defaults: TopicPolicies | None = None,
 ) -> Administration:
     """`peer` is another broker's administration, by its address; `defaults` are the policies where
     nothing is stored."""
@@ -49,7 +52,7 @@ def administration_of(
     broker.rounds.finish_partitioned = topics.topics.finish_deletion
     return Administration(
         topics, here, TenantAdministration(store, defaults=defaults),
-        PermissionAdministration(store),
+        PermissionAdministration(store), AccessAdministration(broker, store, peer),
         PolicyView(store, defaults=defaults), ClusterMembers(store),
         UnclaimedAdministration(store, broker.ledgers, broker.catalog, broker.resolver),
         Admission(broker.settings.limits.administration.calls), clock,

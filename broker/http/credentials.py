@@ -8,10 +8,10 @@ from typing import Any, Final
 from aiohttp import web
 
 from broker.access.control import AccessControl
-from broker.access.rules import Resource
+from broker.access.rules import RULES, Need, Resource
 from broker.broker import Broker
 from broker.conversation import NotPermitted, Principal
-from magnetar.errors import Unauthorized
+from magnetar.errors import MagnetarError, Unauthorized
 
 OPERATIONS: Final = {
     "/healthz": "cluster.health",
@@ -28,9 +28,12 @@ REST: Final = ("/admin/", "/lookup/")
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-def principal_of(access: AccessControl, request: web.Request) -> Principal:
-    """Who sent it."""
-    return access.principal(request.remote or "", request.headers.get("Authorization", ""))
+async def principal_of(access: AccessControl, request: web.Request) -> Principal:
+    """Who sent it. Raises ConnectionFailed if that cannot be found out now."""
+    tls = request.get_extra_info("ssl_object")
+    return await access.principal(
+        request.remote or "", request.headers.get("Authorization", ""),
+        (tls and tls.getpeercert(binary_form=True)) or b"")
 
 
 def judge_pages(broker: Callable[[], Broker | None]) -> Any:
@@ -43,11 +46,15 @@ def judge_pages(broker: Callable[[], Broker | None]) -> Any:
         if not page or page.startswith(REST) or asked is None:
             return await handler(request)
         operation = OPERATIONS.get(page, page)
+        if RULES.get(operation) is Need.NOTHING:  # must not depend on a provider
+            return await handler(request)
         try:
-            await asked.permit(principal_of(asked.access, request), operation, Resource())
+            await asked.permit(await principal_of(asked.access, request), operation, Resource())
         except Unauthorized as error:
             status = 403 if isinstance(error, NotPermitted) else 401
             return web.Response(text=f"{error}\n", status=status)
+        except MagnetarError as error:
+            return web.Response(text=f"{error}\n", status=503)
         return await handler(request)
 
     return judge

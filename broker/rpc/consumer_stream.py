@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from broker.broker import Broker
-from broker.conversation import ConsumerEvent, Delivery, HeldUp, InitialPosition
+from broker.conversation import ConsumerEvent, Delivery, HeldUp, InitialPosition, Principal
 from broker.dispatch.consumer_session import ConsumerSession
-from broker.rpc.credentials import principal_of
 from broker.rpc.stream_codec import (
     consume_request,
     deliveries_frame,
@@ -29,9 +28,9 @@ MAX_PERMITS = 1 << 31
 class ConsumerStream:
     """One stream; it ends with an error frame, a `closed` frame, or the client's leaving."""
 
-    def __init__(self, broker: Broker, context: Context) -> None:
+    def __init__(self, broker: Broker, principal: Principal, context: Context) -> None:
         self._broker = broker
-        self._principal = principal_of(broker.access, context)
+        self._principal = principal
         low_bytes = broker.settings.limits.consumer_backlog_bytes // 2
         self._writer = StreamWriter(context, self._drained, low_bytes)
         self._session: ConsumerSession | None = None

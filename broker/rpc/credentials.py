@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 from typing import Final
 
 from broker.access.control import AccessControl
@@ -13,14 +14,16 @@ AUTHORIZATION: Final = "authorization"
 Metadata = tuple[tuple[str, str], ...] | None
 
 
-def principal_of(access: AccessControl, context: Context) -> Principal:
-    """Who makes this call."""
-    header = ""
-    if access.on:
-        for name, value in context.invocation_metadata() or ():
-            if name == AUTHORIZATION and isinstance(value, str):
-                header = value
-    return access.principal(context.peer(), header)
+async def principal_of(access: AccessControl, context: Context) -> Principal:
+    """Who makes this call. Raises ConnectionFailed if that cannot be found out now."""
+    if not access.on:
+        return Principal(context.peer())
+    for name, value in context.invocation_metadata() or ():
+        if name == AUTHORIZATION and isinstance(value, str):
+            return await access.principal(context.peer(), value)
+    pem = b"".join(context.auth_context().get("x509_pem_cert", ()))
+    return await access.principal(
+        context.peer(), "", pem and ssl.PEM_cert_to_DER_cert(pem.decode()))
 
 
 def passed_on(access: AccessControl, principal: Principal) -> Metadata:

@@ -6,9 +6,8 @@ import asyncio
 from collections.abc import AsyncIterator
 
 from broker.broker import Broker
-from broker.conversation import Receipt
+from broker.conversation import Principal, Receipt
 from broker.publishing.producer_session import ProducerSession
-from broker.rpc.credentials import principal_of
 from broker.rpc.stream_codec import (
     access_of,
     error_of,
@@ -27,9 +26,9 @@ MAX_RECEIPTS_WAITING = 10_000
 class ProducerStream:
     """One stream; it ends with an error frame, a `closed` frame, or the client's leaving."""
 
-    def __init__(self, broker: Broker, context: Context) -> None:
+    def __init__(self, broker: Broker, principal: Principal, context: Context) -> None:
         self._broker = broker
-        self._principal = principal_of(broker.access, context)
+        self._principal = principal
         self._writer = StreamWriter(context)
         self._receipts: list[Receipt] = []
         self._session: ProducerSession | None = None

@@ -43,7 +43,7 @@ class PullService:
             opening = request.consumer
             if opening.relay:
                 owner = await self._broker.owner_address(
-                    principal_of(self._broker.access, context), opening.topic)
+                    await principal_of(self._broker.access, context), opening.topic)
                 opening.relay = False
                 if owner is not None:
                     return await self._relay.call(
@@ -60,7 +60,7 @@ class PullService:
             request.max_messages, request.max_bytes, request.wait_ms / 1000,
             request.lease_ms / 1000)
         answer = await self._broker.receive(
-            principal_of(self._broker.access, context), opening, asked)
+            await principal_of(self._broker.access, context), opening, asked)
         if context.cancelled():
             answer.unanswered()
         return pb.ReceiveReply(
@@ -74,13 +74,14 @@ class PullService:
             request = _parsed(pb.SettleRequest, frame)
             if request.relay:
                 owner = await self._broker.owner_address(
-                    principal_of(self._broker.access, context), request.topic)
+                    await principal_of(self._broker.access, context), request.topic)
                 request.relay = False
                 if owner is not None:
                     return await self._relay.call(
                         owner, "Settle", request.SerializeToString(), RELAY_SLACK_S, context)
             await self._broker.settle(
-                principal_of(self._broker.access, context), request.topic, _settlement(request))
+                await principal_of(self._broker.access, context), request.topic,
+                _settlement(request))
         except Exception as error:
             _note(error)
             return pb.SettleReply(error=error_of(error)).SerializeToString()

@@ -35,13 +35,13 @@ class RedriveService:
         """See RedriveRequest. Ends with a reply that says `done`, or with an error."""
         try:
             request = _parsed(frame)
-            owner = None
+            principal, owner = await principal_of(self._broker.access, context), None
             if request.relay:
-                owner = await self._broker.owner_address(
-                    principal_of(self._broker.access, context), request.topic)
+                owner = await self._broker.owner_address(principal, request.topic)
                 request.relay = False
             if owner is not None:
-                await self._relay.stream(owner, "Redrive", request.SerializeToString(), context)
+                await self._broker.while_authenticated(principal, self._relay.stream(
+                    owner, "Redrive", request.SerializeToString(), context))
             else:
                 await self._run(request, context)
         except Exception as error:
@@ -60,7 +60,7 @@ class RedriveService:
 
         working = asyncio.get_running_loop().create_task(
             self._broker.redrive(
-                principal_of(self._broker.access, context), _request_of(request), told),
+                await principal_of(self._broker.access, context), _request_of(request), told),
             name="redrive")
         working.add_done_callback(lambda _task: news.set())
         keeping_alive = asyncio.ensure_future(

@@ -41,7 +41,7 @@ class Relay:
         Raises ConnectionFailed when the owner cannot be reached or is lost."""
         async with self._channel(owner) as channel:
             call: Any = channel.stream_stream(f"/{SERVICE}/{method}")(
-                metadata=self._metadata(context))
+                metadata=await self._metadata(context))
             await call.write(first)
             forth = asyncio.ensure_future(_forth(call, frames))
             try:
@@ -58,7 +58,7 @@ class Relay:
         """Pass one request on, and all its answers back; raises ConnectionFailed as `run`."""
         async with self._channel(owner) as channel:
             begin: Any = channel.unary_stream(f"/{SERVICE}/{method}")
-            call = begin(request, metadata=self._metadata(context))
+            call = begin(request, metadata=await self._metadata(context))
             try:
                 while (frame := await call.read()) is not grpc.aio.EOF:
                     await context.write(frame)
@@ -83,8 +83,8 @@ class Relay:
         finally:
             self.streams -= 1
 
-    def _metadata(self, context: Context) -> Metadata:
-        return passed_on(self._access, principal_of(self._access, context))
+    async def _metadata(self, context: Context) -> Metadata:
+        return passed_on(self._access, await principal_of(self._access, context))
 
     async def call(
         self, owner: Address, method: str, request: bytes, timeout_s: float, context: Context
@@ -93,7 +93,7 @@ class Relay:
         async with self._channel(owner) as channel:
             call: Any = channel.unary_unary(f"/{SERVICE}/{method}")
             reply: bytes = await call(
-                request, timeout=timeout_s, metadata=self._metadata(context))
+                request, timeout=timeout_s, metadata=await self._metadata(context))
             return reply
 
 

@@ -15,7 +15,7 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from broker.broker import Broker
-from broker.conversation import LookupResult, NotServing
+from broker.conversation import LookupResult, NotServing, Principal
 from broker.rpc.consumer_stream import ConsumerStream
 from broker.rpc.credentials import principal_of
 from broker.rpc.peer_channels import OpenChannel, plain_channel
@@ -45,7 +45,7 @@ class _Conversation:
     method: str
     party: str
     request: Callable[[bytes], Any]
-    stream: Callable[[Broker, Context], Any]
+    stream: Callable[[Broker, Principal, Context], Any]
     reply: Callable[..., Any]
 
 
@@ -106,7 +106,7 @@ class BrokerService:
             except DecodeError as error:
                 raise InvalidFrame(f"invalid LookupRequest: {error}") from error
             found = await self._broker.lookup(
-                principal_of(self._broker.access, context), request.topic,
+                await principal_of(self._broker.access, context), request.topic,
                 self._registered(request.unreachable_address),
                 must_exist=request.must_exist,
             )
@@ -155,16 +155,15 @@ class BrokerService:
             if not request.HasField("open"):
                 raise InvalidFrame(f"the first frame of a stream must open the {kind.party}")
             opening, owner = request.open, None
+            principal = await principal_of(self._broker.access, context)
             if opening.relay:
-                owner = await self._broker.owner_address(
-                    principal_of(self._broker.access, context), opening.topic)
+                owner = await self._broker.owner_address(principal, opening.topic)
                 opening.relay = False
             if owner is not None:
-                await self.relay.run(
-                    owner, kind.method, request.SerializeToString(), frames, context
-                )
+                await self._broker.while_authenticated(principal, self.relay.run(
+                    owner, kind.method, request.SerializeToString(), frames, context))
             else:
-                await kind.stream(self._broker, context).run(opening, frames)
+                await kind.stream(self._broker, principal, context).run(opening, frames)
         except Exception as error:
             if not isinstance(error, MagnetarError):
                 _log.exception("the stream of a %s failed", kind.party)

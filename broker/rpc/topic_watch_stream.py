@@ -33,7 +33,8 @@ class TopicWatchStream:
         except DecodeError as error:
             raise InvalidFrame(f"invalid WatchTopicsRequest: {error}") from error
         cancel = await self._broker.watch_topics(
-            principal_of(self._broker.access, self._context), request.namespace, request.pattern,
+            await principal_of(self._broker.access, self._context),
+            request.namespace, request.pattern,
             request.topics, self._told, self._ended,
         )
         interval_ms = keep_alive_interval_ms(request.keep_alive_ms)

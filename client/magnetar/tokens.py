@@ -8,16 +8,23 @@ the servers.
 from __future__ import annotations
 
 import os
+import re
+from base64 import b64decode
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
 import jwt
+from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from magnetar.errors import InvalidArgument, Unauthorized
+from magnetar.identity import Identity
+from magnetar.runtime.small_files import decoded
 
 LEAST_SECRET_BYTES: Final = 32
 SECRET_ALGORITHMS: Final = ("HS256", "HS384", "HS512")
@@ -27,8 +34,15 @@ EDWARDS: Final = "EdDSA"
 ALGORITHMS: Final = (*SECRET_ALGORITHMS, *RSA_ALGORITHMS, *CURVES.values(), EDWARDS)
 MAX_TOKEN_CHARACTERS: Final = 8_192
 
-_PEM: Final = b"-----BEGIN "
-_ROLE: Final = "sub"
+_NO_SECRET: Final = re.compile(rb'BEGIN |"kty"|^(ssh-|ecdsa-sha2-|data:)')
+_LOADERS: Final[tuple[Callable[[bytes], Any], ...]] = (
+    serialization.load_pem_public_key,
+    serialization.load_der_public_key,
+    lambda content: serialization.load_pem_private_key(content, None),
+    lambda content: serialization.load_der_private_key(content, None),
+    lambda content: x509.load_pem_x509_certificate(content).public_key(),
+    lambda content: x509.load_der_x509_certificate(content).public_key(),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,22 +58,26 @@ class Key:
         """From a file, or with `env:NAME` from a variable. `algorithm` chooses among those that the
         key is for. Raises InvalidArgument, never with the key."""
         content = _content(where)
-        if not content.startswith(_PEM):
-            if len(content) < LEAST_SECRET_BYTES:
-                raise InvalidArgument(
-                    f"{where} has {len(content)} bytes, too few for a secret: {LEAST_SECRET_BYTES}"
-                    " or more; `magnetar token create-key FILE` makes one")
-            return cls(_chosen(algorithm, SECRET_ALGORITHMS, f"{where} is a secret"), content)
-        try:
-            private = b"PRIVATE KEY" in content.split(b"\n", 1)[0]
-            material: Any = (
-                serialization.load_pem_private_key(content, None) if private
-                else serialization.load_pem_public_key(content))
-        except (ValueError, TypeError, UnsupportedAlgorithm):
+        if (material := _key_pair_part(content, where)) is not None:
+            algorithm = _chosen(algorithm, *_algorithms_of(material, where))
+            return cls(algorithm, material, hasattr(material, "sign"))
+        if len(content) < LEAST_SECRET_BYTES:
             raise InvalidArgument(
-                f"{where} is no key that can be read: it must be in PEM, without a password"
-            ) from None
-        return cls(_chosen(algorithm, *_algorithms_of(material, where)), material, private)
+                f"{where} has {len(content)} bytes, too few for a secret: {LEAST_SECRET_BYTES}"
+                " or more; `magnetar token create-key FILE` makes one")
+        return cls(_chosen(algorithm, SECRET_ALGORITHMS, f"{where} is a secret"), content)
+
+    @classmethod
+    def from_jwk(cls, fields: object) -> Key | None:
+        """None unless it is a public key for signatures, of a kind that `read` takes too."""
+        if not isinstance(fields, dict) or fields.get("use", "sig") != "sig" or "d" in fields:
+            return None
+        try:
+            found = jwt.PyJWK(fields)
+            algorithm = _chosen(found.algorithm_name, *_algorithms_of(found.key, "the key"))
+        except (jwt.PyJWTError, InvalidArgument, NotImplementedError):
+            return None
+        return cls(algorithm, found.key, private=False)
 
     def sign(self, claims: dict[str, Any]) -> str:
         """Raises InvalidArgument for a public key."""
@@ -76,37 +94,49 @@ class Key:
         return self.material
 
 
-@dataclass(frozen=True, slots=True)
-class Identity:
-    """Who a token is for, and until when in seconds since 1970, if it ends."""
-
-    role: str
-    ends_s: float | None = None
+class WrongKey(Unauthorized):
+    """None of the keys has signed the token."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verifier:
     """Checks tokens. `audience` and `issuer` must be in them, if they are given."""
 
-    key: Key
     audience: str = ""
     issuer: str = ""
+    role_claim: str = "sub"
+    groups_claim: str = ""
+    must_expire: bool = False
 
-    def identity(self, token: str) -> Identity:
+    def identity(self, token: str, keys: Sequence[Key]) -> Identity:
         """Raises Unauthorized with what to do, never with the token."""
         if len(token) > MAX_TOKEN_CHARACTERS:
             raise Unauthorized(f"the token is above {MAX_TOKEN_CHARACTERS} characters")
         try:
-            claims = jwt.decode(
-                token, self.key.checking, algorithms=[self.key.algorithm],
-                audience=self.audience or None, issuer=self.issuer or None,
-                options={"require": [_ROLE], "verify_iat": False})
+            claims = self._claims(token, keys)
         except jwt.InvalidTokenError as error:
             raise Unauthorized(self._problem(error)) from None
-        role = claims[_ROLE]
-        if not role:
-            raise Unauthorized("the token names no role: its claim `sub` is empty")
-        return Identity(role, claims.get("exp"))
+        if not (roles := _names(claims, self.role_claim)):
+            raise Unauthorized(
+                f"the token names no role: it has no claim `{self.role_claim}`, or an empty one")
+        return Identity(
+            roles[0], float(claims["exp"]) if "exp" in claims else None,
+            (*roles[1:], *(_names(claims, self.groups_claim) if self.groups_claim else ())))
+
+    def _claims(self, token: str, keys: Sequence[Key]) -> dict[str, Any]:
+        algorithm = jwt.get_unverified_header(token).get("alg")
+        if not (fitting := [key for key in keys if key.algorithm == algorithm]):
+            accepted = " or ".join(sorted({key.algorithm for key in keys}))
+            raise WrongKey(f"the token is not signed with {accepted}; get one that is")
+        for key in fitting:
+            with suppress(jwt.InvalidSignatureError):
+                return jwt.decode(
+                    token, key.checking, algorithms=[key.algorithm],
+                    audience=self.audience or None, issuer=self.issuer or None,
+                    options={"require": ["exp"] if self.must_expire else [], "verify_iat": False})
+        raise WrongKey(
+            "the token was changed, or signed with another key than this cluster accepts; get a"
+            " new one")
 
     def _problem(self, error: jwt.InvalidTokenError) -> str:
         match error:
@@ -114,12 +144,6 @@ class Verifier:
                 return "the token has expired; get a new one"
             case jwt.ImmatureSignatureError():
                 return "the token is not valid yet; wait, or compare the clocks of both machines"
-            case jwt.InvalidAlgorithmError():
-                return (f"the token is not signed with {self.key.algorithm}, the only algorithm"
-                        " accepted here; get one that is")
-            case jwt.InvalidSignatureError():
-                return ("the token was changed, or signed with another key than this cluster's; get"
-                        " one from whoever has its key")
             case jwt.InvalidIssuerError():
                 return f"the token is not from the issuer {self.issuer!r}; get one that is"
             case jwt.InvalidAudienceError():
@@ -132,6 +156,15 @@ class Verifier:
         return "this is no JSON Web Token; `magnetar token create` makes one"
 
 
+def _names(claims: dict[str, Any], path: str) -> list[str]:
+    """A claim that is a name or a list of names. Dots lead into nested objects."""
+    found: Any = claims
+    for part in [path] if path in claims else path.split("."):
+        found = found.get(part) if isinstance(found, dict) else None
+    names = found if isinstance(found, list) else [found]
+    return [name for name in names if name and isinstance(name, str)]
+
+
 def _content(where: str) -> bytes:
     name = where.removeprefix("env:")
     if name != where:
@@ -141,9 +174,25 @@ def _content(where: str) -> bytes:
     path = Path(where.removeprefix("file://"))
     try:
         content = path.read_bytes()
-        return content.rstrip(b"\r\n") if content.isascii() else content
     except OSError as error:
         raise InvalidArgument(f"cannot read the key {path}: {error.strerror}") from error
+    with suppress(UnicodeError):
+        return decoded(content).encode("ascii").rstrip(b"\r\n")
+    return content
+
+
+def _key_pair_part(content: bytes, where: str) -> Any:
+    """The private or public key in PEM, DER (as Pulsar writes it) or Base64; None for a secret.
+
+    A public key must never pass for a secret, or everybody who has it could sign tokens."""
+    for load in _LOADERS:
+        for unpack in (bytes, b64decode):
+            with suppress(ValueError, TypeError, UnsupportedAlgorithm):
+                return load(unpack(content))
+    if _NO_SECRET.search(content):
+        raise InvalidArgument(
+            f"{where} is no key that can be read: it must be in PEM or DER, without a password")
+    return None
 
 
 def _algorithms_of(material: Any, where: str) -> tuple[tuple[str, ...], str]:

@@ -13,7 +13,8 @@ import pytest
 
 from magnetar.cli.new_key import new_key
 from magnetar.errors import InvalidArgument, Unauthorized
-from magnetar.tokens import Identity, Key, Verifier
+from magnetar.identity import Identity
+from magnetar.tokens import Key, Verifier
 
 PAIRS = ("RS256", "ES256", "ES384", "EdDSA")
 
@@ -32,8 +33,8 @@ def test_what_one_key_signs_the_other_checks(tmp_path: Path, algorithm: str) -> 
     key = Key.read(signs)
     assert key.algorithm == algorithm
     token = key.sign({"sub": "app", "exp": 4_000_000_000})
-    assert Verifier(Key.read(checks)).identity(token) == Identity("app", 4_000_000_000)
-    assert Verifier(key).identity(token).role == "app"
+    assert Verifier().identity(token, [Key.read(checks)]) == Identity("app", 4_000_000_000)
+    assert Verifier().identity(token, [key]).role == "app"
     if algorithm in PAIRS:
         with pytest.raises(InvalidArgument, match="public key"):
             Key.read(checks).sign({"sub": "app"})
@@ -59,11 +60,10 @@ def key() -> Key:
 ])
 def test_claims_that_do_not_count(key: Key, claims: dict[str, Any], says: str) -> None:
     with pytest.raises(Unauthorized, match=says):
-        Verifier(key, "here", "us").identity(key.sign(claims))
+        Verifier("here", "us").identity(key.sign(claims), [key])
 
 
 def test_signatures_that_do_not_count(key: Key, tmp_path: Path) -> None:
-    check = Verifier(key).identity
     good = key.sign({"sub": "app"})
     head, _, signature = good.split(".")
     other_claims = key.sign({"sub": "admin"}).split(".")[1]
@@ -75,7 +75,7 @@ def test_signatures_that_do_not_count(key: Key, tmp_path: Path) -> None:
         ("a.b.c", "no JSON Web Token"), (good * 200, "above 8192"),
     ):
         with pytest.raises(Unauthorized, match=says) as refused:
-            check(token)
+            Verifier().identity(token, [key])
         assert token not in str(refused.value)
 
 
@@ -93,7 +93,7 @@ def test_a_public_key_is_no_secret(tmp_path: Path) -> None:
     _, checks = written(tmp_path, "RS256")
     forged = signed_by_hand(Path(checks).read_bytes())
     with pytest.raises(Unauthorized, match="not signed with RS256"):
-        Verifier(Key.read(checks)).identity(forged)
+        Verifier().identity(forged, [Key.read(checks)])
     with pytest.raises(InvalidArgument, match="RSA key, which is for RS256"):
         Key.read(checks, "HS256")
 
@@ -109,3 +109,22 @@ def test_keys_that_cannot_be_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv("THE_KEY", "s" * 40)
     assert Key.read("env:THE_KEY").material == b"s" * 40
     assert "sss" not in repr(Key.read("env:THE_KEY"))
+
+
+def test_a_public_key_is_recognised_however_it_is_saved(tmp_path: Path) -> None:
+    pem = new_key("ES256")[1].decode()
+    body, file = "".join(pem.splitlines()[1:-1]), tmp_path / "key"
+    for content in (
+        pem.encode("utf-8-sig"), pem.encode("utf-16"), f"# ours\r\n{pem}".encode(), body.encode(),
+        base64.b64decode(body),
+    ):
+        file.write_bytes(content)
+        assert Key.read(str(file)).algorithm == "ES256"
+    for text in (pem[:80], f"ssh-ed25519 {body}", f'{{"kty": "EC", "x": "{body}"}}'):
+        file.write_text(text)
+        with pytest.raises(InvalidArgument, match="must be in PEM or DER"):
+            Key.read(str(file))
+
+
+def test_a_published_secret_checks_no_tokens() -> None:
+    assert Key.from_jwk({"kty": "oct", "k": "A" * 44}) is None

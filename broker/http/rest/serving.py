@@ -44,7 +44,7 @@ class _Endpoint:
         if served is None:
             raise NotOwner("this broker is starting; try again, or ask another")
         route, limits = self.route, served.broker.settings.limits.administration
-        principal = principal_of(served.broker.access, request)
+        principal = await principal_of(served.broker.access, request)
         asking.set(principal)
         with served.administration.admission.call():
             async with asyncio.timeout(limits.timeout_s):

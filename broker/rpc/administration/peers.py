@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from broker.access.asking import asking
 from broker.access.control import AccessControl
 from broker.administration.limits import REACH_S
-from broker.administration.routing import OwnerAdministration, OwnerUnreachable
+from broker.administration.routing import OwnerUnreachable
 from broker.rpc.credentials import Metadata, passed_on
 from broker.rpc.peer_channels import OpenChannel, plain_channel
 from magnetar.admin.admin import Admin
@@ -37,7 +37,7 @@ class Peers:
         self._access = access
         self._channels: OrderedDict[str, _Peer] = OrderedDict()
 
-    def __call__(self, address: str) -> OwnerAdministration:
+    def __call__(self, address: str) -> Admin:
         return Admin(_Passing(self, address))
 
     def peer(self, address: str) -> _Peer:

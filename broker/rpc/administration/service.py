@@ -16,7 +16,8 @@ from broker.access.rules import Resource
 from broker.administration.assembly import Administration
 from broker.administration.limits import REQUEST_BYTES
 from broker.broker import Broker
-from broker.conversation import NotServing
+from broker.conversation import NotServing, Principal
+from broker.rpc.administration.access_calls import AccessCalls
 from broker.rpc.administration.calls import Calls, Fill
 from broker.rpc.administration.permission_calls import PermissionCalls
 from broker.rpc.administration.tenant_calls import TenantCalls
@@ -49,6 +50,7 @@ class AdminService:
         self._methods: Calls = {
             **TenantCalls(administration).calls(), **TopicCalls(administration).calls(),
             **PermissionCalls(administration.permissions).calls(),
+            **AccessCalls(administration.access).calls(),
             **UnclaimedCalls(administration.unclaimed).calls(),
         }
         self.calls = 0
@@ -69,9 +71,10 @@ class AdminService:
             reply = reply_type()
             self.calls += 1
             try:
+                principal = await principal_of(self._broker.access, context)
                 async with asyncio.timeout(self._seconds_left(context)):
                     with self._admission.call():
-                        await self._run(name, frame, request_type, reply, work, context)
+                        await self._run(name, frame, request_type, reply, work, principal)
             except Exception as error:
                 self.failed_calls += 1
                 return _failed(name, reply_type(), error)
@@ -82,7 +85,7 @@ class AdminService:
 
     async def _run(
         self, name: str, frame: bytes, request_type: type[Any], reply: Any, work: Fill,
-        context: Context,
+        principal: Principal,
     ) -> None:
         if len(frame) > REQUEST_BYTES:
             raise InvalidArgument(
@@ -91,7 +94,6 @@ class AdminService:
             request = request_type.FromString(frame)
         except DecodeError as error:
             raise InvalidFrame(f"invalid {name} request: {error}") from error
-        principal = principal_of(self._broker.access, context)
         asking.set(principal)
         await self._broker.permit(principal, OPERATIONS[name], _resource_of(request))
         with nullcontext() if name in READS else audited(principal, f"{name}: {_shown(request)}"):

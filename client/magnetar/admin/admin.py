@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from magnetar.admin.access import Access
 from magnetar.admin.cluster import Bookies, Brokers
 from magnetar.admin.ledgers import Ledgers
 from magnetar.admin.messages import Messages
@@ -20,6 +21,7 @@ class Admin:
         self.tenants = Tenants(transport)
         self.namespaces = Namespaces(transport)
         self.permissions = Permissions(transport)
+        self.access = Access(transport)
         self.policies = Policies(transport)
         self.topics = Topics(transport)
         self.subscriptions = Subscriptions(transport)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from magnetar.admin import admin as asynchronous
+from magnetar.admin.access import Access as AsyncAccess
 from magnetar.admin.cluster import Bookies as AsyncBookies
 from magnetar.admin.cluster import Brokers as AsyncBrokers
 from magnetar.admin.ledgers import Ledgers as AsyncLedgers
@@ -66,6 +67,15 @@ class Permissions(_Blocking[AsyncPermissions]):
     grant = _blocking(AsyncPermissions.grant)
     revoke = _blocking(AsyncPermissions.revoke)
     list = _blocking(AsyncPermissions.list)
+
+
+class Access(_Blocking[AsyncAccess]):
+    """`client.admin.access`."""
+
+    revoke_token = _blocking(AsyncAccess.revoke_token)
+    restore_token = _blocking(AsyncAccess.restore_token)
+    revoked_tokens = _blocking(AsyncAccess.revoked_tokens)
+    refusals = _blocking(AsyncAccess.refusals)
 
 
 class Policies(_Blocking[AsyncPolicies]):
@@ -149,6 +159,7 @@ class Admin:
         self.tenants = Tenants(admin.tenants, run)
         self.namespaces = Namespaces(admin.namespaces, run)
         self.permissions = Permissions(admin.permissions, run)
+        self.access = Access(admin.access, run)
         self.policies = Policies(admin.policies, run)
         self.topics = Topics(admin.topics, run)
         self.subscriptions = Subscriptions(admin.subscriptions, run)

@@ -16,10 +16,12 @@ READS = frozenset({
     "EffectivePolicies", "ListTopics", "GetTopic", "TopicStats", "ListSubscriptions",
     "SubscriptionStats", "PeekMessages", "GetMessage", "FirstMessageIds", "LastMessageIds",
     "ListBrokers", "ListBookies", "ListUnclaimed", "WhySpace", "ListScheduled", "CountScheduled",
+    "ListRevokedTokens", "ListRefusals",
 })
 """Calls that change nothing."""
 REPEATABLE = READS | {
-    "CancelScheduled", "MoveScheduled", "GrantPermission", "RevokePermission"}
+    "CancelScheduled", "MoveScheduled", "GrantPermission", "RevokePermission", "RevokeToken",
+    "RestoreToken"}
 """Calls that end the same when they are made twice, so that they are made again when an answer
 was lost."""
 

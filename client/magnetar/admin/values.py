@@ -86,3 +86,25 @@ class UnclaimedLedger:
     """Who sent the first message."""
     first_time_ms: int = 0
     """When it was stored."""
+
+
+@dataclass(frozen=True, slots=True)
+class RevokedToken:
+    """`expires_ms` is 0 if the token never expires, or was revoked by its id alone."""
+
+    token_id: str
+    expires_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class Refusal:
+    """What a client may not do, and how often it tried. Without credentials `role` is empty."""
+
+    role: str
+    host: str
+    operation: str
+    resource: str
+    reason: str
+    count: int
+    last_time_ms: int
+    broker_id: str = ""

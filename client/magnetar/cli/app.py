@@ -24,6 +24,7 @@ from magnetar.cli import (
     read,
     request,
     token,
+    users,
 )
 from magnetar.cli.admin import group as admin
 from magnetar.cli.plugins import add_plugins
@@ -111,6 +112,7 @@ app.add_typer(perf.app, name="perf")
 app.add_typer(admin.app, name="admin")
 app.add_typer(config.app, name="config")
 app.add_typer(token.app, name="token")
+app.add_typer(users.app, name="users")
 add_servers(app)
 add_plugins(app)
 

@@ -13,13 +13,13 @@ from typing import Annotated, Any
 
 import typer
 
+from magnetar.cli.access_options import with_access_options
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.option_sources import ServerCommand, variables_of
 from magnetar.cli.options import LogLevel
 from magnetar.cli.rooms import open_rooms
 from magnetar.cli.settings_file import use_file
 from magnetar.cli.units import in_unit
-from magnetar.enums import AccessControlMode
 
 LOOPBACK = "127.0.0.1"
 
@@ -92,29 +92,6 @@ AcceptLoss = Annotated[
     ),
 ]
 
-Access = Annotated[
-    AccessControlMode,
-    typer.Option(
-        "--access-control",
-        help="Judge clients by their tokens: log those without permission, or refuse them."),
-]
-TokenKey = Annotated[
-    str,
-    typer.Option(
-        "--token-key", metavar="FILE",
-        help="Checks tokens: a secret, or a public key; env:NAME reads it from that variable."),
-]
-TokenAlgorithm = Annotated[
-    str, typer.Option("--token-algorithm", help="The one that counts, if the key is for several.")]
-TokenAudience = Annotated[
-    str, typer.Option("--token-audience", help="Tokens must be for this audience.")]
-TokenIssuer = Annotated[
-    str, typer.Option("--token-issuer", help="Tokens must come from this issuer.")]
-Superusers = Annotated[
-    list[str] | None,
-    typer.Option("--superuser", metavar="ROLE", help="May do everything; may be repeated."),
-]
-
 cluster_commands = typer.Typer(help="Prepare a cluster's metadata.", no_args_is_help=True)
 
 
@@ -149,6 +126,7 @@ def _set_values(
     return values_of(settings_of(context, process, changes))
 
 
+@with_access_options
 def standalone(
     context: typer.Context,
     data: DataFolder,
@@ -157,12 +135,6 @@ def standalone(
     http_port: Annotated[int, _http_port("STANDALONE")] = 8080,
     advertised: Advertised = "",
     accept_loss: AcceptLoss = False,
-    access_control: Access = AccessControlMode.OFF,
-    token_key: TokenKey = "",
-    token_algorithm: TokenAlgorithm = "",
-    token_audience: TokenAudience = "",
-    token_issuer: TokenIssuer = "",
-    superuser: Superusers = None,
     config: ConfigFile = None,
     changes: Changes = None,
     log_level: Level = LogLevel.INFO,
@@ -177,9 +149,7 @@ def standalone(
     host = listening_host(host)
     settings = Standalone(
         data, Address(host, port), Address(host, http_port), advertised_address(host, advertised),
-        accept_loss, _set_values(context, "standalone", changes), access_settings(
-            access_control, token_key, token_algorithm, token_audience, token_issuer,
-            superuser or ()))
+        accept_loss, _set_values(context, "standalone", changes), access_settings(context.params))
     run(lambda: serve_standalone(settings))
 
 
@@ -240,6 +210,7 @@ def bookie(
     run(lambda: serve_bookie(settings))
 
 
+@with_access_options
 def broker(
     context: typer.Context,
     metadata: MetadataUrl,
@@ -249,12 +220,6 @@ def broker(
     id: NodeId = "",
     advertised: Advertised = "",
     session_timeout_s: SessionTimeout = 6.0,
-    access_control: Access = AccessControlMode.OFF,
-    token_key: TokenKey = "",
-    token_algorithm: TokenAlgorithm = "",
-    token_audience: TokenAudience = "",
-    token_issuer: TokenIssuer = "",
-    superuser: Superusers = None,
     config: ConfigFile = None,
     changes: Changes = None,
     log_level: Level = LogLevel.INFO,
@@ -275,9 +240,7 @@ def broker(
         advertised=advertised_address(host, advertised),
         broker_id=id,
         settings=_set_values(context, "broker", changes),
-        access=access_settings(
-            access_control, token_key, token_algorithm, token_audience, token_issuer,
-            superuser or ()),
+        access=access_settings(context.params),
     )
     run(lambda: serve_broker(settings))
 

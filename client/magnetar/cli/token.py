@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 import sys
 import time
 from datetime import UTC, datetime
@@ -16,6 +17,7 @@ from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.printing import dump, record
 from magnetar.cli.rooms import require_libraries
 from magnetar.errors import InvalidArgument
+from magnetar.identity import token_id
 from magnetar.quantity import span_ms
 
 SECRET_MODE: Final = 0o600
@@ -80,7 +82,7 @@ def create(
     if not role.strip():
         raise InvalidArgument("a token is for a role, whose name is not empty")
     now_s = int(time.time())
-    claims: dict[str, Any] = {"sub": role, "iat": now_s}
+    claims: dict[str, Any] = {"sub": role, "iat": now_s, "jti": secrets.token_urlsafe(12)}
     if expires_in:
         claims["exp"] = now_s + max(span_ms(expires_in) // 1000, 1)
     if audience:
@@ -105,23 +107,24 @@ def show(
     import jwt
 
     try:
-        token = _token(file)
+        token = token_in(file)
         header, claims = jwt.get_unverified_header(token), jwt.decode(
             token, options={"verify_signature": False})
     except jwt.InvalidTokenError:
         raise InvalidArgument("this is no JSON Web Token; `magnetar token create` makes one"
                               ) from None
     if output.structured:
-        dump(output, {"algorithm": header.get("alg"), **claims})
+        dump(output, {"algorithm": header.get("alg"), **claims, "id": token_id(token)})
         return
     times = {"iat": "made", "nbf": "valid from", "exp": "expires"}
     names = {"sub": "role", "aud": "audience", "iss": "issuer"}
     shown = {names.get(name, name): value for name, value in claims.items() if name not in times}
     shown |= {times[name]: _time(claims[name]) for name in times if name in claims}
-    record({**shown, "algorithm": header.get("alg")})
+    record({**shown, "algorithm": header.get("alg"), "id": token_id(token)})
 
 
-def _token(file: str) -> str:
+def token_in(file: str) -> str:
+    """`-` is standard input; without a file it is the token that commands use."""
     if file == "-":
         return AuthenticationToken(sys.stdin.read()).token()
     found = AuthenticationToken(Path(file)) if file else from_environment()

@@ -113,3 +113,11 @@ class Network(Protocol):
 
     async def listen(self, address: Address, accept: Accept) -> Listener:
         """Listen; port 0 takes a free one. Raises OSError when the port is taken."""
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this machine is reached by the name or address."""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() == "localhost"

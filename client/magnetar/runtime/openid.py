@@ -10,22 +10,15 @@ from collections.abc import Mapping
 from contextlib import suppress
 from http import HTTPStatus
 from http.client import HTTPException
-from ipaddress import ip_address
 from typing import Any, Final
 from urllib import request
 from urllib.parse import urlencode, urlsplit
 
 from magnetar import __version__
 from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
+from magnetar.runtime.network import is_loopback
 
 MAX_RESPONSE_BYTES: Final = 1 << 20
-
-
-def is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host.lower() == "localhost"
 
 
 def secure_url(url: object, what: str) -> str:

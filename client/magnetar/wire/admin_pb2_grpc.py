@@ -89,6 +89,26 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListPermissionsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.PermissionsReply.FromString,
                 _registered_method=True)
+        self.RevokeToken = channel.unary_unary(
+                '/magnetar.v1.Admin/RevokeToken',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.RevokeTokenRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
+        self.RestoreToken = channel.unary_unary(
+                '/magnetar.v1.Admin/RestoreToken',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.RestoreTokenRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
+        self.ListRevokedTokens = channel.unary_unary(
+                '/magnetar.v1.Admin/ListRevokedTokens',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListRevokedTokensRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.RevokedTokensReply.FromString,
+                _registered_method=True)
+        self.ListRefusals = channel.unary_unary(
+                '/magnetar.v1.Admin/ListRefusals',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListRefusalsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.RefusalsReply.FromString,
+                _registered_method=True)
         self.SetPolicies = channel.unary_unary(
                 '/magnetar.v1.Admin/SetPolicies',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.SetPoliciesRequest.SerializeToString,
@@ -326,6 +346,30 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListPermissions(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RevokeToken(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreToken(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListRevokedTokens(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListRefusals(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -602,6 +646,26 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ListPermissions,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListPermissionsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.PermissionsReply.SerializeToString,
+            ),
+            'RevokeToken': grpc.unary_unary_rpc_method_handler(
+                    servicer.RevokeToken,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.RevokeTokenRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'RestoreToken': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreToken,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.RestoreTokenRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'ListRevokedTokens': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListRevokedTokens,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListRevokedTokensRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.RevokedTokensReply.SerializeToString,
+            ),
+            'ListRefusals': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListRefusals,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListRefusalsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.RefusalsReply.SerializeToString,
             ),
             'SetPolicies': grpc.unary_unary_rpc_method_handler(
                     servicer.SetPolicies,
@@ -1071,6 +1135,114 @@ class Admin:
             '/magnetar.v1.Admin/ListPermissions',
             magnetar_dot_wire_dot_admin__pb2.ListPermissionsRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.PermissionsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RevokeToken(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/RevokeToken',
+            magnetar_dot_wire_dot_admin__pb2.RevokeTokenRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RestoreToken(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/RestoreToken',
+            magnetar_dot_wire_dot_admin__pb2.RestoreTokenRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListRevokedTokens(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListRevokedTokens',
+            magnetar_dot_wire_dot_admin__pb2.ListRevokedTokensRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.RevokedTokensReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListRefusals(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListRefusals',
+            magnetar_dot_wire_dot_admin__pb2.ListRefusalsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.RefusalsReply.FromString,
             options,
             channel_credentials,
             insecure,

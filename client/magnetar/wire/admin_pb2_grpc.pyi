@@ -45,6 +45,10 @@ class AdminStub:
     """These three answer with all grants of the tenant, or of the namespace."""
     RevokePermission: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RevokePermissionRequest, _admin_pb2.PermissionsReply]
     ListPermissions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListPermissionsRequest, _admin_pb2.PermissionsReply]
+    RevokeToken: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RevokeTokenRequest, _admin_pb2.DoneReply]
+    RestoreToken: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RestoreTokenRequest, _admin_pb2.DoneReply]
+    ListRevokedTokens: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListRevokedTokensRequest, _admin_pb2.RevokedTokensReply]
+    ListRefusals: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListRefusalsRequest, _admin_pb2.RefusalsReply]
     SetPolicies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetPoliciesRequest, _admin_pb2.PoliciesReply]
     GetPolicies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetPoliciesRequest, _admin_pb2.PoliciesReply]
     """What is stored at one level."""
@@ -105,6 +109,10 @@ class AdminAsyncStub(AdminStub):
     """These three answer with all grants of the tenant, or of the namespace."""
     RevokePermission: _aio.UnaryUnaryMultiCallable[_admin_pb2.RevokePermissionRequest, _admin_pb2.PermissionsReply]  # type: ignore[assignment]
     ListPermissions: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListPermissionsRequest, _admin_pb2.PermissionsReply]  # type: ignore[assignment]
+    RevokeToken: _aio.UnaryUnaryMultiCallable[_admin_pb2.RevokeTokenRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    RestoreToken: _aio.UnaryUnaryMultiCallable[_admin_pb2.RestoreTokenRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    ListRevokedTokens: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListRevokedTokensRequest, _admin_pb2.RevokedTokensReply]  # type: ignore[assignment]
+    ListRefusals: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListRefusalsRequest, _admin_pb2.RefusalsReply]  # type: ignore[assignment]
     SetPolicies: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetPoliciesRequest, _admin_pb2.PoliciesReply]  # type: ignore[assignment]
     GetPolicies: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetPoliciesRequest, _admin_pb2.PoliciesReply]  # type: ignore[assignment]
     """What is stored at one level."""
@@ -228,6 +236,34 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.ListPermissionsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.PermissionsReply, _abc.Awaitable[_admin_pb2.PermissionsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RevokeToken(
+        self,
+        request: _admin_pb2.RevokeTokenRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RestoreToken(
+        self,
+        request: _admin_pb2.RestoreTokenRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListRevokedTokens(
+        self,
+        request: _admin_pb2.ListRevokedTokensRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.RevokedTokensReply, _abc.Awaitable[_admin_pb2.RevokedTokensReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListRefusals(
+        self,
+        request: _admin_pb2.ListRefusalsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.RefusalsReply, _abc.Awaitable[_admin_pb2.RefusalsReply]]: ...
 
     @_abc_1.abstractmethod
     def SetPolicies(

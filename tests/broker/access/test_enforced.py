@@ -127,15 +127,16 @@ async def test_brokers_pass_on_who_asks_and_not_the_token(made: Machine) -> None
         async with client(two, "boss") as boss:
             assert (await boss.admin.topics.stats(ORDERS)).topic == ORDERS
             assert await boss.admin.topics.truncate(ORDERS) == 1
-        caller = two.broker.access.principal("ipv4:1.2.3.4:5", f"Bearer {KEY.sign({'sub': 'app'})}")
+        caller = await two.broker.access.principal(
+            "ipv4:1.2.3.4:5", f"Bearer {KEY.sign({'sub': 'app'})}")
         passed = two.broker.access.passed_on(caller)
         assert KEY.sign({"sub": "app"}) not in passed
-        seen = one.broker.access.principal("ipv4:9.9.9.9:9", passed)
+        seen = await one.broker.access.principal("ipv4:9.9.9.9:9", passed)
         assert (seen.role, seen.peer, seen.via, seen.is_broker) == ("app", caller.peer, "b2", False)
-        assert one.broker.access.principal("p", two.broker.access.passed_on()).is_broker
-        head, _, _ = passed.removeprefix("Bearer ").partition(".")
+        assert (await one.broker.access.principal("p", two.broker.access.passed_on())).is_broker
+        head, _, _ = passed.partition(".")
         _, claims, signature = KEY.sign({"sub": "b2", "iss": "magnetar-brokers"}).split(".")
-        forged = one.broker.access.principal("p", f"Bearer {head}.{claims}.{signature}")
+        forged = await one.broker.access.principal("p", f"{head}.{claims}.{signature}")
         assert "no token of a broker" in forged.problem and not forged.is_broker
 
 

@@ -1,0 +1,144 @@
+"""Asks the providers whose credentials these are, with one cache and the same limits for all."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from base64 import b64decode
+from collections import Counter, OrderedDict
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from broker.access.providers import WRONG_PASSWORD
+from broker.settings import AuthenticationLimits
+from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
+from magnetar.identity import Credentials, Identity, Provider
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.recent import Recent
+
+QUIET_S: Final = 10.0
+"""The failures of a provider are logged once in this time."""
+
+_log = logging.getLogger(__name__)
+
+
+def credentials_of(header: str, certificate: bytes) -> Credentials:
+    """The header takes precedence: the certificate may be a proxy's. Raises Unauthorized."""
+    if not header:
+        return Credentials(certificate=certificate)
+    scheme, _, value = header.strip().partition(" ")
+    if scheme.lower() == "bearer" and value and value.isascii():
+        return Credentials(token=value.strip())
+    if scheme.lower() == "basic":
+        with suppress(ValueError):
+            username, _, password = _text(b64decode(value.strip(), validate=True)).partition(":")
+            if username and password:
+                return Credentials(username=username, password=password)
+    raise Unauthorized(
+        "send `Authorization: Bearer TOKEN`, or `Authorization: Basic` with USER:PASSWORD in"
+        " Base64; no part may be empty")
+
+
+def _text(content: bytes) -> str:
+    try:
+        return content.decode()
+    except UnicodeDecodeError:
+        return content.decode("latin-1")  # the default of requests and aiohttp
+
+
+class Authenticator:
+    """`providers` are asked in order. Their keys name what they accept, for error messages."""
+
+    def __init__(
+        self, providers: Mapping[str, Provider], limits: AuthenticationLimits, clock: Clock
+    ) -> None:
+        self._providers = providers
+        self._limits = limits
+        self._clock = clock
+        self._cache: OrderedDict[Credentials, tuple[float, Identity]] = OrderedDict()
+        self._checks: dict[Credentials, asyncio.Task[Identity]] = {}
+        self._pending: Counter[str] = Counter()
+        self._logged = Recent(clock, QUIET_S, len(providers))
+
+    async def identify(self, credentials: Credentials) -> Identity:
+        """Raises Unauthorized, or ConnectionFailed if a provider cannot tell at the moment."""
+        if credentials == Credentials():
+            raise self._unknown(credentials)
+        self._evict()
+        if cached := self._cache.get(credentials):
+            return cached[1]
+        check = self._checks.get(credentials)
+        if check is None:
+            check = self._checks[credentials] = asyncio.create_task(
+                self._check(credentials), name="authentication")
+            check.add_done_callback(lambda done: done.cancelled() or done.exception())
+        return await asyncio.shield(check)  # others may wait for the same check
+
+    def stop(self) -> None:
+        for check in self._checks.values():
+            check.cancel()
+
+    def _evict(self) -> None:
+        cache, now_s = self._cache, self._clock.monotonic_s()
+        while cache and (
+            len(cache) > self._limits.cached or next(iter(cache.values()))[0] <= now_s
+        ):
+            cache.popitem(last=False)
+
+    async def _check(self, credentials: Credentials) -> Identity:
+        try:
+            for name in self._providers:
+                if identity := await self._ask(name, credentials):
+                    until_s = self._clock.monotonic_s() + self._limits.cache_s
+                    self._cache[credentials] = until_s, identity
+                    return identity
+            raise self._unknown(credentials)
+        finally:
+            del self._checks[credentials]
+
+    async def _ask(self, name: str, credentials: Credentials) -> Identity | None:
+        limits, provider = self._limits, self._providers[name]
+        if not provider.accepts(credentials):
+            return None
+        if self._pending[name] >= limits.pending:
+            raise self._failed(
+                name, f"{limits.pending:,} checks are in progress (setting authentication.pending)")
+        self._pending[name] += 1
+        try:
+            async with asyncio.timeout(limits.timeout_s):
+                identity = await provider.identify(credentials)
+            if identity is not None and not (isinstance(identity, Identity) and identity.role):
+                raise TypeError("a provider must return None, or an Identity with a role")
+            return identity
+        except Unauthorized:
+            raise
+        except TimeoutError:
+            raise self._failed(
+                name, f"no answer within {limits.timeout_s:g} s (setting authentication.timeout_s)"
+            ) from None
+        except Exception as error:
+            raise self._failed(name, "the broker's log says why", error) from error
+        finally:
+            self._pending[name] -= 1
+
+    def _failed(self, name: str, reason: str, cause: Exception | None = None) -> ConnectionFailed:
+        """The cause stays in the log, since the client is still a stranger."""
+        if name not in self._logged:
+            self._logged.add(name)
+            _log.error(
+                "cannot check %s: %s", name, cause or reason,
+                exc_info=None if isinstance(cause, MagnetarError) else cause)
+        return ConnectionFailed(f"cannot check {name} now: {reason}; try again")
+
+    def _unknown(self, credentials: Credentials) -> Unauthorized:
+        accepted = ", ".join(self._providers)
+        if credentials.password and any(
+            provider.accepts(credentials) for provider in self._providers.values()
+        ):
+            return Unauthorized(WRONG_PASSWORD)
+        if credentials.password or credentials.token:
+            return Unauthorized(f"these credentials are unknown; this cluster accepts {accepted}")
+        return Unauthorized(
+            f"this cluster asks who you are, and accepts {accepted}: give the client"
+            " authentication=..., or set a variable such as MAGNETAR_TOKEN or MAGNETAR_TOKEN_FILE")

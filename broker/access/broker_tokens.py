@@ -1,0 +1,63 @@
+"""The tokens by which brokers know each other.
+
+A broker signs its own with a key that comes from the cluster's, which only brokers and bookies
+have. It says for whom the broker asks, so that nobody's secret is passed on, and is good for
+minutes.
+"""
+
+from __future__ import annotations
+
+import hmac
+from typing import Any, Final
+
+import jwt
+
+from broker.conversation import Principal
+from magnetar.errors import Unauthorized
+from magnetar.ids import BrokerId
+from magnetar.runtime.clock import Clock
+
+SCHEME: Final = "Broker "
+BROKER_TOKEN_S: Final = 300
+"""Clocks of brokers may differ by so much."""
+
+_ALGORITHM: Final = "HS256"
+_BROKERS: Final = "magnetar-brokers"
+
+
+class BrokerTokens:
+    """Turns a principal into an `authorization` header, and back."""
+
+    def __init__(self, cluster_key: bytes, broker_id: BrokerId, clock: Clock) -> None:
+        self._key = hmac.digest(cluster_key, _BROKERS.encode(), "sha256")
+        self._broker_id = broker_id
+        self._clock = clock
+
+    def header(self, principal: Principal) -> str:
+        claims: dict[str, Any] = {
+            "iss": _BROKERS, "sub": self._broker_id,
+            "exp": self._clock.wall_ms() // 1000 + BROKER_TOKEN_S,
+        }
+        if not principal.is_broker:
+            claims["for"] = {
+                name: getattr(principal, name)
+                for name in ("peer", "role", "ends_ms", "problem", "groups", "token_id")}
+        return SCHEME + jwt.encode(claims, self._key, _ALGORITHM)
+
+    def principal(self, peer: str, header: str) -> Principal | None:
+        """None for a client's header. Raises Unauthorized."""
+        if not header.startswith(SCHEME):
+            return None
+        try:
+            claims = jwt.decode(
+                header.removeprefix(SCHEME), self._key, algorithms=[_ALGORITHM], issuer=_BROKERS,
+                options={"require": ["exp", "sub"]})
+        except (jwt.InvalidTokenError, UnicodeError):
+            raise Unauthorized(
+                "this is no token of a broker of this cluster, or the clocks of both differ by"
+                f" {BROKER_TOKEN_S // 60} minutes") from None
+        if (caller := claims.get("for")) is None:
+            return Principal(peer, claims["sub"], is_broker=True)
+        return Principal(
+            caller["peer"], caller["role"], caller["ends_ms"], caller["problem"],
+            via=claims["sub"], groups=tuple(caller["groups"]), token_id=caller["token_id"])

@@ -1,0 +1,44 @@
+"""Client certificates. The TLS handshake has verified them, so only the role is left to find."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from cryptography import x509
+
+from magnetar.errors import InvalidArgument, Unauthorized
+from magnetar.identity import Credentials, Identity
+
+COMMON_NAME: Final = "cn"
+ALTERNATIVE_NAMES: Final[dict[str, Any]] = {
+    "dns": x509.DNSName, "uri": x509.UniformResourceIdentifier, "email": x509.RFC822Name}
+
+
+class CertificateProvider:
+    """The role is the certificate's first name of this kind."""
+
+    def __init__(self, kind: str) -> None:
+        self._kind = kind.lower()
+        if self._kind not in (COMMON_NAME, *ALTERNATIVE_NAMES):
+            raise InvalidArgument(f"--certificate-role is cn, dns, uri or email, not {kind!r}")
+
+    def accepts(self, credentials: Credentials) -> bool:
+        return bool(credentials.certificate)
+
+    async def identify(self, credentials: Credentials) -> Identity:
+        certificate = x509.load_der_x509_certificate(credentials.certificate)
+        if not (names := self._names(certificate)):
+            raise Unauthorized(
+                f"the certificate has no {self._kind.upper()} name, which would be the role; get"
+                " one that has")
+        return Identity(names[0], certificate.not_valid_after_utc.timestamp())
+
+    def _names(self, certificate: x509.Certificate) -> list[Any]:
+        if self._kind == COMMON_NAME:
+            names = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+            return [name.value for name in names]
+        try:
+            extension = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+        except x509.ExtensionNotFound:
+            return []
+        return list(extension.value.get_values_for_type(ALTERNATIVE_NAMES[self._kind]))

@@ -1,0 +1,89 @@
+"""Tokens of an OpenID Connect provider, checked with the keys that it publishes (JWKS)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from contextlib import suppress
+from typing import Final
+
+import jwt
+
+from broker.settings import AuthenticationLimits, OidcSettings
+from magnetar.concurrency.real_threads import in_thread
+from magnetar.errors import ConnectionFailed, InvalidArgument, MagnetarError
+from magnetar.identity import Credentials, Identity
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.openid import discover, fetch, secure_url
+from magnetar.tokens import Key, Verifier, WrongKey
+
+PAUSE_S: Final = 1.0
+"""Least time between two downloads, however many tokens of unknown keys arrive."""
+MAX_KEYS: Final = 32
+
+_log = logging.getLogger(__name__)
+
+
+class OidcProvider:
+    """Downloads the keys when they are old or none fits. While that fails it keeps the last."""
+
+    def __init__(
+        self, issuer: str, settings: OidcSettings, limits: AuthenticationLimits, clock: Clock
+    ) -> None:
+        if not settings.audience:
+            raise InvalidArgument(
+                "--oidc-issuer needs --oidc-audience; otherwise tokens that were issued for any"
+                " other service would be accepted")
+        if settings.jwks_url and len(settings.issuers) > 1:
+            raise InvalidArgument("--oidc-jwks-url goes with a single --oidc-issuer")
+        self._jwks_url = settings.jwks_url and secure_url(settings.jwks_url, "--oidc-jwks-url")
+        self._issuer = issuer if self._jwks_url else secure_url(issuer, "--oidc-issuer")
+        self._verifier = Verifier(
+            settings.audience, "", settings.role_claim, settings.groups_claim, must_expire=True)
+        self._limits = limits
+        self._clock = clock
+        self._keys: list[Key] = []
+        self._began_s = -math.inf
+        self._download: asyncio.Future[None] | None = None
+
+    def accepts(self, credentials: Credentials) -> bool:
+        """Checks the issuer, which the signature then confirms."""
+        try:
+            claims = jwt.decode(credentials.token, options={"verify_signature": False})
+        except jwt.InvalidTokenError:
+            return False
+        return str(claims.get("iss")).rstrip("/") == self._issuer.rstrip("/")
+
+    async def identify(self, credentials: Credentials) -> Identity:
+        if self._keys and self._clock.monotonic_s() >= self._began_s + self._limits.jwks_refresh_s:
+            try:
+                await asyncio.wait_for(self._refresh(), self._limits.timeout_s / 2)
+            except (TimeoutError, MagnetarError) as error:
+                _log.warning("keeping the last keys of %s: %r", self._issuer, error)
+        with suppress(WrongKey):
+            return self._verifier.identity(credentials.token, self._keys)
+        await self._refresh()
+        return self._verifier.identity(credentials.token, self._keys)
+
+    async def _refresh(self) -> None:
+        """Concurrent callers share one download."""
+        last = self._download
+        if last is None or last.done():
+            await self._clock.sleep(max(self._began_s + PAUSE_S - self._clock.monotonic_s(), 0))
+            if self._download is last:
+                self._began_s = self._clock.monotonic_s()
+                self._download = in_thread(self._fetch, "jwks")
+        assert self._download is not None
+        await asyncio.shield(self._download)
+
+    def _fetch(self) -> None:
+        timeout_s = self._limits.timeout_s
+        url = self._jwks_url or secure_url(
+            discover(self._issuer, timeout_s).get("jwks_uri"), f"the jwks_uri of {self._issuer}")
+        listed = fetch(url, timeout_s).get("keys")
+        keys = [*filter(None, map(Key.from_jwk, listed))] if isinstance(listed, list) else []
+        if not 1 <= len(keys) <= MAX_KEYS:
+            raise ConnectionFailed(
+                f"{url} has {len(keys)} usable public signing keys; expected 1 to {MAX_KEYS}")
+        self._keys = keys

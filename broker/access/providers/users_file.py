@@ -1,0 +1,39 @@
+"""Passwords of the file that `magnetar users` maintains. It is read again when it changes."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from broker.access.providers import WRONG_PASSWORD
+from broker.settings import AuthenticationLimits
+from magnetar.errors import Unauthorized
+from magnetar.identity import Credentials, Identity
+from magnetar.runtime.small_files import ReloadedFile
+from magnetar.users import hash_of, matches, normalized, read_users
+
+
+class UsersFileProvider:
+    """The role is the user's name."""
+
+    def __init__(self, path: str, limits: AuthenticationLimits) -> None:
+        self._users = ReloadedFile(Path(path), read_users)
+        self._users.read()
+        self._threads = ThreadPoolExecutor(limits.hashing_threads, "argon2")
+
+    def accepts(self, credentials: Credentials) -> bool:
+        return bool(credentials.password)
+
+    async def identify(self, credentials: Credentials) -> Identity | None:
+        return await asyncio.wrap_future(self._threads.submit(self._check, credentials))
+
+    def _check(self, credentials: Credentials) -> Identity | None:
+        name = normalized(credentials.username)
+        hashed = self._users.read().get(name)
+        if hashed is None:
+            hash_of(credentials.password)  # so that the time does not reveal which users exist
+            return None
+        if not matches(hashed, credentials.password):
+            raise Unauthorized(WRONG_PASSWORD)
+        return Identity(name)

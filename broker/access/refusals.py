@@ -1,0 +1,57 @@
+"""Logs refusals for the audit, and remembers the latest for operators to list."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from typing import Final
+
+from broker.access.audit import printable
+from broker.access.rules import Resource
+from broker.conversation import Principal
+from magnetar.admin.values import Refusal
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.recent import Recent
+
+QUIET_S: Final = 60.0
+"""What would be refused again and again is logged once in this time."""
+MAX_KEPT: Final = 1_000
+
+_log = logging.getLogger("audit")
+
+
+class Refusals:
+    """One entry for each role, host, operation and resource."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._latest: dict[str, Refusal] = {}
+        self._logged = Recent(clock, QUIET_S, MAX_KEPT)
+
+    def add(
+        self, principal: Principal, operation: str, resource: Resource, reason: str, enforced: bool
+    ) -> None:
+        new = Refusal(
+            printable(principal.role), _host(principal.peer), operation, printable(resource),
+            printable(reason), 1, self._clock.wall_ms())
+        case = repr((new.role, new.host, operation, new.resource))
+        if earlier := self._latest.pop(case, None):
+            new = replace(new, count=earlier.count + 1)
+        self._latest[case] = new
+        if len(self._latest) > MAX_KEPT:
+            del self._latest[next(iter(self._latest))]
+        if enforced or case not in self._logged:
+            self._logged.add(case)
+            _log.warning(
+                "%s on %s by %s: %s: %s", operation, new.resource, printable(principal),
+                "refused" if enforced else "would be refused", new.reason)
+
+    def latest(self) -> tuple[Refusal, ...]:
+        return tuple(self._latest.values())
+
+
+def _host(peer: str) -> str:
+    """gRPC says `ipv4:HOST:PORT` or `ipv6:%5BHOST%5D:PORT`; HTTP says the host."""
+    if not peer.startswith(("ipv4:", "ipv6:")):
+        return peer
+    return peer.partition(":")[2].rpartition(":")[0].removeprefix("%5B").removesuffix("%5D")

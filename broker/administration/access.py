@@ -1,0 +1,79 @@
+"""Revokes tokens, and collects from all brokers whom they refused."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable
+from dataclasses import replace
+from itertools import chain
+from typing import Final
+
+from broker.access.refusals import MAX_KEPT
+from broker.broker import Broker
+from magnetar.admin.admin import Admin
+from magnetar.admin.values import Refusal, RevokedToken
+from magnetar.errors import InvalidArgument
+from magnetar.identity import TOKEN_ID_CHARACTERS
+from metadata.revoked_tokens import RevokedTokenRepository
+from metadata.store import MetadataStore
+from tenants.administration import until_unopposed
+
+MAX_REVOKED: Final = 10_000
+"""Keeps their record well below ZooKeeper's limit of 1 MB."""
+KEPT_AFTER_EXPIRY_MS: Final = 3_600_000
+"""For brokers whose clocks are behind."""
+
+
+class AccessAdministration:
+    """See `magnetar.admin.access.Access`."""
+
+    def __init__(self, broker: Broker, store: MetadataStore, peer: Callable[[str], Admin]) -> None:
+        self._broker = broker
+        self._revoked = RevokedTokenRepository(store)
+        self._peer = peer
+
+    async def revoke_token(self, token_id: str, expires_ms: int = 0) -> None:
+        await self._change(token_id, expires_ms)
+
+    async def restore_token(self, token_id: str) -> None:
+        await self._change(token_id, None)
+
+    async def revoked_tokens(self) -> tuple[RevokedToken, ...]:
+        record, _ = await self._revoked.get()
+        return tuple(RevokedToken(*one) for one in record.tokens.items())
+
+    async def refusals(self, *, only_here: bool = False) -> tuple[Refusal, ...]:
+        """Fails if a broker does not answer: an incomplete list would look like good news."""
+        me = self._broker.settings.broker_id
+        here = [replace(one, broker_id=me) for one in self._broker.access.refusals.latest()]
+        elsewhere = await asyncio.gather(*(
+            self._peer(str(other.address)).access.refusals()
+            for other in self._broker.directory.all() if other.broker_id != me and not only_here))
+        return tuple(sorted(chain(here, *elsewhere), key=lambda one: -one.last_time_ms)[:MAX_KEPT])
+
+    async def _change(self, token_id: str, expires_ms: int | None) -> None:
+        token_id = token_id.strip().lower()
+        if not re.fullmatch(f"[0-9a-f]{{{TOKEN_ID_CHARACTERS}}}", token_id):
+            raise InvalidArgument(
+                f"the id of a token has {TOKEN_ID_CHARACTERS} hexadecimal digits; `magnetar token"
+                " show` and the audit log have it")
+        oldest_ms = self._broker.clock.wall_ms() - KEPT_AFTER_EXPIRY_MS
+        if expires_ms and expires_ms <= oldest_ms:  # also catches a time in seconds
+            raise InvalidArgument(
+                f"a token that expired at {expires_ms} ms since 1970 need not be revoked")
+
+        async def attempt() -> None:
+            record, version = await self._revoked.get()
+            tokens = {
+                one: ends_ms for one, ends_ms in record.tokens.items()
+                if one != token_id and (not ends_ms or ends_ms > oldest_ms)}
+            if expires_ms is not None:
+                tokens[token_id] = expires_ms
+            if len(tokens) > MAX_REVOKED:
+                raise InvalidArgument(
+                    f"limit of revoked tokens reached ({MAX_REVOKED:,}); replace their signing"
+                    " key, then remove them from the list with `magnetar admin access restore`")
+            await self._revoked.put(replace(record, tokens=tokens), version)
+
+        await until_unopposed(attempt, "the revoked tokens")

@@ -1,0 +1,100 @@
+"""`magnetar users`: maintains the file that brokers take with `--users-file`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from magnetar.cli.rooms import require_libraries
+from magnetar.errors import InvalidArgument
+from magnetar.runtime.small_files import decoded, text_of
+
+File = Annotated[Path, typer.Option("--file", metavar="FILE", help="The brokers' --users-file.")]
+Name = Annotated[str, typer.Argument(metavar="NAME", help="The user, which is also the role.")]
+
+app = typer.Typer(
+    help="Maintain a file of users and their passwords.", no_args_is_help=True,
+    rich_markup_mode=None, callback=require_libraries)
+
+
+@app.command("set")
+def set_password(name: Name, file: File) -> None:
+    """Add a user or change a password, which is asked for or read from standard input.
+
+    \b
+    magnetar users set alice --file users.txt
+    """
+    from magnetar.users import hash_of, name_in, normalized
+
+    name = normalized(name)
+    if not name or name_in(name) != name or not name.isprintable():
+        raise InvalidArgument(
+            f"{name!r} cannot be a user name: use no colon, no # at the start and no space at"
+            " either end")
+    _replace(file, name, [f"{name}:{hash_of(_password())}"])
+
+
+@app.command()
+def delete(name: Name, file: File) -> None:
+    """Remove a user."""
+    from magnetar.users import normalized, read_users
+
+    if normalized(name) not in read_users(file):
+        raise InvalidArgument(f"{file} has no user {name!r}")
+    _replace(file, normalized(name), [])
+
+
+@app.command("list")
+def list_users(file: File) -> None:
+    """Print the names of the users."""
+    from magnetar.users import read_users
+
+    for name in read_users(file):
+        typer.echo(name)
+
+
+def _password() -> str:
+    if sys.stdin.isatty():
+        return str(typer.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
+    with suppress(UnicodeDecodeError):
+        if password := decoded(sys.stdin.buffer.read()).rstrip("\r\n"):
+            return password
+    raise InvalidArgument("the password on standard input is empty, or not UTF-8")
+
+
+def _replace(file: Path, name: str, lines: list[str]) -> None:
+    """Replace the user's line atomically. The new file also locks out other edits."""
+    file = file.resolve()
+    new = file.with_name(f"{file.name}.lock")
+    try:
+        new.touch(0o600, exist_ok=False)
+        try:
+            if file.exists():
+                lines = [*_other_lines(file, name), *lines]
+                status = file.stat()
+                os.chown(new, status.st_uid, status.st_gid)
+                new.chmod(status.st_mode)
+            with new.open("w", encoding="utf-8") as output:
+                output.writelines(f"{line}\n" for line in lines)
+                output.flush()
+                os.fsync(output.fileno())
+            new.replace(file)
+        except BaseException:
+            new.unlink()
+            raise
+    except FileExistsError:
+        raise InvalidArgument(f"{file} is being edited; if it is not, remove {new}") from None
+    except OSError as error:
+        raise InvalidArgument(f"cannot write {file}: {error.strerror}") from error
+
+
+def _other_lines(file: Path, name: str) -> list[str]:
+    from magnetar.users import name_in, read_users
+
+    read_users(file)  # refuses a file of another kind
+    return [line for line in text_of(file).splitlines() if name_in(line) != name]

@@ -1,0 +1,54 @@
+"""The users file of brokers: a line `NAME:HASH` for each user, with an Argon2 hash of the password.
+This module needs the libraries of the servers."""
+
+from __future__ import annotations
+
+import unicodedata
+from pathlib import Path
+
+from argon2 import PasswordHasher, extract_parameters
+from argon2.exceptions import InvalidHashError, VerifyMismatchError
+
+from magnetar.errors import InvalidArgument
+from magnetar.runtime.small_files import text_of
+
+
+def normalized(text: str) -> str:
+    """Systems encode accented letters differently; RFC 7617 asks for NFC."""
+    return unicodedata.normalize("NFC", text)
+
+
+def name_in(line: str) -> str:
+    """The user of a line; empty for a comment or a blank line."""
+    return "" if line.lstrip().startswith("#") else normalized(line.partition(":")[0].strip())
+
+
+def read_users(path: Path) -> dict[str, str]:
+    """Hashes by user name. Raises InvalidArgument."""
+    users: dict[str, str] = {}
+    for number, line in enumerate(text_of(path).splitlines(), 1):
+        if not (name := name_in(line)):
+            continue
+        if name in users:
+            raise InvalidArgument(f"{path}, line {number}: {name!r} is listed twice; remove one")
+        users[name] = line.partition(":")[2].strip()
+        try:
+            extract_parameters(users[name])
+        except InvalidHashError:
+            raise InvalidArgument(
+                f"{path}, line {number}: expected NAME:ARGON2-HASH; remove the line, and write it"
+                " with `magnetar users set`") from None
+    return users
+
+
+def hash_of(password: str) -> str:
+    """Argon2id with the parameters that RFC 9106 recommends for 64 MiB."""
+    return PasswordHasher().hash(normalized(password))
+
+
+def matches(hashed: str, password: str) -> bool:
+    """Slow by design."""
+    try:
+        return PasswordHasher().verify(hashed, normalized(password))
+    except VerifyMismatchError:
+        return False
