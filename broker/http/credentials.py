@@ -16,6 +16,7 @@ from magnetar.errors import MagnetarError, Unauthorized
 OPERATIONS: Final = {
     "/healthz": "cluster.health",
     "/readyz": "cluster.health",
+    "/status.html": "cluster.health",
     "/": "cluster.health",
     "/docs": "cluster.health",
     "/openapi.json": "cluster.health",

@@ -48,6 +48,7 @@ class BrokerHttp:
         application.add_routes([
             web.get("/healthz", self._alive),
             web.get("/readyz", self._readiness),
+            web.get("/status.html", self._readiness),  # where Pulsar's probes ask
             web.get("/v1/broker", self._state),
         ])
         application.middlewares.append(

@@ -1,4 +1,4 @@
-"""The route that moves dead letters back. Pulsar has none."""
+"""Routes that list dead letters and move them back. Pulsar has none."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ from typing import Final
 
 from pydantic import Field
 
+from broker.administration.limits import PEEK_MESSAGES_MAX
 from broker.conversation import RedriveRequest
-from broker.http.rest.models import Model
+from broker.http.rest.messages import position_of
+from broker.http.rest.models import Model, Position
 from broker.http.rest.route import Call, Route
-from magnetar.dead_letter import REDRIVE
+from magnetar.dead_letter import REDRIVE, DeadLetter
 
 PATIENCE_S: Final = 30.0
 """How long nothing may move; less than a call may take."""
@@ -33,6 +35,36 @@ class Redriven(Model):
     targets: dict[str, int]
 
 
+class Oldest(Model):
+    """Which dead letters: the first that this subscription has not acknowledged."""
+
+    subscription: str = REDRIVE
+    max_messages: int = Field(default=100, ge=1, le=PEEK_MESSAGES_MAX)
+
+
+class Letter(Model):
+    """Where a message failed, and why. `position` is its place in the dead-letter topic."""
+
+    position: Position
+    topic: str
+    subscription: str
+    attempts: int
+    reason: str
+    failed_at_ms: int
+
+
+async def _list(call: Call) -> list[Letter]:
+    found = await call.administration.topics.subscriptions.peek(
+        call.topic, call.query.subscription, call.query.max_messages)
+    return [
+        Letter(
+            position=position_of(message.message_id), topic=letter.topic,
+            subscription=letter.subscription, attempts=letter.attempts, reason=letter.reason,
+            failed_at_ms=letter.failed_at_ms)
+        for message in found if (letter := DeadLetter.of(message.properties))
+    ]
+
+
 async def _redrive(call: Call) -> Redriven:
     wanted: Redrive = call.body or Redrive()
     done = await call.broker.redrive_everywhere(call.principal, RedriveRequest(
@@ -44,6 +76,10 @@ async def _redrive(call: Call) -> Redriven:
 
 
 ROUTES: Final = (
+    Route(
+        "GET", "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/deadLetters", "subscriptions.peek",
+        "The oldest dead letters of a dead-letter topic that are not redriven yet", _list,
+        answer=list[Letter], query=Oldest),
     Route(
         "POST", "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/redrive", "topics.redrive",
         "Move messages of a dead-letter topic back; call it again as long as any are moved",

@@ -19,6 +19,7 @@ from magnetar.admin.topic_values import StoredMessage
 from magnetar.enums import InitialPosition
 from magnetar.errors import MessageTooLarge
 from magnetar.message_id import MessageId
+from magnetar.topic import TopicName
 
 END: Final = MessageId.latest.ledger_id
 
@@ -33,6 +34,8 @@ def message_response(message: StoredMessage) -> web.Response:
     headers = {
         "X-Pulsar-Message-ID": f"{message.message_id.ledger_id}:{message.message_id.entry_id}",
         "X-Pulsar-publish-time": published.isoformat(timespec="milliseconds"),
+        "X-Pulsar-sequence-id": str(message.sequence_id),
+        "X-Magnetar-Batch-Index": str(message.message_id.batch_index),
         "X-Pulsar-PROPERTY": json.dumps(dict(message.properties)),
     }
     key = message.partition_key
@@ -52,12 +55,14 @@ def position_of(message_id: MessageId | None) -> Position:
         batch_index=found.batch_index)
 
 
-def place_of(position: Position | None) -> MessageId | InitialPosition:
+def place_of(position: Position | None, topic: str) -> MessageId | InitialPosition:
     """None: behind the last message."""
     if position is None or position.ledger_id == END:
         return InitialPosition.Latest
     if position.ledger_id < 0:
         return InitialPosition.Earliest
+    # Pulsar's tools name the partition in the path only.
+    partition = position.partition_index
     return MessageId(
-        position.partition_index, position.ledger_id, max(position.entry_id, 0),
-        position.batch_index)
+        TopicName.parse(topic).partition if partition < 0 else partition, position.ledger_id,
+        max(position.entry_id, 0), position.batch_index)

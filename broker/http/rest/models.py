@@ -2,17 +2,27 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Final, Literal
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 from pydantic.alias_generators import to_camel
 
 INT64_MAX: Final = 2**63 - 1
+BOUNDARIES: Final = ["0x00000000", "0xffffffff"]
 
-Int64 = Annotated[int, Field(ge=-(2**63), le=INT64_MAX)]
-Count = Annotated[int, Field(ge=0, le=INT64_MAX)]
-Limit = Annotated[int, Field(ge=-1, le=INT64_MAX)]
-Partitions = Annotated[int, Field(ge=0, le=2**31 - 1)]
+
+def _not_boolean(value: object) -> object:
+    """pydantic would take true for 1."""
+    if isinstance(value, bool):
+        raise ValueError("expected a number, not true or false")
+    return value
+
+
+_NUMBER: Final = BeforeValidator(_not_boolean)
+Int64 = Annotated[int, Field(ge=-(2**63), le=INT64_MAX), _NUMBER]
+Count = Annotated[int, Field(ge=0, le=INT64_MAX), _NUMBER]
+Limit = Annotated[int, Field(ge=-1, le=INT64_MAX), _NUMBER]
+Partitions = Annotated[int, Field(ge=0, le=2**31 - 1), _NUMBER]
 
 
 class Model(BaseModel):
@@ -46,7 +56,7 @@ class Bundles(Model):
     """The ranges of topic names by which Pulsar spreads a namespace over brokers. Here each topic
     has its own owner, so there is one range."""
 
-    boundaries: list[str] = ["0x00000000", "0xffffffff"]
+    boundaries: list[str] | None = BOUNDARIES
     num_bundles: int = 1
 
 
@@ -82,12 +92,45 @@ class AutoTopicCreation(Model):
     """Whether a topic comes into being by its first use, and with how many partitions."""
 
     allow_auto_topic_creation: bool
-    topic_type: Literal["partitioned", "non-partitioned"] = "non-partitioned"
+    topic_type: Literal["partitioned", "non-partitioned", ""] | None = "non-partitioned"
     default_num_partitions: Partitions | None = None
 
 
+class PublishRate(Model):
+    """Messages and bytes per second; 0 or -1 means no limit."""
+
+    publish_throttling_rate_in_msg: Limit = -1
+    publish_throttling_rate_in_byte: Limit = -1
+
+
+class DispatchRate(Model):
+    """Messages and bytes per period; 0 or -1 means no limit."""
+
+    dispatch_throttling_rate_in_msg: Limit = -1
+    dispatch_throttling_rate_in_byte: Limit = -1
+    rate_period_in_second: Count = 1
+    relative_to_publish_rate: Literal[False] = False
+
+
+class SubscribeRate(Model):
+    """How often a consumer may connect per period; 0 or -1 means no limit."""
+
+    subscribe_throttling_rate_per_consumer: Limit = -1
+    rate_period_in_second: Count = 1
+
+
+Actions = Annotated[list[Literal["produce", "consume"]], Field(min_length=1)]
+
+
+class Grants(BaseModel):
+    """What each role may do in the namespace, and with single topics of it."""
+
+    namespace_auth: dict[str, Actions] | None = None
+    destination_auth: dict[str, dict[str, Actions]] | None = None
+
+
 class NamespacePolicies(BaseModel):
-    """Pulsar spells these in several ways. What is not set is null."""
+    """Pulsar spells these in several ways. What is not set is left out."""
 
     model_config = ConfigDict(populate_by_name=True)
 
@@ -100,6 +143,21 @@ class NamespacePolicies(BaseModel):
     deduplication_enabled: bool | None = Field(default=None, alias="deduplicationEnabled")
     auto_topic_creation: AutoTopicCreation | None = Field(
         default=None, alias="autoTopicCreationOverride")
+    auth_policies: Grants | None = None
+    max_producers_per_topic: Count | None = None
+    max_consumers_per_topic: Count | None = None
+    max_consumers_per_subscription: Count | None = None
+    max_subscriptions_per_topic: Count | None = None
+    max_topics_per_namespace: Count | None = None
+    max_unacked_messages_per_consumer: Limit | None = None
+    max_unacked_messages_per_subscription: Limit | None = None
+    # By the name of the cluster:
+    publish_rate: dict[str, PublishRate] | None = Field(default=None, alias="publishMaxMessageRate")
+    dispatch_rate: dict[str, DispatchRate] | None = Field(default=None, alias="topicDispatchRate")
+    subscription_dispatch_rate: dict[str, DispatchRate] | None = Field(
+        default=None, alias="subscriptionDispatchRate")
+    subscribe_rate: dict[str, SubscribeRate] | None = Field(
+        default=None, alias="clusterSubscribeRate")
 
 
 class PartitionedTopic(Model):
@@ -165,7 +223,7 @@ class Scheduled(Model):
     producer_name: str
     publish_time_ms: int
     size_bytes: int
-    key: str | None
+    key: str | None = None
 
 
 class Schedule(Model):
@@ -190,7 +248,6 @@ class Due(Model):
 PolicyChanges = dict[str, bool | int | str | None]
 """By our own names; null takes one back."""
 Policies = dict[str, bool | int | str]
-Statistics = dict[str, Any]
 
 
 class Force(Model):

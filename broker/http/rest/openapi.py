@@ -22,9 +22,13 @@ ABOUT: Final = (
     "Administration of Magnetar with the paths, bodies and status codes of Pulsar's REST API, v2."
     " Any broker answers any call."
 )
+SECURITY_SCHEMES: Final = {
+    "token": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"},
+    "password": {"type": "http", "scheme": "basic"},
+}
 PROBLEMS: Final = {
     HTTPStatus.BAD_REQUEST: "The path, query or body is not of the form described here.",
-    HTTPStatus.UNAUTHORIZED: "This cluster asks who you are: send `Authorization: Bearer TOKEN`.",
+    HTTPStatus.UNAUTHORIZED: "The header `Authorization` is missing, or not accepted.",
     HTTPStatus.FORBIDDEN: "Your role may not do this, or a page of another site asks for it.",
     HTTPStatus.NOT_FOUND: "There is no such tenant, namespace, topic, subscription or message.",
     HTTPStatus.METHOD_NOT_ALLOWED: "Not possible for this kind of topic, or in this version.",
@@ -69,19 +73,26 @@ def _parameters(route: Route, schemas: _Schemas) -> list[Json]:
     return found
 
 
+def _successes(route: Route, schemas: _Schemas) -> Json:
+    if route.answer is None:
+        return {"204": {"description": "Done."}}
+    schema = {} if route.media == BYTES else schemas.of(route.answer, "serialization")
+    found: Json = {}
+    if _may_be_null(schema):
+        schema["anyOf"].remove({"type": "null"})
+        found["204"] = {"description": "Not set."}
+    return {"200": {"description": "Done.", "content": {route.media: {"schema": schema}}}, **found}
+
+
 def _operation(route: Route, heading: str, schemas: _Schemas) -> Json:
-    answered: Json = {"description": "Done."}
-    if route.media == BYTES:
-        answered["content"] = {BYTES: {}}
-    elif route.answer is not None:
-        answered["content"] = {route.media: {"schema": schemas.of(route.answer, "serialization")}}
     problems = PROBLEMS | (PROBLEMS_OF_BODIES if route.body is not None else {})
+    problems.setdefault(route.bad_value, "The value is not allowed.")
     reason = {"$ref": "#/components/schemas/Reason"}
     operation: Json = {
         "operationId": _name_of(route), "tags": [heading], "summary": route.summary,
         "x-operation": route.operation,
         "parameters": _parameters(route, schemas),
-        "responses": {str(int(route.status)): answered} | {
+        "responses": _successes(route, schemas) | {
             str(int(status)): {
                 "description": text, "content": {JSON: {"schema": reason}},
             }
@@ -126,5 +137,6 @@ def _document() -> Json:
         "info": {"title": "Magnetar", "version": __version__, "description": ABOUT},
         "tags": [{"name": heading} for heading in ROUTES],
         "paths": paths,
-        "components": {"schemas": schemas.models},
+        "security": [{}, *({name: []} for name in SECURITY_SCHEMES)],
+        "components": {"schemas": schemas.models, "securitySchemes": SECURITY_SCHEMES},
     }

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Literal
-from urllib.parse import unquote
+from urllib.parse import unquote, unquote_plus
 
 from pydantic import TypeAdapter
 
@@ -33,7 +33,8 @@ PARTS: Final[dict[str, Part]] = {
     "namespace": Part(str, "Name of a namespace, without its tenant"),
     "topic": Part(str, "Last part of a topic's name, with `-partition-N` for a partition"),
     "role": Part(str, "Whom a token names"),
-    "subscription": Part(str, "Name of a subscription"),
+    "subscription": Part(
+        str, "Name of a subscription; decoded twice, so encode `+` and `%` twice"),
     "ledger": Part(Count, "Ledger of the message"),
     "entry": Part(Count, "Entry of the message"),
     "messages": Part(Count, "How many"),
@@ -55,6 +56,8 @@ def parsed_path(encoded: Mapping[str, str]) -> dict[str, Any]:
     """Raises ValidationError, InvalidArgument."""
     try:
         found = {name: unquote(text, errors="strict") for name, text in encoded.items()}
+        if "subscription" in found:  # Pulsar's clients encode it twice
+            found["subscription"] = unquote_plus(found["subscription"], errors="strict")
     except UnicodeDecodeError:
         raise InvalidArgument("names in the path must be percent-encoded UTF-8") from None
     for name in ("tenant", "namespace"):

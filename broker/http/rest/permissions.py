@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from broker.http.rest.models import Grants
 from broker.http.rest.route import Call, Route
+from magnetar.admin.values import Permission
+from magnetar.errors import InvalidArgument
+from magnetar.topic import TopicName
+from tenants.permissions import ACTIONS, MAX_GRANTS
 
 NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}/permissions"
 TOPIC: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/permissions"
@@ -14,10 +19,41 @@ def _place(call: Call) -> dict[str, str]:
     return {"topic": call.topic} if "topic" in call.path else {"namespace": call.namespace}
 
 
-async def _list(call: Call) -> dict[str, tuple[str, ...]]:
-    found = await call.administration.permissions.list(namespace=call.namespace)
-    topic = call.topic if "topic" in call.path else ""
-    return {one.role: one.actions for one in found if one.topic == topic}
+async def grants_of(call: Call) -> Grants:
+    """All of the call's namespace."""
+    by_topic: dict[str, dict[str, tuple[str, ...]]] = {}
+    for one in await call.administration.permissions.list(namespace=call.namespace):
+        by_topic.setdefault(one.topic, {})[one.role] = one.actions
+    return Grants.model_validate(
+        {"namespace_auth": by_topic.pop("", {}), "destination_auth": by_topic})
+
+
+def wanted_grants(namespace: str, wanted: Grants | None) -> list[Permission]:
+    """For a new namespace. Raises InvalidArgument, so that it is not created with only some."""
+    wanted = wanted or Grants()
+    by_topic = wanted.destination_auth or {}
+    for name in map(TopicName.parse, by_topic):
+        if f"{name.tenant}/{name.namespace}" != namespace:
+            raise InvalidArgument(f"destination_auth: {name} is not a topic of {namespace}")
+    grants = [
+        Permission(role, tuple(actions), topic)
+        for topic, roles in {"": wanted.namespace_auth or {}, **by_topic}.items()
+        for role, actions in roles.items()
+    ]
+    if len(grants) > MAX_GRANTS or not all(one.role.strip() for one in grants):
+        raise InvalidArgument(
+            f"auth_policies has at most {MAX_GRANTS:,} grants, each for a role with a name")
+    return grants
+
+
+async def _list(call: Call) -> dict[str, list[str]]:
+    """A topic inherits the grants of its namespace."""
+    places = ("", TopicName.parse(call.topic).base.full if "topic" in call.path else "")
+    granted: dict[str, set[str]] = {}
+    for one in await call.administration.permissions.list(namespace=call.namespace):
+        if one.topic in places:
+            granted.setdefault(one.role, set()).update(one.actions)
+    return {role: [one for one in ACTIONS if one in actions] for role, actions in granted.items()}
 
 
 async def _grant(call: Call) -> None:
@@ -33,7 +69,7 @@ ROUTES: Final = tuple(
     for path, what in ((NAMESPACE, "a namespace"), (TOPIC, "a topic"))
     for route in (
         Route(
-            "GET", path, "permissions.list", f"What each role was granted on {what}", _list,
+            "GET", path, "permissions.list", f"What each role may do with {what}", _list,
             answer=dict[str, list[str]]),
         Route(
             "POST", f"{path}/{{role}}", "permissions.set",

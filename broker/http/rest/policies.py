@@ -29,6 +29,7 @@ from broker.http.rest.pulsar_policies import (
 )
 from broker.http.rest.route import CLUSTER, Call, Route
 from magnetar.topic import TopicName
+from tenants.policy_view import DEFAULT
 
 LEVELS: Final = {
     "namespace": "/admin/v2/namespaces/{tenant}/{namespace}",
@@ -40,6 +41,12 @@ class Quota(Model):
     """Of which kind."""
 
     backlog_quota_type: QuotaType = "destination_storage"
+
+
+class Applied(Model):
+    """Answer what holds, even if it is inherited."""
+
+    applied: bool = False
 
 
 class Ttl(Model):
@@ -57,6 +64,15 @@ async def _found(call: Call) -> Found:
     return await policies.of_cluster()
 
 
+async def _set_or_applied(call: Call) -> Found:
+    if not call.query.applied:
+        return await _found(call)
+    return {
+        one.name: one.value for one in await _effective(call)
+        if (one.name, one.source) != ("retention_minutes", DEFAULT)  # yields to a size that is set
+    }
+
+
 async def _change(call: Call, changes: Changes) -> None:
     tenants = call.administration.tenants
     if "topic" in call.path:
@@ -70,7 +86,8 @@ async def _change(call: Call, changes: Changes) -> None:
 
 def _routes_of(policy: PulsarPolicy, name: str, level: str) -> Iterator[Route]:
     async def get(call: Call) -> object:
-        return policy.of(await _found(call))
+        found = policy.of(await _set_or_applied(call))
+        return policy.unset if found is None else found
 
     async def set_anew(call: Call) -> None:
         await _change(call, policy.write(call.body))
@@ -80,17 +97,17 @@ def _routes_of(policy: PulsarPolicy, name: str, level: str) -> Iterator[Route]:
 
     path = f"{LEVELS[level]}/{name}"
     yield Route(
-        "GET", path, "policies.get", f"{name} of a {level}; null: not set", get,
-        answer=policy.body | None)
+        "GET", path, "policies.get", f"{name} of a {level}", get,
+        answer=policy.body | None, query=Applied)
     yield Route(
         "POST", path, "policies.set", f"Set {name} of a {level}", set_anew,
-        body=policy.body)
+        body=policy.body, bad_value=policy.bad_value)
     yield Route(
         "DELETE", path, "policies.set", f"Take {name} of a {level} back", take_back)
 
 
 async def _get_quotas(call: Call) -> dict[QuotaType, BacklogQuota]:
-    return quotas_of(await _found(call))
+    return quotas_of(await _set_or_applied(call))
 
 
 async def _set_quota(call: Call) -> None:
@@ -126,7 +143,7 @@ def _quota_routes(level: str) -> Iterator[Route]:
     base = LEVELS[level]
     yield Route(
         "GET", f"{base}/backlogQuotaMap", "policies.get", f"Backlog quotas of a {level}",
-        _get_quotas, answer=dict[QuotaType, BacklogQuota])
+        _get_quotas, answer=dict[QuotaType, BacklogQuota], query=Applied)
     yield Route(
         "POST", f"{base}/backlogQuota", "policies.set", f"Set a backlog quota of a {level}",
         _set_quota, body=BacklogQuota, query=Quota)

@@ -2,15 +2,32 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
-from broker.http.rest.models import Bookie, Bookies, Bundles, Leader, Lookup
+from pydantic import Field
+
+from broker.http.rest.models import BOUNDARIES, Bookie, Bookies, Leader, Lookup, Page
+from broker.http.rest.paging import Listed, page_of
 from broker.http.rest.route import CLUSTER, TEXT, Call, Route
+from broker.http.rest.statistics import Details, Topic, topic_statistics
 from broker.http.rest.urls import urls_of
 from magnetar import __version__
-from magnetar.errors import NotOwner, ResourceNotFound
+from magnetar.errors import NotOwner, ResourceNotFound, TopicNotFound
 from magnetar.setting import values_of
+from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
+
+BUNDLE: Final = "_".join(BOUNDARIES)
+
+LoadedTopics = dict[str, dict[str, dict[str, dict[str, Topic]]]]
+"""By namespace, bundle, domain and name."""
+
+
+class ShortPage(Page):
+    """Statistics are long."""
+
+    page_size: int = Field(1_000, ge=1, le=1_000)
 
 
 async def _with_http(call: Call) -> list[BrokerRegistration]:
@@ -40,6 +57,22 @@ async def _configuration(call: Call) -> dict[str, str]:
     return {key: str(value) for key, value in values_of(call.broker.settings)}
 
 
+async def _changed_configuration(_: Call) -> dict[str, str]:
+    return {}
+
+
+async def _loaded_topics(call: Call) -> Listed:
+    names, link = page_of((topic.name for topic in call.broker.registry.all()), call.query)
+    found: LoadedTopics = {}
+    for name in map(TopicName.parse, names):
+        with suppress(TopicNotFound):  # deleted meanwhile
+            stats = await call.administration.topics.topics.stats(name.full)
+            domains = found.setdefault(f"{name.tenant}/{name.namespace}", {BUNDLE: {}})[BUNDLE]
+            topics = domains.setdefault(name.full.partition(":")[0], {})
+            topics[name.full] = topic_statistics(stats, Details())
+    return Listed(found, link)
+
+
 async def _version(_: Call) -> str:
     return __version__
 
@@ -60,7 +93,7 @@ async def _lookup(call: Call) -> Lookup:
 
 async def _bundle(call: Call) -> str:
     await call.administration.tenants.get_namespace(call.path["tenant"], call.path["namespace"])
-    return "_".join(Bundles().boundaries)
+    return BUNDLE
 
 
 ROUTES: Final = (
@@ -82,6 +115,14 @@ ROUTES: Final = (
     Route(
         "GET", "/admin/v2/brokers/configuration/runtime", "cluster.get",
         "Settings of this broker, as they hold", _configuration, answer=dict[str, str]),
+    Route(
+        "GET", "/admin/v2/brokers/configuration/values", "cluster.get",
+        "Settings that were changed while brokers ran: always none", _changed_configuration,
+        answer=dict[str, str]),
+    Route(
+        "GET", "/admin/v2/broker-stats/topics", "cluster.state",
+        "Statistics of the topics that this broker serves", _loaded_topics, answer=LoadedTopics,
+        query=ShortPage),
     Route(
         "GET", "/admin/v2/brokers/version", "cluster.get", "Magnetar's version", _version,
         answer=str, media=TEXT),

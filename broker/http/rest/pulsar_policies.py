@@ -7,20 +7,27 @@ Reading answers None while nothing of it is set at the level. Writing answers ch
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from http import HTTPStatus
 from typing import Any, Final
 
 from broker.http.rest.models import (
     AutoTopicCreation,
     BacklogQuota,
     Count,
+    DispatchRate,
     Limit,
+    Model,
     NamespacePolicies,
     Persistence,
+    PublishRate,
     QuotaPolicy,
     QuotaType,
     Retention,
+    SubscribeRate,
 )
+from broker.http.rest.route import CLUSTER
+from magnetar.errors import InvalidArgument
 from tenants.policies import MIB, BacklogQuotaPolicy, PolicyValue
 
 Found = Mapping[str, PolicyValue]
@@ -35,15 +42,18 @@ QUOTA_POLICIES: Final[dict[QuotaPolicy, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class PulsarPolicy:
-    """`path` is its last part of the path, which may be another for topics, or None; `settings` are
-    ours that it stands for."""
+    """`path` and `topic_path` end its paths below a namespace and a topic, where it has one;
+    `settings` are ours that it stands for."""
 
-    path: str
+    path: str | None
     topic_path: str | None
     body: Any
     settings: tuple[str, ...]
     read: Callable[[Found], object]
     write: Callable[[Any], Changes]
+    bad_value: HTTPStatus = HTTPStatus.PRECONDITION_FAILED
+    unset: object = None
+    """What its own route answers while it is not set."""
 
     def of(self, found: Found) -> object:
         """None: not set."""
@@ -62,8 +72,10 @@ def _units(amount: PolicyValue, unit: int) -> int:
 
 
 def _retention(found: Found) -> Retention:
+    """A size alone keeps messages whatever their age."""
+    by_size = int(found.get("retention_bytes", -1)) > 0
     return Retention.model_validate({
-        "retention_time_in_minutes": found.get("retention_minutes", 0),
+        "retention_time_in_minutes": found.get("retention_minutes", -1 if by_size else 0),
         "retention_size_in_mb": _units(found.get("retention_bytes", -1), MIB),
     })
 
@@ -88,13 +100,19 @@ def _auto_creation(found: Found) -> AutoTopicCreation:
 
 def _auto_creation_changes(wanted: AutoTopicCreation) -> Changes:
     partitioned = wanted.topic_type == "partitioned"
+    if wanted.allow_auto_topic_creation and partitioned != bool(wanted.default_num_partitions):
+        raise InvalidArgument(
+            "give topicType partitioned together with a defaultNumPartitions of 1 or more, or"
+            " neither")
     return {
         "auto_create_topics": wanted.allow_auto_topic_creation,
-        "auto_create_partitions": (wanted.default_num_partitions or 1) if partitioned else 0,
+        "auto_create_partitions": (wanted.default_num_partitions or 0) if partitioned else 0,
     }
 
 
-def _plain(path: str, topic_path: str, setting: str, body: Any, unit: int = 1) -> PulsarPolicy:
+def _plain(
+    path: str | None, topic_path: str, setting: str, body: Any, unit: int = 1
+) -> PulsarPolicy:
     """One number or switch."""
     return PulsarPolicy(
         path, topic_path, body, (setting,),
@@ -103,31 +121,39 @@ def _plain(path: str, topic_path: str, setting: str, body: Any, unit: int = 1) -
     )
 
 
-TTL: Final = _plain("messageTTL", "messageTTL", "message_ttl_ms", Count, 1_000)
-RETENTION: Final = PulsarPolicy(
-    "retention", "retention", Retention, ("retention_minutes", "retention_bytes"), _retention,
-    lambda wanted: {
-        "retention_minutes": wanted.retention_time_in_minutes,
-        "retention_bytes": _scaled(wanted.retention_size_in_mb, MIB),
-    },
-)
-PERSISTENCE: Final = PulsarPolicy(
-    "persistence", "persistence", Persistence,
-    ("ensemble_size", "write_quorum", "ack_quorum"), _persistence,
-    lambda wanted: {
-        "ensemble_size": wanted.bookkeeper_ensemble,
-        "write_quorum": wanted.bookkeeper_write_quorum,
-        "ack_quorum": wanted.bookkeeper_ack_quorum,
-    },
-)
-AUTO_CREATION: Final = PulsarPolicy(
-    "autoTopicCreation", None, AutoTopicCreation,
-    ("auto_create_topics", "auto_create_partitions"), _auto_creation, _auto_creation_changes,
-)
-DEDUPLICATION: Final = _plain("deduplication", "deduplicationEnabled", "deduplication", bool)
+def _bound(path: str, topic_path: str | None, setting: str) -> PulsarPolicy:
+    """A maximum, for which Pulsar writes no limit only as 0."""
+    return PulsarPolicy(
+        path, topic_path, Count, (setting,), lambda found: max(int(found[setting]), 0),
+        lambda value: {setting: value})
 
-PULSAR_POLICIES: Final = (
-    RETENTION, TTL, PERSISTENCE, DEDUPLICATION, AUTO_CREATION,
+
+def _rate(path: str, body: type[Model], **settings: str) -> PulsarPolicy:
+    """`settings` has our name for each field of the body."""
+    return PulsarPolicy(
+        path, path, body, tuple(settings.values()),
+        lambda found: body.model_validate(
+            {field: found[name] for field, name in settings.items() if name in found}),
+        lambda wanted: {name: getattr(wanted, field) for field, name in settings.items()},
+    )
+
+
+def _dispatch_rate(path: str, prefix: str) -> PulsarPolicy:
+    return _rate(
+        path, DispatchRate, dispatch_throttling_rate_in_msg=f"{prefix}_messages",
+        dispatch_throttling_rate_in_byte=f"{prefix}_bytes",
+        rate_period_in_second=f"{prefix}_period_s")
+
+
+TTL: Final = _plain("messageTTL", "messageTTL", "message_ttl_ms", Count, 1_000)
+BOUNDS: Final = (
+    _bound("maxProducersPerTopic", "maxProducers", "max_producers_per_topic"),
+    _bound("maxConsumersPerTopic", "maxConsumers", "max_consumers_per_topic"),
+    _bound(
+        "maxConsumersPerSubscription", "maxConsumersPerSubscription",
+        "max_consumers_per_subscription"),
+    _bound("maxSubscriptionsPerTopic", "maxSubscriptionsPerTopic", "max_subscriptions_per_topic"),
+    replace(_bound("maxTopicsPerNamespace", None, "max_topics_per_namespace"), unset=0),
     _plain(
         "maxUnackedMessagesPerConsumer", "maxUnackedMessagesOnConsumer",
         "max_unacked_messages_per_consumer", Limit),
@@ -135,6 +161,44 @@ PULSAR_POLICIES: Final = (
         "maxUnackedMessagesPerSubscription", "maxUnackedMessagesOnSubscription",
         "max_unacked_messages_per_subscription", Limit),
 )
+RATES: Final = {
+    "publish_rate": _rate(
+        "publishRate", PublishRate, publish_throttling_rate_in_msg="publish_rate_messages",
+        publish_throttling_rate_in_byte="publish_rate_bytes"),
+    "dispatch_rate": _dispatch_rate("dispatchRate", "dispatch_rate"),
+    "subscription_dispatch_rate": _dispatch_rate(
+        "subscriptionDispatchRate", "subscription_dispatch_rate"),
+    "subscribe_rate": _rate(
+        "subscribeRate", SubscribeRate, subscribe_throttling_rate_per_consumer="subscribe_rate",
+        rate_period_in_second="subscribe_rate_period_s"),
+}
+OF_NAMESPACE: Final = {
+    "retention_policies": PulsarPolicy(
+        "retention", "retention", Retention, ("retention_minutes", "retention_bytes"), _retention,
+        lambda wanted: {
+            "retention_minutes": wanted.retention_time_in_minutes,
+            "retention_bytes": _scaled(wanted.retention_size_in_mb, MIB),
+        }),
+    "message_ttl_in_seconds": TTL,
+    "persistence": PulsarPolicy(
+        "persistence", "persistence", Persistence,
+        ("ensemble_size", "write_quorum", "ack_quorum"), _persistence,
+        lambda wanted: {
+            "ensemble_size": wanted.bookkeeper_ensemble or None,
+            "write_quorum": wanted.bookkeeper_write_quorum or None,
+            "ack_quorum": wanted.bookkeeper_ack_quorum or None,
+        }, HTTPStatus.BAD_REQUEST),
+    "deduplication_enabled": _plain("deduplication", "deduplicationEnabled", "deduplication", bool),
+    "auto_topic_creation": PulsarPolicy(
+        "autoTopicCreation", None, AutoTopicCreation,
+        ("auto_create_topics", "auto_create_partitions"), _auto_creation, _auto_creation_changes,
+        HTTPStatus.BAD_REQUEST),
+    **{bound.settings[0]: bound for bound in BOUNDS},
+    **RATES,
+}
+"""By their fields in `NamespacePolicies`."""
+PULSAR_POLICIES: Final = (
+    *OF_NAMESPACE.values(), _plain(None, "maxMessageSize", "max_message_size_bytes", Count))
 
 QUOTA_LIMITS: Final[dict[QuotaType, str]] = {
     "destination_storage": "backlog_quota_bytes", "message_age": "backlog_quota_age_ms",
@@ -176,22 +240,20 @@ def quota_taken_back(kind: QuotaType, found: Found) -> Changes:
 
 def namespace_policies(found: Found) -> NamespacePolicies:
     """What of ours Pulsar has a name for."""
-    return NamespacePolicies.model_validate({
-        "retention_policies": RETENTION.of(found), "message_ttl_in_seconds": TTL.of(found),
-        "persistence": PERSISTENCE.of(found), "deduplicationEnabled": DEDUPLICATION.of(found),
-        "autoTopicCreationOverride": AUTO_CREATION.of(found),
-        "backlog_quota_map": quotas_of(found) or None,
-    })
+    fields = {
+        field: {CLUSTER: value} if field in RATES else value
+        for field, policy in OF_NAMESPACE.items() if (value := policy.of(found)) is not None
+    }
+    return NamespacePolicies.model_validate({**fields, "backlog_quota_map": quotas_of(found)})
 
 
 def changes_of(wanted: NamespacePolicies) -> Changes:
     """For a namespace that is made with policies."""
     changes: Changes = {}
-    for policy, value in (
-        (RETENTION, wanted.retention_policies), (TTL, wanted.message_ttl_in_seconds),
-        (PERSISTENCE, wanted.persistence), (DEDUPLICATION, wanted.deduplication_enabled),
-        (AUTO_CREATION, wanted.auto_topic_creation),
-    ):
+    for field, policy in OF_NAMESPACE.items():
+        value = getattr(wanted, field)
+        if field in RATES:
+            value = (value or {}).get(CLUSTER)
         if value is not None:
             changes |= policy.write(value)
     for kind, quota in (wanted.backlog_quota_map or {}).items():

@@ -12,10 +12,12 @@ from pydantic import ValidationError
 
 from broker.conversation import NotPermitted, NotServing
 from broker.http.rest.route import Route
+from broker.http.rest.unsupported import missing_feature
 from magnetar.errors import (
     AlreadyExists,
     BadVersion,
     InvalidArgument,
+    InvalidTopicName,
     LedgerError,
     MagnetarError,
     MessageNotFound,
@@ -29,23 +31,14 @@ from magnetar.errors import (
     Unauthorized,
 )
 
-NOT_YET: Final = {
-    "schemas": "schemas", "functions": "functions", "sources": "sources", "sinks": "sinks",
-    "packages": "packages", "offload": "offloading", "compaction": "compaction",
-    "transactions": "transactions",
-    "dispatchRate": "rate limits", "publishRate": "rate limits",
-    "subscriptionDispatchRate": "rate limits", "subscribeRate": "rate limits",
-    "maxProducersPerTopic": "limits of clients", "maxConsumersPerTopic": "limits of clients",
-    "maxConsumersPerSubscription": "limits of clients", "maxProducers": "limits of clients",
-    "maxConsumers": "limits of clients", "schemaCompatibilityStrategy": "schemas",
-}
-"""What Pulsar's tools ask for in vain, by a part of the path."""
+OUT_OF_RANGE: Final = {"greater_than_equal", "less_than_equal"}
+"""pydantic's names for a number of the right form, but not an allowed one."""
 
 STATUSES: Final = (
     ((TopicNotFound, SubscriptionNotFound, MessageNotFound, ResourceNotFound),
      HTTPStatus.NOT_FOUND),
     ((ResourceExists, BadVersion, AlreadyExists), HTTPStatus.CONFLICT),
-    ((InvalidArgument, TopicTerminated), HTTPStatus.PRECONDITION_FAILED),
+    ((InvalidTopicName, TopicTerminated), HTTPStatus.PRECONDITION_FAILED),
     ((NotSupported,), HTTPStatus.METHOD_NOT_ALLOWED),
     ((NotPermitted,), HTTPStatus.FORBIDDEN),
     ((Unauthorized,), HTTPStatus.UNAUTHORIZED),
@@ -64,7 +57,8 @@ def refusal(error: Exception, route: Route) -> web.Response:
     """For what a handler raised."""
     what = f"{route.method} {route.path}"
     if isinstance(error, ValidationError):
-        return refused(HTTPStatus.BAD_REQUEST, _told(error))
+        well_formed = any(one["type"] in OUT_OF_RANGE for one in error.errors())
+        return refused(route.bad_value if well_formed else HTTPStatus.BAD_REQUEST, _told(error))
     if isinstance(error, web.HTTPException):
         return refused(error.status, error.text or error.reason)
     if isinstance(error, TimeoutError):
@@ -73,6 +67,8 @@ def refusal(error: Exception, route: Route) -> web.Response:
             f"{what} took too long; whether it was done is unknown")
     if isinstance(error, ResourceInUse):
         return refused(route.in_use, str(error))
+    if isinstance(error, InvalidArgument) and not isinstance(error, InvalidTopicName):
+        return refused(route.bad_value, str(error))
     for kinds, status in STATUSES:
         if isinstance(error, kinds):
             return refused(status, str(error))
@@ -95,15 +91,14 @@ def _told(error: ValidationError) -> str:
 
 def no_route(method: str, path: str, allowed: Collection[str]) -> web.Response:
     """For a request that no route fits; `allowed` are the methods that its path has."""
-    missing = next((NOT_YET[part] for part in path.split("/") if part in NOT_YET), None)
-    if missing is not None:
-        return refused(HTTPStatus.NOT_IMPLEMENTED, f"Magnetar has no {missing} yet")
     if allowed:
         methods = ", ".join(sorted(allowed))
         answer = refused(
             HTTPStatus.METHOD_NOT_ALLOWED, f"{method} is not possible here; use {methods}")
         answer.headers["Allow"] = methods
         return answer
+    if missing := missing_feature(path):
+        return refused(HTTPStatus.NOT_IMPLEMENTED, f"Magnetar does not support {missing}")
     return refused(
         HTTPStatus.NOT_FOUND,
         "there is no such path; /docs lists all. A slash within a name is written %2F")

@@ -52,7 +52,7 @@ class Route:
     summary: str
     do: Callable[[Call], Awaitable[object]]
     answer: Any = None
-    """The type of what `do` returns; None: nothing is answered, with 204."""
+    """The type of what `do` returns; a result of None is answered with 204."""
     body: Any = None
     """The type that the body is read as; one that allows None may be left out."""
     query: Any = None
@@ -61,8 +61,5 @@ class Route:
     """Of the answer."""
     in_use: HTTPStatus = HTTPStatus.PRECONDITION_FAILED
     """Says that something is used, and therefore not deleted."""
-
-    @property
-    def status(self) -> HTTPStatus:
-        """Of an answer without error."""
-        return HTTPStatus.NO_CONTENT if self.answer is None else HTTPStatus.OK
+    bad_value: HTTPStatus = HTTPStatus.PRECONDITION_FAILED
+    """Refuses a value that is not allowed; Pulsar has another status for some calls."""

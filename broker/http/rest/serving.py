@@ -106,7 +106,7 @@ async def _parsed_body(request: web.Request, expected: TypeAdapter[Any]) -> obje
 def _response(route: Route, answer: TypeAdapter[Any] | None, result: object) -> web.StreamResponse:
     if isinstance(result, web.StreamResponse):
         return result
-    if answer is None:
+    if answer is None or result is None:
         return web.Response(status=HTTPStatus.NO_CONTENT)
     if route.media != JSON:
         return web.Response(text=str(result), content_type=route.media)
@@ -115,5 +115,5 @@ def _response(route: Route, answer: TypeAdapter[Any] | None, result: object) -> 
         result, link = result
         headers = {"Link": link} if link else {}
     # What a handler made needs no second check, except that a list may be a tuple.
-    body = answer.dump_json(result, by_alias=True, warnings=False)
+    body = answer.dump_json(result, by_alias=True, exclude_none=True, warnings=False)
     return web.Response(body=body, content_type=JSON, headers=headers)

@@ -6,12 +6,19 @@ from typing import Final
 
 from pydantic import Field
 
-from broker.http.rest.models import Model, PartitionedTopic
+from broker.http.rest.models import Model, PartitionedTopic, Position
 from magnetar.admin.topic_values import SubscriptionStats, TopicStats, Traffic
 from magnetar.enums import ConsumerType
 
 TYPES: Final = {ConsumerType.KeyShared: "Key_Shared"}
 """Where Pulsar's name is another."""
+
+
+class Details(Model):
+    """What to leave out."""
+
+    exclude_publishers: bool = False
+    exclude_consumers: bool = False
 
 
 class Publisher(Model):
@@ -21,6 +28,7 @@ class Publisher(Model):
 class Consumer(Model):
     consumer_name: str
     available_permits: int
+    msg_out_counter: int
     unacked_messages: int
 
 
@@ -33,12 +41,12 @@ class Subscription(Model):
     msg_throughput_out: float
     msg_out_counter: int
     bytes_out_counter: int
-    msg_rate_expired: float = 0.0
     total_msg_expired: int
-    active_consumer_name: str | None
+    active_consumer_name: str | None = None
     is_durable: bool
     blocked_subscription_on_unacked_msgs: bool
     consumers: list[Consumer]
+    blocked: list[str] = Field(description="What holds its consumers back, in words.")
 
 
 class Topic(Model):
@@ -56,6 +64,8 @@ class Topic(Model):
     storage_size: int
     backlog_size: int
     owner_broker: str
+    topic_creation_time_stamp: int
+    blocked: list[str] = Field(description="What holds the topic back, in words.")
     publishers: list[Publisher]
     waiting_publishers: int
     subscriptions: dict[str, Subscription]
@@ -93,7 +103,12 @@ class Internal(Model):
     cursors: dict[str, Cursor]
 
 
-def _subscription(found: SubscriptionStats) -> Subscription:
+class PartitionedInternal(Model):
+    metadata: PartitionedTopic
+    partitions: dict[str, Internal]
+
+
+def _subscription(found: SubscriptionStats, details: Details) -> Subscription:
     active = next((one.name for one in found.consumers if one.active), None)
     return Subscription(
         type=TYPES.get(found.type, found.type.name), msg_backlog=found.backlog_messages,
@@ -109,9 +124,11 @@ def _subscription(found: SubscriptionStats) -> Subscription:
         consumers=[
             Consumer(
                 consumer_name=one.name, available_permits=one.permits,
+                msg_out_counter=one.delivered_messages,
                 unacked_messages=one.unacknowledged_messages)
-            for one in found.consumers
+            for one in found.consumers if not details.exclude_consumers
         ],
+        blocked=[one.text for one in found.blocked],
     )
 
 
@@ -126,7 +143,7 @@ def _rates(incoming: Traffic, outgoing: Traffic) -> dict[str, float]:
     }
 
 
-def topic_statistics(found: TopicStats) -> Topic:
+def topic_statistics(found: TopicStats, details: Details) -> Topic:
     """Of one topic, or the sums of a partitioned one."""
     quotas = [one.quota for one in (found.partitions or (found,)) if one.quota is not None]
     return Topic.model_validate({
@@ -134,27 +151,32 @@ def topic_statistics(found: TopicStats) -> Topic:
         "storage_size": found.storage_bytes,
         "backlog_size": sum(max(one.backlog_bytes, 0) for one in quotas),
         "owner_broker": found.owner,
-        "publishers": [Publisher(producer_name=one.name) for one in found.producers],
+        "topic_creation_time_stamp": found.created_ms,
+        "blocked": [one.text for one in found.blocked],
+        "publishers": [
+            Publisher(producer_name=one.name) for one in found.producers
+            if not details.exclude_publishers],
         "waiting_publishers": found.waiting_producers,
-        "subscriptions": {one.name: _subscription(one) for one in found.subscriptions},
+        "subscriptions": {one.name: _subscription(one, details) for one in found.subscriptions},
     })
 
 
-def partitioned_statistics(found: TopicStats, *, each: bool) -> Partitioned:
+def partitioned_statistics(found: TopicStats, details: Details, *, each: bool) -> Partitioned:
     """With those of `each` partition, if they are asked for."""
     return Partitioned.model_validate({
-        **dict(topic_statistics(found)),
+        **dict(topic_statistics(found, details)),
         "metadata": PartitionedTopic(partitions=len(found.partitions)),
-        "partitions": (
-            {one.topic: topic_statistics(one) for one in found.partitions} if each else {}),
+        "partitions": {
+            one.topic: topic_statistics(one, details) for one in found.partitions if each},
     })
 
 
-def internal_statistics(found: TopicStats, last: str) -> Internal:
+def internal_statistics(found: TopicStats, last: Position) -> Internal:
     """`last`: the newest entry."""
     return Internal(
         number_of_entries=found.entries, total_size=found.storage_bytes,
-        last_confirmed_entry=last, state="Terminated" if found.terminated else "LedgerOpened",
+        last_confirmed_entry=f"{last.ledger_id}:{last.entry_id}",
+        state="Terminated" if found.terminated else "LedgerOpened",
         ledgers=[
             Ledger(ledger_id=one.ledger_id, entries=one.entries, size=one.size_bytes)
             for one in found.ledgers

@@ -6,7 +6,8 @@ from typing import Final
 
 from broker.administration.limits import PEEK_MESSAGES_MAX
 from broker.http.rest.messages import message_response, place_of
-from broker.http.rest.models import Force, Position, ResetPosition
+from broker.http.rest.models import Force, Page, Position, ResetPosition
+from broker.http.rest.paging import Listed, page_of
 from broker.http.rest.route import BYTES, Call, Route
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument, MessageNotFound, NotSupported
@@ -20,12 +21,12 @@ def _of(call: Call) -> SubscriptionOperations:
     return call.administration.topics.subscriptions
 
 
-async def _list(call: Call) -> tuple[str, ...]:
-    return await _of(call).list(call.topic)
+async def _list(call: Call) -> Listed:
+    return page_of(await _of(call).list(call.topic), call.query)
 
 
 async def _create(call: Call) -> None:
-    await _of(call).create(call.topic, call.path["subscription"], place_of(call.body))
+    await _of(call).create(call.topic, call.path["subscription"], place_of(call.body, call.topic))
 
 
 async def _delete(call: Call) -> None:
@@ -61,7 +62,7 @@ async def _reset_to_message(call: Call) -> None:
         raise NotSupported(
             "a subscription goes on at a message, not behind it: name the next one, and leave out"
             " `excluded`")
-    await _of(call).seek(call.topic, call.path["subscription"], place_of(call.body))
+    await _of(call).seek(call.topic, call.path["subscription"], place_of(call.body, call.topic))
 
 
 async def _peek(call: Call) -> object:
@@ -79,7 +80,7 @@ async def _peek(call: Call) -> object:
 ROUTES: Final = (
     Route(
         "GET", f"{TOPIC}/subscriptions", "subscriptions.list", "Subscriptions of a topic", _list,
-        answer=list[str]),
+        answer=list[str], query=Page),
     Route(
         "PUT", SUBSCRIPTION, "subscriptions.create", "Create a subscription; without a body it"
         " begins behind the last message", _create, body=Position | None),

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from http import HTTPStatus
 from typing import Final, Literal
+
+from pydantic import Field
 
 from broker.administration.limits import PAGE_ITEMS_MAX
 from broker.http.rest.messages import message_response, position_of
@@ -11,15 +14,17 @@ from broker.http.rest.models import Force, Model, Page, PartitionedTopic, Partit
 from broker.http.rest.paging import Listed, next_part
 from broker.http.rest.route import BYTES, Call, Route
 from broker.http.rest.statistics import (
+    Details,
     Internal,
     Partitioned,
+    PartitionedInternal,
     Topic,
     internal_statistics,
     partitioned_statistics,
     topic_statistics,
 )
 from magnetar.admin.topic_values import TopicStats, TopicSummary
-from magnetar.errors import MessageNotFound, NotSupported, TopicNotFound
+from magnetar.errors import InvalidArgument, MessageNotFound, NotSupported, TopicNotFound
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 
@@ -30,7 +35,7 @@ TOPIC: Final = f"{NAMESPACE}/{{topic}}"
 class Domains(Page):
     """Which topics."""
 
-    mode: Literal["PERSISTENT", "NON_PERSISTENT", "ALL"] = "ALL"
+    mode: Literal["PERSISTENT", "NON_PERSISTENT", "ALL"] = "PERSISTENT"
 
 
 class Creation(Model):
@@ -39,7 +44,13 @@ class Creation(Model):
     check_allow_auto_creation: bool = False
 
 
-class EachPartition(Model):
+class InBatch(Model):
+    """Which message of the entry."""
+
+    batch_index: int = Field(0, ge=0, le=2**31 - 1)
+
+
+class EachPartition(Details):
     """Also those of each partition."""
 
     per_partition: bool = True
@@ -86,6 +97,8 @@ async def _create_partitioned(call: Call) -> None:
     wanted = call.body
     if isinstance(wanted, int):
         wanted = PartitionedTopic(partitions=wanted)
+    if not wanted.partitions:
+        raise InvalidArgument("give 1 or more partitions, or leave /partitions out of the path")
     await call.administration.topics.topics.create(
         call.topic, wanted.partitions, wanted.properties)
 
@@ -123,11 +136,11 @@ async def _stats(call: Call) -> TopicStats:
 
 
 async def _statistics(call: Call) -> Topic:
-    return topic_statistics(await _stats(call))
+    return topic_statistics(await _stats(call), call.query)
 
 
 async def _partitioned_statistics(call: Call) -> Partitioned:
-    return partitioned_statistics(await _stats(call), each=call.query.per_partition)
+    return partitioned_statistics(await _stats(call), call.query, each=call.query.per_partition)
 
 
 async def _refuse_partitioned(call: Call) -> None:
@@ -148,7 +161,18 @@ async def _last_id(call: Call) -> MessageId | None:
 
 async def _internal_statistics(call: Call) -> Internal:
     last = position_of(await _last_id(call))
-    return internal_statistics(await _stats(call), f"{last.ledger_id}:{last.entry_id}")
+    return internal_statistics(await _stats(call), last)
+
+
+async def _partitioned_internal_statistics(call: Call) -> PartitionedInternal:
+    last_ids = await call.administration.topics.messages.last_ids(call.topic)
+    last = {one.partition: one for one in last_ids}
+    partitions = (await _stats(call)).partitions
+    return PartitionedInternal(metadata=PartitionedTopic(partitions=len(partitions)), partitions={
+        one.topic: internal_statistics(
+            one, position_of(last.get(TopicName.parse(one.topic).partition)))
+        for one in partitions
+    })
 
 
 async def _last_message_id(call: Call) -> Position:
@@ -185,7 +209,8 @@ async def _truncate(call: Call) -> None:
 
 async def _message(call: Call) -> object:
     place = MessageId(
-        TopicName.parse(call.topic).partition, call.path["ledger"], call.path["entry"], 0)
+        TopicName.parse(call.topic).partition, call.path["ledger"], call.path["entry"],
+        call.query.batch_index)
     return message_response(await call.administration.topics.messages.get(call.topic, place))
 
 
@@ -214,22 +239,27 @@ ROUTES: Final = (
         _properties, answer=dict[str, str]),
     Route(
         "PUT", f"{TOPIC}/partitions", "topics.create", "Create a partitioned topic",
-        _create_partitioned, body=Partitions | PartitionedTopic),
+        _create_partitioned, body=Partitions | PartitionedTopic,
+        bad_value=HTTPStatus.NOT_ACCEPTABLE),
     Route(
         "POST", f"{TOPIC}/partitions", "topics.grow", "Give a topic more partitions", _grow,
-        body=Partitions),
+        body=Partitions, bad_value=HTTPStatus.CONFLICT),
     Route(
         "DELETE", f"{TOPIC}/partitions", "topics.delete", "Delete a topic with its partitions",
         _delete, query=Force),
     Route(
         "GET", f"{TOPIC}/stats", "topics.stats", "Rates, sizes, producers and subscriptions",
-        _statistics, answer=Topic),
+        _statistics, answer=Topic, query=Details),
     Route(
         "GET", f"{TOPIC}/partitioned-stats", "topics.stats", "The same of a partitioned topic",
         _partitioned_statistics, answer=Partitioned, query=EachPartition),
     Route(
         "GET", f"{TOPIC}/internalStats", "topics.stats", "A topic's ledgers",
         _internal_statistics, answer=Internal),
+    Route(
+        "GET", f"{TOPIC}/partitioned-internalStats", "topics.stats",
+        "The ledgers of each partition", _partitioned_internal_statistics,
+        answer=PartitionedInternal),
     Route(
         "GET", f"{TOPIC}/lastMessageId", "messages.last_ids", "The newest message; -1: none",
         _last_message_id, answer=Position),
@@ -251,5 +281,5 @@ ROUTES: Final = (
     Route(
         "GET", f"{TOPIC}/ledger/{{ledger}}/entry/{{entry}}", "messages.get",
         "The payload of a message; its properties are in headers", _message, answer=bytes,
-        media=BYTES),
+        media=BYTES, query=InBatch),
 )

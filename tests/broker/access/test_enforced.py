@@ -230,9 +230,9 @@ async def test_http_asks_for_the_same(made: Machine) -> None:
         assert await call("GET", f"{sales}/permissions", "boss") == (200, '{"app":["produce"]}')
         orders = "/admin/v2/persistent/shop/sales/orders/permissions"
         assert (await call("POST", f"{orders}/app", "boss", ["consume"]))[0] == 204
-        assert await call("GET", orders, "boss") == (200, '{"app":["consume"]}')
+        assert await call("GET", orders, "boss") == (200, '{"app":["produce","consume"]}')
         assert (await call("DELETE", f"{orders}/app", "boss"))[0] == 204
-        assert await call("GET", orders, "boss") == (200, "{}")
+        assert await call("GET", orders, "boss") == (200, '{"app":["produce"]}')  # inherited
         assert (await call("POST", f"{orders}/app", "boss", ["fly"]))[0] == 412
 
 

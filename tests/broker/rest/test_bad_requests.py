@@ -9,7 +9,8 @@ import pytest
 
 from tests.broker.rest.world import rest
 
-TTL = "namespaces/public/default/messageTTL"
+SPACE = "namespaces/public/default"
+TTL = f"{SPACE}/messageTTL"
 JSON = {"Content-Type": "application/json"}
 
 
@@ -30,11 +31,31 @@ JSON = {"Content-Type": "application/json"}
     ("PUT", "persistent/public/default/a%2Fb", {}, 412, "tenant/namespace/topic"),
     ("PUT", "persistent/public/default/%2e%2e", {}, 412, "without spaces or slashes"),
     ("GET", "persistent/public/default/a/ledger/x/entry/1", {}, 400, "valid integer"),
-    ("GET", "persistent/public/default?pageSize=0", {}, 400, "pageSize"),
+    ("GET", "persistent/public/default?pageSize=0", {}, 412, "pageSize"),
     ("POST", "namespaces/public/default/deduplication", {
         "json": False, "headers": {"Sec-Fetch-Site": "cross-site"}}, 403, "another site"),
     ("GET", "schemas/public/default/a/schema", {}, 501, "schemas"),
     ("GET", "/admin/v3/functions/public/default", {}, 501, "functions"),
+    ("GET", "namespaces/public/default/offloadPolicies", {}, 501, "offloading"),
+    ("PATCH", "tenants/functions", {}, 405, "use DELETE"),
+    ("GET", "namespaces/schemas/offload/nothing", {}, 404, "/docs"),
+    ("PUT", "clusters/other", {"json": {}}, 405, "use GET"),
+    ("PUT", "persistent/public/default/%ff", {}, 412, "UTF-8"),
+    ("GET", "namespaces/public%2Fdefault/x/retention", {}, 412, "letters"),
+    ("POST", TTL, {"json": True}, 400, "a number"),
+    ("POST", TTL, {"json": -5}, 412, "greater than or equal to 0"),
+    ("PUT", "tenants/shop", {"json": {"allowedClusters": ["eu"]}}, 412, "called standalone"),
+    ("POST", f"{SPACE}/replication", {"json": ["eu"]}, 403, "standalone"),
+    ("POST", f"{SPACE}/maxProducersPerTopic", {"json": -1}, 412, "greater"),
+    ("POST", f"{SPACE}/dispatchRate", {"json": {"relativeToPublishRate": True}}, 400, "relative"),
+    ("POST", f"{SPACE}/persistence", {"json": {
+        "bookkeeperEnsemble": 1, "bookkeeperWriteQuorum": 2, "bookkeeperAckQuorum": 1,
+    }}, 400, "above ensemble_size"),
+    ("POST", f"{SPACE}/autoTopicCreation", {"json": {
+        "allowAutoTopicCreation": True, "defaultNumPartitions": 3}}, 400, "together"),
+    ("PUT", "persistent/public/default/a/partitions", {"json": 0}, 406, "1 or more"),
+    ("PUT", "namespaces/public/new", {"json": {"auth_policies": {"destination_auth": {
+        "public/default/a": {"app": ["consume"]}}}}}, 412, "not a topic of public/new"),
 ])
 async def test_a_refusal_says_what_to_do(
     method: str, path: str, more: dict, status: int, says: str
@@ -44,7 +65,8 @@ async def test_a_refusal_says_what_to_do(
         assert (found, says in answer["reason"]) == (status, True), (found, answer)
         assert await call("GET", "tenants") == (200, ["public"])
         assert await call("GET", "persistent/public/default") == (200, [])
-        assert await call("GET", TTL) == (200, None)
+        assert await call("GET", "namespaces/public") == (200, ["public/default"])
+        assert await call("GET", f"{SPACE}/policies") == (200, {})
 
 
 @pytest.mark.parametrize("content, headers", [

@@ -8,6 +8,7 @@ import aiohttp
 import pytest
 
 from magnetar import Client
+from magnetar.dead_letter import REDRIVE, DeadLetter
 from tests.broker.rest.world import Rest, rest
 from tests.broker.test_node import machine
 
@@ -50,11 +51,83 @@ async def test_tenants_and_namespaces() -> None:
 async def test_policies_come_back_as_they_were_set(path: str, value: object) -> None:
     async with rest() as call:
         full = f"namespaces/public/default/{path}"
-        assert await call("GET", full) == (200, None)
+        assert await call("GET", full) == (204, "")
         assert (await call("POST", full, value))[0] == 204
         assert await call("GET", full) == (200, value)
         assert (await call("DELETE", full))[0] == 204
-        assert await call("GET", full) == (200, None)
+        assert await call("GET", full) == (204, "")
+
+
+async def test_rates_and_bounds_become_our_policies() -> None:
+    dispatch = {"ratePeriodInSecond": 5, "relativeToPublishRate": False}
+    sent = {
+        "publishRate": {"publishThrottlingRateInMsg": 1, "publishThrottlingRateInByte": 2},
+        "dispatchRate": {
+            "dispatchThrottlingRateInMsg": 3, "dispatchThrottlingRateInByte": 4, **dispatch},
+        "subscriptionDispatchRate": {
+            "dispatchThrottlingRateInMsg": 6, "dispatchThrottlingRateInByte": -1, **dispatch},
+        "subscribeRate": {"subscribeThrottlingRatePerConsumer": 7, "ratePeriodInSecond": 8},
+        "maxProducersPerTopic": 9, "maxConsumersPerTopic": 10, "maxConsumersPerSubscription": 11,
+        "maxSubscriptionsPerTopic": 12, "maxTopicsPerNamespace": 13,
+    }
+    async with rest() as call:
+        for path, value in sent.items():
+            await call("POST", f"namespaces/public/default/{path}", value)
+            assert await call("GET", f"namespaces/public/default/{path}") == (200, value)
+        _, whole = await call("GET", "namespaces/public/default")
+        await call("PUT", "namespaces/public/copy", whole)
+
+        assert (await call("GET", "namespaces/public/copy/policies"))[1] == {
+            "publish_rate_messages": 1, "publish_rate_bytes": 2, "dispatch_rate_messages": 3,
+            "dispatch_rate_bytes": 4, "dispatch_rate_period_s": 5,
+            "subscription_dispatch_rate_messages": 6, "subscription_dispatch_rate_bytes": -1,
+            "subscription_dispatch_rate_period_s": 5, "subscribe_rate": 7,
+            "subscribe_rate_period_s": 8, "max_producers_per_topic": 9,
+            "max_consumers_per_topic": 10, "max_consumers_per_subscription": 11,
+            "max_subscriptions_per_topic": 12, "max_topics_per_namespace": 13,
+        }
+        assert await call("GET", "persistent/public/copy/a/maxProducers") == (204, "")
+        assert await call("GET", "persistent/public/copy/a/maxProducers?applied=true") == (200, 9)
+
+
+async def test_a_retention_by_size_alone_has_no_limit_in_time() -> None:
+    async with rest() as call:
+        await call("POST", "namespaces/public/default/policies", {"retention_bytes": "2 MiB"})
+
+        assert await call("GET", "persistent/public/default/a/retention?applied=true") == (
+            200, {"retentionTimeInMinutes": -1, "retentionSizeInMB": 2})
+
+
+async def test_a_namespace_is_created_with_its_grants() -> None:
+    grants = {
+        "namespace_auth": {"app": ["produce"]},
+        "destination_auth": {"persistent://public/new/a": {"app": ["consume"]}},
+    }
+    async with rest() as call:
+        await call("PUT", "namespaces/public/new", {
+            "auth_policies": grants, "bundles": {"boundaries": None, "numBundles": 4}})
+
+        assert (await call("GET", "namespaces/public/new"))[1]["auth_policies"] == grants
+        assert await call("GET", "persistent/public/new/a/permissions") == (
+            200, {"app": ["produce", "consume"]})
+
+
+async def test_a_message_within_a_batch_of_a_partition() -> None:
+    async with rest() as call, Client(f"magnetar://{call.node.address}") as client:
+        await client.admin.topics.create("{a}", 1)
+        await client.admin.subscriptions.create("{a}", "a b/c")
+        producer = await client.create_producer("{a}")
+        await producer.send_many([b"1", b"2", b"3"])
+        await producer.flush()
+        topic = "persistent/public/default/%7Ba%7D-partition-0"
+        _, last = await call("GET", f"{topic}/lastMessageId")
+        entry = "ledger/{ledgerId}/entry/{entryId}?batchIndex={batchIndex}".format(**last)
+
+        assert await call("GET", f"{topic}/{entry}") == (200, "3")
+        assert await call(
+            "POST", f"{topic}/subscription/a%2Bb%252Fc/resetcursor", {**last, "partitionIndex": -1}
+        ) == (204, "")
+        assert await call("GET", f"{topic}/subscription/a%20b%2Fc/position/1") == (200, "3")
 
 
 async def test_backlog_quotas_of_both_kinds() -> None:
@@ -96,6 +169,7 @@ async def test_topics_with_and_without_partitions() -> None:
             headers={"Content-Type": vendor}))[0] == 204
         assert (await call("PUT", f"{topic}/partitions", 2))[0] == 409
         assert (await call("POST", f"{topic}/partitions", 3))[0] == 204
+        assert (await call("POST", f"{topic}/partitions", 2))[0] == 409
         assert (await call("GET", f"{topic}/partitions"))[1]["partitions"] == 3
         assert (await call("PUT", "persistent/public/default/plain", {"a": "b"}))[0] == 204
         full = [f"persistent://public/default/orders-partition-{number}" for number in range(3)]
@@ -135,6 +209,12 @@ async def test_long_lists_come_in_parts() -> None:
                 following = reply.links.get("next")
                 path = following["url"].path_qs if following else ""
         assert found == [["non-persistent://public/default/z"], []]
+
+        await call("PUT", "tenants/shop")
+        async with call.http.get(f"{call.base}/admin/v2/tenants?pageSize=1") as first:
+            assert await first.json() == ["public"]
+        async with call.http.get(first.links["next"]["url"]) as second:
+            assert (await second.json(), "next" in second.links) == (["shop"], False)
 
 
 async def test_subscriptions_are_moved_and_looked_at() -> None:
@@ -232,10 +312,24 @@ async def test_dead_letters_are_moved_back() -> None:
         assert (await call("POST", "persistent/public/default/none/redrive"))[0] == 404
 
 
+async def test_dead_letters_say_why_they_failed() -> None:
+    letter = DeadLetter("persistent://public/default/a", "billing", "", 3, "timeout", 5, 4, "p", 0)
+    async with rest() as call, Client(f"magnetar://{call.node.address}") as client:
+        await client.subscribe("dead", REDRIVE)
+        sent = await (await client.create_producer("dead")).send(
+            b"1", properties=letter.properties())
+
+        _, [found] = await call("GET", "persistent/public/default/dead/deadLetters")
+
+        assert (found["topic"], found["attempts"], found["reason"]) == (letter.topic, 3, "timeout")
+        assert found["position"]["ledgerId"] == sent.ledger_id
+
+
 async def test_processes() -> None:
     async with rest() as call:
         assert await call("GET", "brokers") == (200, [str(call.node.admin_address)])
         assert await call("GET", "brokers/health") == (200, "ok")
+        assert await call("GET", "/status.html") == await call("GET", "/readyz")
         assert (await call("GET", "tenants/none"))[0] == 404
         async with call.http.get(f"{call.base}/metrics") as reply:
             assert "magnetar_broker_admin_failed_calls_total 1.0" in await reply.text()

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from magnetar import Client
-from tests.broker.rest.world import rest
+from magnetar import AuthenticationToken, Client
+from tests.broker.rest.world import enforced, rest, token_of
 
 KNOWN = """
 [parameters]
@@ -27,11 +27,22 @@ CHECKS = (
 
 @pytest.mark.slow
 @pytest.mark.timeout(500)
-@pytest.mark.parametrize("names", ["", KNOWN], ids=["any-names", "names-of-what-there-is"])
-async def test_every_answer_is_described(names: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("names, guarded, role", [
+    pytest.param("", False, "", id="open-any-names"),
+    pytest.param(KNOWN, False, "", id="open"),
+    pytest.param(KNOWN, True, "root", id="superuser"),
+    pytest.param(KNOWN, True, "app", id="consumer"),
+    pytest.param(KNOWN, True, "", id="generated-credentials"),
+])
+async def test_every_answer_is_described(
+    names: str, guarded: bool, role: str, tmp_path: Path
+) -> None:
     (tmp_path / "schemathesis.toml").write_text(names)
-    async with rest() as call:
-        async with Client(f"magnetar://{call.node.address}") as client:
+    credentials = ["--header", f"Authorization: Bearer {token_of(role)}"] if role else []
+    async with rest(enforced(tmp_path) if guarded else None) as call:
+        root = AuthenticationToken(token_of("root"))
+        async with Client(f"magnetar://{call.node.address}", authentication=root) as client:
+            await client.admin.permissions.grant("app", ["consume"], namespace="public/default")
             await client.subscribe("kept", "so that nobody can delete the namespace")
             await client.subscribe("orders", "billing")
             await (await client.create_producer("orders")).send(b"x")
@@ -39,7 +50,7 @@ async def test_every_answer_is_described(names: str, tmp_path: Path) -> None:
             sys.executable, "-m", "schemathesis.cli", "run", f"{call.base}/openapi.json",
             "--phases", "coverage,fuzzing", "--max-examples", "15", "--seed", "1", "--no-color",
             "--continue-on-failure", "--generation-database", "none", "--checks", ",".join(CHECKS),
-            "--suppress-health-check", "filter_too_much", cwd=tmp_path,
+            "--suppress-health-check", "filter_too_much", *credentials, cwd=tmp_path,
             stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
         )
         told, _ = await run.communicate()

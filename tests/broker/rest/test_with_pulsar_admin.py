@@ -16,6 +16,10 @@ EXPECTED = (
     "retention: RetentionPolicies{retentionTimeInMinutes=60, retentionSizeInMB=100}",
     "no retention: null", "ttl: 60", "stats: 3", "peek: two", "message properties: {n=one}",
     "message by id: three", "properties: {a=b}", "partitioned topics: [persistent://java/space/parted]",
+    "publish rate: 1000", "same dispatch rate: true", "copied rate: true",
+    "copied permissions: {app=[produce]}", "inherited producers: 10",
+    "names of subscriptions: [a b/c, late, s]", "odd topic: persistent://public/default/a+b:c",
+    "internal stats of partitions: 3",
     "gone: tenant java does not exist; create it, or correct the name",
 )
 

@@ -4,12 +4,28 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 import aiohttp
 from yarl import URL
 
 from broker.node import BrokerNode
+from broker.settings import AccessSettings
+from magnetar.enums import AccessControlMode
+from magnetar.tokens import Key
 from tests.broker.test_node import machine
+
+SECRET = b"a secret of thirty-two bytes or more"
+
+
+def enforced(folder: Path) -> AccessSettings:
+    """Access control with the superuser `root`; the key is saved in `folder`."""
+    (folder / "key").write_bytes(SECRET)
+    return AccessSettings(AccessControlMode.ENFORCE, str(folder / "key"), superusers=("root",))
+
+
+def token_of(role: str) -> str:
+    return Key("HS256", SECRET).sign({"sub": role})
 
 
 class Rest:
@@ -33,6 +49,9 @@ class Rest:
 
 
 @asynccontextmanager
-async def rest() -> AsyncIterator[Rest]:
-    async with machine() as made, made.broker("b1") as node, aiohttp.ClientSession() as http:
+async def rest(access: AccessSettings | None = None) -> AsyncIterator[Rest]:
+    async with (
+        machine() as made, made.broker("b1", access=access) as node,
+        aiohttp.ClientSession() as http,
+    ):
         yield Rest(node, http)

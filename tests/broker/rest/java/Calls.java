@@ -76,6 +76,23 @@ public class Calls {
         gives("bundles", () -> admin.namespaces().getBundles(space));
         does("set unacked of consumer", () -> admin.namespaces().setMaxUnackedMessagesPerConsumer(space, 10));
         gives("unacked of consumer", () -> admin.namespaces().getMaxUnackedMessagesPerConsumer(space));
+        does("set publish rate", () -> admin.namespaces().setPublishRate(space, new PublishRate(100, 1000)));
+        gives("publish rate", () -> admin.namespaces().getPublishRate(space).publishThrottlingRateInByte);
+        DispatchRate rate = DispatchRate.builder().dispatchThrottlingRateInMsg(70).ratePeriodInSecond(2).build();
+        does("set dispatch rate", () -> admin.namespaces().setDispatchRate(space, rate));
+        gives("same dispatch rate", () -> admin.namespaces().getDispatchRate(space).equals(rate));
+        does("set subscription rate", () -> admin.namespaces().setSubscriptionDispatchRate(space, rate));
+        does("remove subscription rate", () -> admin.namespaces().removeSubscriptionDispatchRate(space));
+        does("set subscribe rate", () -> admin.namespaces().setSubscribeRate(space, new SubscribeRate(5, 30)));
+        does("set producers", () -> admin.namespaces().setMaxProducersPerTopic(space, 10));
+        does("set consumers", () -> admin.namespaces().setMaxConsumersPerTopic(space, 11));
+        does("set consumers of subscription", () -> admin.namespaces().setMaxConsumersPerSubscription(space, 12));
+        does("grant", () -> admin.namespaces().grantPermissionOnNamespace(space, "app", Set.of(AuthAction.produce)));
+        does("copy namespace",
+            () -> admin.namespaces().createNamespace("java/copy", admin.namespaces().getPolicies(space)));
+        gives("copied permissions", () -> admin.namespaces().getPermissions("java/copy"));
+        gives("copied rate", () -> admin.namespaces().getDispatchRate("java/copy").equals(rate));
+        does("revoke", () -> admin.namespaces().revokePermissionsOnNamespace(space, "app"));
 
         does("create topic", () -> admin.topics().createNonPartitionedTopic(topic));
         does("create partitioned", () -> admin.topics().createPartitionedTopic(parted, 2, Map.of("a", "b")));
@@ -86,6 +103,8 @@ public class Calls {
         gives("topics of namespace", () -> admin.namespaces().getTopics(space));
         gives("partitioned topics", () -> admin.topics().getPartitionedTopicList(space));
         gives("partitioned stats", () -> admin.topics().getPartitionedStats(parted, true).getPartitions().keySet());
+        gives("internal stats of partitions", () -> admin.topics().getPartitionedInternalStats(parted).partitions.size());
+        gives("inherited producers", () -> admin.topicPolicies().getMaxProducers(topic, true));
         gives("lookup", () -> admin.lookups().lookupTopic(topic));
         gives("lookup of partitions", () -> admin.lookups().lookupPartitionedTopic(parted));
         gives("bundle range", () -> admin.lookups().getBundleRange(topic));
@@ -104,6 +123,9 @@ public class Calls {
         gives("subscriptions", () -> admin.topics().getSubscriptions(used));
         does("create subscription", () -> admin.topics().createSubscription(used, "a b/c", MessageId.earliest));
         does("create latest", () -> admin.topics().createSubscription(used, "late", MessageId.latest));
+        gives("names of subscriptions", () -> admin.topics().getSubscriptions(used));
+        does("create odd topic", () -> admin.topics().createNonPartitionedTopic("public/default/a+b:c"));
+        gives("odd topic", () -> admin.topics().getList("public/default").stream().sorted().findFirst().get());
         does("skip", () -> admin.topics().skipMessages(used, "s", 1));
         does("reset to time", () -> admin.topics().resetCursor(used, "s", 1));
         does("reset to id", () -> admin.topics().resetCursor(used, "s", admin.topics().getLastMessageId(used)));
@@ -139,6 +161,8 @@ public class Calls {
         gives("version", () -> admin.brokers().getVersion());
         does("health", () -> admin.brokers().healthcheck());
         gives("runtime configuration", () -> admin.brokers().getRuntimeConfigurations());
+        gives("changed configuration", () -> admin.brokers().getAllDynamicConfigurations());
+        gives("loaded topics", () -> admin.brokerStats().getTopics());
         gives("bookies", () -> admin.bookies().getBookies());
 
         does("truncate", () -> admin.topics().truncate(topic));
@@ -146,7 +170,7 @@ public class Calls {
         does("terminate partitions", () -> admin.topics().terminatePartitionedTopic(parted));
         does("delete topic", () -> admin.topics().delete(topic));
         does("delete partitioned", () -> admin.topics().deletePartitionedTopic(parted));
-        for (String name : List.of(space, "java/bundles", "java/clusters"))
+        for (String name : List.of(space, "java/bundles", "java/clusters", "java/copy"))
             does("delete namespace", () -> admin.namespaces().deleteNamespace(name));
         does("delete tenant", () -> admin.tenants().deleteTenant("java"));
         gives("gone", () -> {
