@@ -12,6 +12,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -22,19 +23,22 @@ from bookie.node import BookieNode
 from magnetar.errors import StorageError
 from magnetar.ids import LedgerId
 from magnetar.runtime.network import Address
-from metadata.admin_port import open_admin_port
+from metadata.admin_port import UNGUARDED, PortGuard, open_admin_port
 from metadata.operator_pages import add_operator_pages
 
 _MAX_BODY_BYTES = 64 << 10
+_INVALID, _UNAVAILABLE = web.HTTPBadRequest, web.HTTPServiceUnavailable
 
 
 class BookieHttp:
     """The HTTP administration port of one bookie."""
 
-    def __init__(self, node: BookieNode) -> None:
+    def __init__(self, node: BookieNode, guard: PortGuard = UNGUARDED) -> None:
+        self._guard = guard
         self._node = node
         application = web.Application(
-            client_max_size=_MAX_BODY_BYTES, middlewares=[self._refuse_while_starting]
+            client_max_size=_MAX_BODY_BYTES,
+            middlewares=[*guard.middlewares, self._refuse_while_starting],
         )
         application.add_routes(
             [
@@ -52,7 +56,7 @@ class BookieHttp:
 
     async def start(self, address: Address) -> Address:
         """Open the port and return its address."""
-        return await open_admin_port(self._runner, address)
+        return await open_admin_port(self._runner, address, tls=self._guard.tls)
 
     async def stop(self) -> None:
         """Close the port."""
@@ -64,7 +68,7 @@ class BookieHttp:
     ) -> web.StreamResponse:
         """The port opens before the bookie has started."""
         if request.path.startswith("/v1/") and not self._node.storage.serving:
-            return _error(503, "the bookie is still starting; /readyz shows its progress")
+            raise _error(_UNAVAILABLE, "the bookie is still starting; /readyz shows its progress")
         return await handler(request)
 
     async def _health(self, _: web.Request) -> web.Response:
@@ -75,7 +79,10 @@ class BookieHttp:
         """Whether it serves, and if not, why."""
         if self._node.ready:
             because = self._node.storage.space.room.because
-            return web.Response(text=f"ready, but read-only: {because}\n" if because else "ready\n")
+            text = f"ready, but read-only: {because}" if because else "ready"
+            if self._guard.warning:
+                text += f"\nWARNING: {self._guard.warning}"
+            return web.Response(text=f"{text}\n")
         files = self._node.storage.files
         text = "not ready"
         if not self._node.storage.serving and files.replayed_bytes:
@@ -122,7 +129,7 @@ class BookieHttp:
         try:
             result = await self._node.garbage.collect()
         except StorageError as error:
-            return _error(503, str(error))
+            raise _error(_UNAVAILABLE, str(error)) from error
         return web.json_response(
             {
                 "complete": result.complete,
@@ -139,7 +146,7 @@ class BookieHttp:
         body = await _json(request)
         wanted = body.get("read_only")
         if not isinstance(wanted, bool):
-            return _error(400, 'the body must be {"read_only": true} or {"read_only": false}')
+            raise _error(_INVALID, 'the body must be {"read_only": true} or {"read_only": false}')
         self._node.storage.space.force(wanted)
         return web.json_response({"read_only": self._node.storage.space.read_only})
 
@@ -148,12 +155,12 @@ class BookieHttp:
         body = await _json(request)
         reason, ledger_id = body.get("reason"), body.get("ledger_id")
         if not isinstance(reason, str) or not reason.strip():
-            return _error(400, "the body must give a reason: {\"reason\": \"...\"}")
+            raise _error(_INVALID, "the body must give a reason: {\"reason\": \"...\"}")
         if ledger_id is not None and (not isinstance(ledger_id, int) or ledger_id < 0):
-            return _error(400, "ledger_id must be a number; leave it out for all ledgers")
+            raise _error(_INVALID, "ledger_id must be a number; leave it out for all ledgers")
         chosen = None if ledger_id is None else LedgerId(ledger_id)
         if not await self._node.storage.states.accept_loss(reason, chosen):
-            return _error(503, "the disk is full; free some space and try again")
+            raise _error(_UNAVAILABLE, "the disk is full; free some space and try again")
         return web.json_response({"accepted": True})
 
 
@@ -165,5 +172,5 @@ async def _json(request: web.Request) -> dict[str, Any]:
     return body if isinstance(body, dict) else {}
 
 
-def _error(status: int, text: str) -> web.Response:
-    return web.json_response({"error": text}, status=status)
+def _error(kind: type[web.HTTPError], text: str) -> web.HTTPError:
+    return kind(text=json.dumps({"error": text}), content_type="application/json")

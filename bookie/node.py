@@ -27,7 +27,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.disk import Disk, DiskFull
 from magnetar.runtime.network import Address, Network, announced
 from metadata.bookies import BookieRegistration, BookieRepository
-from metadata.cluster import read_cluster
+from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
 from metadata.patience import withdrawn
 from metadata.restorations import Restorations
@@ -66,6 +66,7 @@ class BookieNode:
     ) -> None:
         """`on_fatal` must end the process, because the contents of the disk are then unknown."""
         self.settings = settings
+        self.keys = ClusterKeys()
         self._store = store
         self._network = network
         self._disk = disk
@@ -134,6 +135,7 @@ class BookieNode:
     async def _serve(self) -> None:
         settings = self.settings
         cluster = await read_cluster(self._store)
+        self.keys.update(cluster)
         promised = await self._witness.recall()
         replaced = await establish_identity(
             self._disk, self._bookies, settings.bookie_id, cluster.cluster_id, self._random,
@@ -156,7 +158,7 @@ class BookieNode:
                     "the disk is too full to record that the loss is accepted; free some space"
                     " first")
         self.server = BookieServer(
-            self.storage, self._network, cluster.cluster_key, settings.bookie_id, self._clock,
+            self.storage, self._network, self.keys, settings.bookie_id, self._clock,
             self._random, settings.server_limits,
         )
         await self.server.start(settings.listen)

@@ -33,6 +33,7 @@ from magnetar.errors import InvalidFrame
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, FrameLink, Listener, Network, OnClosed, OnFrame
+from metadata.cluster import ClusterKeys
 
 _MAX_HANDSHAKE_FRAME_BYTES: Final = 4096
 _ADD_KIND: Final = bytes([Kind.ADD])
@@ -47,7 +48,7 @@ class BookieServer:
         self,
         storage: BookieStorage,
         network: Network,
-        cluster_key: bytes,
+        keys: ClusterKeys,
         bookie_id: BookieId,
         clock: Clock,
         random_: random.Random,
@@ -57,7 +58,7 @@ class BookieServer:
         self.storage = storage
         self.limits = limits if limits is not None else ServerLimits()
         self._network = network
-        self._cluster_key = cluster_key
+        self._keys = keys
         self._bookie_id = bookie_id
         self._clock = clock
         self._random = random_
@@ -92,7 +93,7 @@ class BookieServer:
     def new_handshake(self) -> ServerHandshake:
         """Start a connection with a new nonce."""
         nonce = self._random.randbytes(NONCE_BYTES)
-        return ServerHandshake(self._cluster_key, self._bookie_id, nonce)
+        return ServerHandshake(self._keys.accepted, self._bookie_id, nonce)
 
     def _accept(self, link: FrameLink) -> tuple[OnFrame, OnClosed]:
         served = _ServerLink(self, link, lambda gone: self._links.pop(gone, None))

@@ -37,7 +37,7 @@ from magnetar.runtime.network import Address, Network, announced
 from magnetar.runtime.tls import Tls
 from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.brokers import GRPC, GRPC_TLS, HTTP
-from metadata.cluster import read_cluster
+from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
 from metadata.store import MetadataStore
 from tenants.policies import TopicPolicies
@@ -57,6 +57,7 @@ class BrokerNode:
     ) -> None:
         """`on_replaced`: another broker has this one's id; the process may as well end."""
         self.settings = settings
+        self.keys = ClusterKeys()
         self._store = store
         self._network = network
         self._clock = clock
@@ -109,14 +110,15 @@ class BrokerNode:
     async def start(self) -> None:
         """Raises NotFound (no cluster yet), OSError (a port is taken), MetadataError."""
         cluster = await read_cluster(self._store)
+        self.keys.update(cluster)
         self._access = access_control(
-            self.settings.access, self._store, cluster.cluster_key, self.settings.broker_id,
+            self.settings.access, self._store, self.keys, self.settings.broker_id,
             self._clock)
         if self._warning:
             _log.warning("%s", self._warning)
         await self._bookies.start()
         self._client = FramedBookieClient(
-            self._network, self._bookies.address, cluster.cluster_key, self._clock, self._random,
+            self._network, self._bookies.address, self.keys, self._clock, self._random,
             self.settings.bookie_links,
         )
         ledgers = LedgerStore(

@@ -152,9 +152,11 @@ class ProcessCluster:
         child.kill()
         return child.pid
 
-    def restart(self, name: str) -> None:
-        """Start a killed process again with its old data, ports and name."""
-        self._launch(name, self._commands[name])
+    def restart(self, name: str, *more: str) -> None:
+        """Start a process again with its old data, ports and name, and with `more` options. One
+        that still runs is stopped first."""
+        stop([self.children[name]])
+        self._launch(name, [*self._commands[name], *more])
         self._await([name])
 
     def stop(self) -> None:

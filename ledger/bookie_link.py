@@ -40,6 +40,7 @@ from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Buffer, FrameLink, Network
+from metadata.cluster import ClusterKeys
 
 _log = logging.getLogger(__name__)
 
@@ -78,7 +79,7 @@ class BookieLink:
         bookie: BookieId,
         network: Network,
         resolve: Callable[[BookieId], Address | None],
-        cluster_key: bytes,
+        keys: ClusterKeys,
         clock: Clock,
         chance: random.Random,
         limits: BookieClientLimits,
@@ -86,7 +87,7 @@ class BookieLink:
         self._bookie = bookie
         self._network = network
         self._resolve = resolve
-        self._cluster_key = cluster_key
+        self._keys = keys
         self._clock = clock
         self._chance = chance
         self._limits = limits
@@ -209,7 +210,7 @@ class BookieLink:
         if address is None:
             raise ConnectionFailed(f"bookie {self._bookie} is not registered")
         handshake = ClientHandshake(
-            self._cluster_key, self._bookie, self._chance.randbytes(NONCE_BYTES)
+            self._keys.current, self._bookie, self._chance.randbytes(NONCE_BYTES)
         )
         opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._handshake, self._opened = handshake, opened

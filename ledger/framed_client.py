@@ -24,6 +24,7 @@ from ledger.wire import (
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network
+from metadata.cluster import ClusterKeys
 
 __all__ = ["BookieClientLimits", "FramedBookieClient"]
 
@@ -38,14 +39,14 @@ class FramedBookieClient:
         self,
         network: Network,
         resolve: Callable[[BookieId], Address | None],
-        cluster_key: bytes,
+        keys: ClusterKeys,
         clock: Clock,
         random: random.Random,
         limits: BookieClientLimits | None = None,
     ) -> None:
         self._network = network
         self._resolve = resolve
-        self._cluster_key = cluster_key
+        self._keys = keys
         self._clock = clock
         self._random = random
         self._limits = limits or BookieClientLimits()
@@ -100,7 +101,7 @@ class FramedBookieClient:
 
     def _open(self, bookie: BookieId) -> BookieLink:
         link = BookieLink(
-            bookie, self._network, self._resolve, self._cluster_key, self._clock, self._random,
+            bookie, self._network, self._resolve, self._keys, self._clock, self._random,
             self._limits,
         )
         if self._closed:

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import hmac
 import struct
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final
@@ -133,9 +134,9 @@ class ClientHandshake:
 class ServerHandshake:
     """The bookie's side. Pass each frame to `receive` until READY; the first request follows."""
 
-    def __init__(self, cluster_key: bytes, bookie_id: BookieId, nonce: bytes) -> None:
+    def __init__(self, accepted_keys: Sequence[bytes], bookie_id: BookieId, nonce: bytes) -> None:
         _check_nonce(nonce)
-        self._key = cluster_key
+        self._keys = accepted_keys
         self._bookie_id = bookie_id
         self._nonce = nonce
         self._transcript = b""
@@ -180,9 +181,10 @@ class ServerHandshake:
         if len(frame) != _PROOF.size:
             raise InvalidFrame("a proof of the wrong length")
         proof = _PROOF.unpack(frame)[2]
-        if not hmac.compare_digest(proof, _mac(self._key, b"client", self._transcript)):
-            raise Unauthorized("the client does not have the cluster key")
-        return _PROOF.pack(Kind.WELCOME, 0, _mac(self._key, b"server", self._transcript))
+        for key in self._keys:
+            if hmac.compare_digest(proof, _mac(key, b"client", self._transcript)):
+                return _PROOF.pack(Kind.WELCOME, 0, _mac(key, b"server", self._transcript))
+        raise Unauthorized("the client does not have the cluster key")
 
 
 def encode_error(status: Status, text: str) -> bytes:

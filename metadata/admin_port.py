@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection
+from dataclasses import dataclass
 from typing import Any, Final
 
 from aiohttp import web
@@ -18,6 +19,18 @@ from metadata.web_pages import Handler, refuse_other_sites
 
 HEALTH_CHECKS: Final = ("/healthz", "/readyz")
 """Answered without TLS too, since they hold no secret and many probes cannot use it."""
+
+
+@dataclass(frozen=True, slots=True)
+class PortGuard:
+    """What protects the port. `warning` is for `/readyz`, if others can use it unchecked."""
+
+    tls: Tls | None = None
+    middlewares: tuple[Any, ...] = ()
+    warning: str = ""
+
+
+UNGUARDED: Final = PortGuard()
 
 
 class _OneLine(logging.Filter):

@@ -30,22 +30,42 @@ DEFAULT_NAMESPACE: Final = "default"
 
 @dataclass(frozen=True, slots=True)
 class ClusterRecord:
-    """`cluster_key` is secret: never log or show it."""
+    """The keys are secret: never log or show them. `next_key` and `previous_key` are empty except
+    during a rotation."""
 
     cluster_id: str
     cluster_key: bytes = field(repr=False)
     created_ms: int
     format_version: int = CLUSTER_FORMAT_VERSION
+    next_key: bytes = field(default=b"", repr=False)
+    previous_key: bytes = field(default=b"", repr=False)
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
 
 
+class ClusterKeys:
+    """The keys of a running process: it proves itself with `current`, and others may use any of
+    `accepted`. Read them at each use, because `key_rotation` changes them."""
+
+    def __init__(self, *accepted: bytes) -> None:
+        self.accepted = accepted
+
+    @property
+    def current(self) -> bytes:
+        return self.accepted[0]
+
+    def update(self, record: ClusterRecord) -> None:
+        self.accepted = (record.cluster_key, *filter(None, (record.next_key, record.previous_key)))
+
+
 def encode_cluster(record: ClusterRecord) -> bytes:
+    rotating = {"next_key": record.next_key, "previous_key": record.previous_key}
     return encode_record(
         {
             "cluster_id": record.cluster_id,
             "cluster_key": record.cluster_key.hex(),
             "created_ms": record.created_ms,
             "format_version": record.format_version,
+            **{name: key.hex() for name, key in rotating.items() if key},
         },
         record.unknown_fields,
     )
@@ -54,20 +74,26 @@ def encode_cluster(record: ClusterRecord) -> bytes:
 def decode_cluster(value: bytes) -> ClusterRecord:
     """Raises InvalidFrame for a malformed record, NotSupported for a newer format."""
     reader = RecordReader("cluster", value)
-    cluster_id = reader.text("cluster_id")
-    try:
-        cluster_key = bytes.fromhex(reader.text("cluster_key"))
-    except ValueError:
-        raise InvalidFrame("the stored cluster key is not hexadecimal") from None
-    if len(cluster_key) < CLUSTER_KEY_BYTES:
-        raise InvalidFrame("the stored cluster key is too short")
+    next_key, previous_key = reader.text("next_key", ""), reader.text("previous_key", "")
     return ClusterRecord(
-        cluster_id,
-        cluster_key,
+        reader.text("cluster_id"),
+        _key(reader.text("cluster_key")),
         reader.number("created_ms"),
         reader.number("format_version"),
+        _key(next_key) if next_key else b"",
+        _key(previous_key) if previous_key else b"",
         reader.rest(),
     )
+
+
+def _key(text: str) -> bytes:
+    try:
+        key = bytes.fromhex(text)
+    except ValueError:
+        raise InvalidFrame("the stored cluster key is not hexadecimal") from None
+    if len(key) < CLUSTER_KEY_BYTES:
+        raise InvalidFrame("the stored cluster key is too short")
+    return key
 
 
 async def initialize_cluster(

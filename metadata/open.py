@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import ssl
+from collections.abc import Callable
 from typing import Final
 
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network
+from metadata.credentials import Logins
 from metadata.embedded import DEFAULT_SESSION_TIMEOUT_S
 from metadata.store import MetadataStore
 
 ZOOKEEPER_PREFIX: Final = "zk://"
+ZOOKEEPER_TLS_PREFIX: Final = "zk+tls://"
 ZOOKEEPER_PORT: Final = 2181
 SERVED_PREFIX: Final = "served://"
 SERVED_PORT: Final = 2180
@@ -22,24 +26,28 @@ async def open_store(
     network: Network,
     clock: Clock,
     session_timeout_s: float = DEFAULT_SESSION_TIMEOUT_S,
+    logins: Logins = (),
+    tls: Callable[[], ssl.SSLContext] = ssl.create_default_context,
 ) -> MetadataStore:
-    """A session with `zk://host:port[,host:port][/chroot]` or `served://host:port`. Raises
-    InvalidArgument for any other URL, and ConnectionFailed when no server answers."""
-    if url.startswith(ZOOKEEPER_PREFIX):
-        hosts, separator, chroot = url.removeprefix(ZOOKEEPER_PREFIX).partition("/")
+    """A session with `zk://host:port[,host:port][/chroot]` or `served://host:port`. `tls` is for
+    `zk+tls://`; the served store has that of `network`. Raises InvalidArgument for any other URL,
+    ConnectionFailed when no server answers, and Unauthorized."""
+    if url.startswith((ZOOKEEPER_PREFIX, ZOOKEEPER_TLS_PREFIX)):
+        hosts, separator, chroot = url.partition("://")[2].partition("/")
         servers = [_address(url, host, ZOOKEEPER_PORT) for host in hosts.split(",")]
         from metadata.zookeeper import ZooKeeperStore
 
         chroot = (separator + chroot).rstrip("/")
         return await ZooKeeperStore.connect(
-            ",".join(map(str, servers)), chroot, session_timeout_s, clock=clock)
+            ",".join(map(str, servers)), chroot, session_timeout_s, clock=clock, logins=logins,
+            tls=tls if url.startswith(ZOOKEEPER_TLS_PREFIX) else None)
     if url.startswith(SERVED_PREFIX):
         from metadata.served import ServedStore
 
         address = _address(url, url.removeprefix(SERVED_PREFIX).rstrip("/"), SERVED_PORT)
-        return await ServedStore.connect(network, address, clock, session_timeout_s)
+        return await ServedStore.connect(network, address, clock, session_timeout_s, *logins[:1])
     raise InvalidArgument(
-        f"not a metadata URL: {url!r}; use zk://host:port[,host:port][/chroot] or "
+        f"not a metadata URL: {url!r}; use zk://host:port[,host:port][/chroot], zk+tls://… or "
         "served://host:port"
     )
 

@@ -1,6 +1,7 @@
 """Every path of the metadata, built here and nowhere else.
 
     /cluster                                    who the cluster is
+    /key-confirmations/STAGE-PROCESS            a process knows this stage of a key rotation
     /policies/cluster                           policies of the whole cluster
     /policies/revoked-tokens                    the ids of revoked tokens
     /policies/topics/TENANT/NAMESPACE/BB/TOPIC  policies of one topic
@@ -34,6 +35,7 @@ from magnetar.errors import InvalidArgument, InvalidTopicName
 from magnetar.ids import BookieId, BrokerId, LedgerId
 
 CLUSTER: Final = "/cluster"
+KEY_CONFIRMATIONS: Final = "/key-confirmations"
 CLUSTER_POLICIES: Final = "/policies/cluster"
 REVOKED_TOKENS: Final = "/policies/revoked-tokens"
 TENANTS: Final = "/tenants"

@@ -21,12 +21,15 @@ from magnetar.errors import (
     MagnetarError,
     NotSupported,
     SessionExpired,
+    Unauthorized,
 )
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network
 from metadata.callbacks import Callbacks, Watches
+from metadata.credentials import Login
 from metadata.embedded import DEFAULT_SESSION_TIMEOUT_S
 from metadata.served_link import ServedLink
+from metadata.served_login import log_in
 from metadata.served_server import MetadataServer
 from metadata.served_wire import (
     MAGIC,
@@ -52,8 +55,10 @@ class ServedStore:
     """The client's side; `connect` creates it."""
 
     def __init__(
-        self, network: Network, address: Address, clock: Clock, session_timeout_s: float
+        self, network: Network, address: Address, clock: Clock, session_timeout_s: float,
+        login: Login | None = None,
     ) -> None:
+        self._login = login
         self._network = network
         self._address = address
         self._clock = clock
@@ -66,6 +71,7 @@ class ServedStore:
         self._link: ServedLink | None = None
         self._ready = asyncio.Event()
         self._refusal: MagnetarError | None = None
+        self._failure: MagnetarError | None = None
         self._keeper: asyncio.Task[None] | None = None
         self._closed = False
 
@@ -76,17 +82,21 @@ class ServedStore:
         address: Address,
         clock: Clock,
         session_timeout_s: float = DEFAULT_SESSION_TIMEOUT_S,
+        login: Login | None = None,
     ) -> ServedStore:
         """Open a session. Raises ConnectionFailed when no server answers within the session
-        timeout, and InvalidFrame or NotSupported when the server is of another kind."""
-        store = cls(network, address, clock, session_timeout_s)
+        timeout, Unauthorized, and InvalidFrame or NotSupported for another kind of server."""
+        store = cls(network, address, clock, session_timeout_s, login)
         store._keeper = asyncio.create_task(store._keep(), name="metadata session")
         try:
             async with asyncio.timeout(max(session_timeout_s, MIN_CALL_TIMEOUT_S)):
                 await store._ready.wait()
         except TimeoutError:
             await store.close()
-            raise ConnectionFailed(f"no metadata server answered at {address}") from None
+            why = "" if store._failure is None else f": {store._failure}"
+            if isinstance(store._failure, ConnectionLoss):
+                why += "; if it requires TLS, add --tls-certificate and --tls-trust-certs"
+            raise ConnectionFailed(f"no metadata server answered at {address}{why}") from None
         except BaseException:
             await store.close()
             raise
@@ -222,12 +232,13 @@ class ServedStore:
                 await self._heartbeats(link)
                 error = link.refusal
             except MagnetarError as failure:
-                error = failure
+                error = self._failure = failure
             finally:
                 self._link = None
                 self._ready.clear()
                 link.close(ConnectionLoss("the connection to the metadata server was closed"))
-            if isinstance(error, InvalidFrame | NotSupported) and self._session_id == NO_SESSION:
+            is_first = self._session_id == NO_SESSION and self._state is not SessionState.LOST
+            if is_first and isinstance(error, InvalidFrame | NotSupported | Unauthorized):
                 self._refusal = error
                 self._ready.set()
                 return
@@ -245,6 +256,8 @@ class ServedStore:
         try:
             async with asyncio.timeout(self._timeout_s):
                 await link.open(self._network, self._address, self._timeout_s)
+                if self._login is not None:
+                    await log_in(link, self._login)
                 welcome = await link.exchange(
                     Request(
                         RequestKind.HELLO,

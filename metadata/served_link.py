@@ -11,6 +11,7 @@ from magnetar.errors import ConnectionLoss, InvalidFrame, MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, FrameLink, Network
 from metadata.served_wire import (
+    LOGIN_KINDS,
     NO_REQUEST,
     ErrorCode,
     Reply,
@@ -22,7 +23,7 @@ from metadata.served_wire import (
     error_of,
 )
 
-_NO_PROOF: Final = (ErrorCode.SESSION_EXPIRED, ErrorCode.CONNECTION_LOSS)
+_NO_PROOF: Final = (ErrorCode.SESSION_EXPIRED, ErrorCode.CONNECTION_LOSS, ErrorCode.UNAUTHORIZED)
 """Refusals that do not prove that the session is alive."""
 
 
@@ -30,6 +31,7 @@ _NO_PROOF: Final = (ErrorCode.SESSION_EXPIRED, ErrorCode.CONNECTION_LOSS)
 class _Waiting:
     sent_s: float
     answer: asyncio.Future[Reply] | None
+    in_session: bool
 
 
 class ServedLink:
@@ -98,7 +100,8 @@ class ServedLink:
             return
         frame = encode_request(request)
         if request.kind is not RequestKind.UNWATCH:
-            self._waiting[request.request_id] = _Waiting(self._clock.monotonic_s(), answer)
+            self._waiting[request.request_id] = _Waiting(
+                self._clock.monotonic_s(), answer, request.kind not in LOGIN_KINDS)
         self._link.send(frame)
 
     def _on_frame(self, frame: memoryview) -> None:
@@ -117,7 +120,7 @@ class ServedLink:
         waiting = self._waiting.pop(reply.request_id, None)
         if waiting is None:
             return
-        if reply.kind is ReplyKind.OK or reply.code not in _NO_PROOF:
+        if waiting.in_session and (reply.kind is ReplyKind.OK or reply.code not in _NO_PROOF):
             self._on_proof(waiting.sent_s)
         if waiting.answer is None or waiting.answer.done():
             return

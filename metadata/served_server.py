@@ -14,11 +14,15 @@ from magnetar.errors import (
     MagnetarError,
     NotSupported,
     SessionExpired,
+    Unauthorized,
 )
 from magnetar.runtime.network import Address, FrameLink, Listener, Network, OnClosed, OnFrame
+from metadata.credentials import Logins
 from metadata.embedded import EmbeddedStore
 from metadata.limits import MetadataLimits
+from metadata.served_login import LoginCheck
 from metadata.served_wire import (
+    LOGIN_KINDS,
     MAGIC,
     NO_REQUEST,
     NO_VERSION,
@@ -47,8 +51,14 @@ class MetadataServer:
         network: Network,
         on_fatal: Callable[[MagnetarError], None] | None = None,
         limits: MetadataLimits | None = None,
+        *,
+        logins: Logins = (),
+        enforce: bool = True,
     ) -> None:
-        """`on_fatal` is called when the disk failed; it must end the process."""
+        """`on_fatal` is called when the disk failed; it must end the process. With `logins`, a
+        client that does not log in is refused, or only logged unless `enforce`."""
+        self.logins: Final = logins
+        self.enforce: Final = enforce
         self.store: Final = store
         self.on_fatal: Final = on_fatal
         self.limits = limits or MetadataLimits()
@@ -112,6 +122,7 @@ class _Connection:
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._closed = False
         self._greeted = False
+        self._login = LoginCheck(server.logins)
         self._limits = server.limits
         self._patience = asyncio.get_running_loop().call_later(
             self._limits.hello_patience_s, self._too_slow)
@@ -124,13 +135,15 @@ class _Connection:
             return
         try:
             self._take(decode_request(frame))
-        except InvalidFrame as error:
+        except (InvalidFrame, Unauthorized) as error:
             _log.warning("closing the metadata connection of %s: %s", self._link.peer, error)
             self.refuse(NO_REQUEST, error)
 
     def _take(self, request: Request) -> None:
         if request.kind is RequestKind.HELLO:
             self._hello(request)
+        elif request.kind in LOGIN_KINDS:
+            self._send(Reply(ReplyKind.OK, request.request_id, self._login.answer(request)))
         elif self._session_id == NO_SESSION:
             raise InvalidFrame(
                 "this is a Magnetar metadata port; a connection must start with HELLO")
@@ -162,6 +175,11 @@ class _Connection:
     def _hello(self, request: Request) -> None:
         if request.value != MAGIC or self._greeted:
             raise InvalidFrame("this is a Magnetar metadata port; it does not speak this protocol")
+        if not self._login.passed:
+            if self._server.enforce:
+                raise Unauthorized(
+                    "the metadata server requires a login; add --metadata-credentials FILE")
+            _log.warning("%s has no --metadata-credentials: would be refused", self._link.peer)
         self._greeted = True
         self._patience.cancel()
         if request.version != PROTOCOL_VERSION:

@@ -4,7 +4,8 @@ Big-endian. Request: u8 kind, u64 request id, u8 flag, i64 version, u64 session 
 in ms, u16 length of the path, path, value; with flag 2 the guard before the value: i64 version,
 u16 length of its path, path. Reply: u8 kind, u64 request id, u8 code, i64 version,
 u64 session id, u32 timeout in ms, body. Each kind uses the fields it needs, the others are 0.
-A link begins with HELLO, whose value is MAGIC and whose version is the protocol's.
+A link begins with HELLO, whose value is MAGIC and whose version is the protocol's; only
+the requests of `served_login` come before it.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from magnetar.errors import (
     NotFound,
     NotSupported,
     SessionExpired,
+    Unauthorized,
 )
 from metadata.store import MAX_VALUE_BYTES, Guard
 
@@ -58,6 +60,11 @@ class RequestKind(IntEnum):
     WATCH = 8
     UNWATCH = 9
     CLOSE = 10
+    CHALLENGE = 11
+    LOGIN = 12
+
+
+LOGIN_KINDS: Final = (RequestKind.CHALLENGE, RequestKind.LOGIN)
 
 
 class ReplyKind(IntEnum):
@@ -80,6 +87,7 @@ class ErrorCode(IntEnum):
     SESSION_EXPIRED = 7
     INVALID_FRAME = 8
     NOT_SUPPORTED = 9
+    UNAUTHORIZED = 10
 
 
 _ERRORS: Final[dict[ErrorCode, type[MagnetarError]]] = {
@@ -92,6 +100,7 @@ _ERRORS: Final[dict[ErrorCode, type[MagnetarError]]] = {
     ErrorCode.SESSION_EXPIRED: SessionExpired,
     ErrorCode.INVALID_FRAME: InvalidFrame,
     ErrorCode.NOT_SUPPORTED: NotSupported,
+    ErrorCode.UNAUTHORIZED: Unauthorized,
 }
 _CODES: Final = {kind: code for code, kind in _ERRORS.items()}
 

@@ -7,6 +7,9 @@ in a thread.
 A ZooKeeper watch fires once. It is set again before its callback runs, so a read in the callback
 follows the new watch, and no change is missed. kazoo does not notice a silent server while requests
 are being sent, so a separate heartbeat does, and closes the connection.
+
+ZooKeeper's ACLs are not inherited, so a session that has logged in gives each new node the ACL of
+the root. Its heartbeat reads that ACL, so that a running cluster can be protected.
 """
 
 from __future__ import annotations
@@ -15,15 +18,17 @@ import asyncio
 import contextlib
 import logging
 import socket
+import ssl
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, Final
 
 from kazoo import exceptions as kazoo_errors
 from kazoo.client import KazooClient
-from kazoo.protocol.states import EventType, KazooState, WatchedEvent
+from kazoo.protocol.states import EventType, KazooState, KeeperState, WatchedEvent
 from kazoo.retry import ForceRetryError, KazooRetry
+from kazoo.security import OPEN_ACL_UNSAFE, make_acl
 
 from magnetar.errors import (
     AlreadyClosed,
@@ -40,16 +45,19 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import Clock, SystemClock
 from metadata.callbacks import Callbacks, Watches
+from metadata.credentials import Login, Logins
 from metadata.embedded import DEFAULT_SESSION_TIMEOUT_S
 from metadata.kazoo_links import KazooLinks
+from metadata.kazoo_tls import KazooTls
 from metadata.kazoo_window import KazooWindow
 from metadata.patience import SILENT_S
-from metadata.store import Cancel, Guard, Record, SessionState, check_path, check_value
+from metadata.store import Cancel, Guard, Record, SessionState, check_path, check_value, parent_of
 from metadata.tree import check_version
 
 HEARTBEATS_PER_TIMEOUT: Final = 6
 MIN_CALL_TIMEOUT_S: Final = 2.0
 STOP_PATIENCE_S: Final = 3.0
+MAX_SASL_ROUNDS: Final = 4
 ANY_VERSION: Final = -1
 
 _log = logging.getLogger(__name__)
@@ -65,6 +73,10 @@ _ERRORS: Final[tuple[tuple[type[Exception], type[MagnetarError]], ...]] = (
     (kazoo_errors.NoAuthError, Unauthorized),
     (kazoo_errors.AuthFailedError, Unauthorized),
 )
+_NO_ACCESS: Final = "; give --metadata-credentials with a user that `magnetar cluster protect` had"
+_WRONG_LOGIN: Final = (
+    "ZooKeeper refused the user or password of --metadata-credentials; the section Server of its"
+    ' JAAS file must have user_NAME="PASSWORD"')
 
 _NOT_THE_CAUSE: Final = (kazoo_errors.RolledBackError, kazoo_errors.RuntimeInconsistency)
 """Results of the steps of a transaction in which another step failed."""
@@ -82,9 +94,29 @@ def translate(error: BaseException, path: str) -> MagnetarError:
     """The matching error of ours. Anything that is not a certain "no" is ConnectionLoss."""
     for theirs, ours in _ERRORS:
         if isinstance(error, theirs):
-            return ours(f"ZooKeeper refused {path}: {type(error).__name__} {error}".rstrip())
+            text = f"ZooKeeper refused {path}: {type(error).__name__} {error}".rstrip()
+            return ours(text + (_NO_ACCESS if ours is Unauthorized else ""))
     return ConnectionLoss(
         f"the outcome of the request for {path} is unknown: {type(error).__name__} {error}")
+
+
+def _use_sasl(connection: Any, login: Login) -> None:
+    """Log in on each connection. A server without SASL gives empty answers, to which kazoo would
+    reply for ever."""
+    submit = connection._submit
+
+    def submit_or_give_up(request: Any, timeout: float, xid: int | None = None) -> None:
+        if type(request).__name__ == "SASL" and (xid or 0) > MAX_SASL_ROUNDS:
+            raise kazoo_errors.AuthFailedError("the server has no SASL configuration")
+        submit(request, timeout, xid)
+
+    connection._submit = submit_or_give_up
+    connection.sasl_options = {
+        "mechanism": "DIGEST-MD5", "username": login.user, "password": login.password}
+
+
+def _acl(users: Collection[str]) -> list[Any]:
+    return [make_acl("sasl", user, all=True) for user in sorted({*users})] or OPEN_ACL_UNSAFE
 
 
 class ZooKeeperStore:
@@ -92,7 +124,9 @@ class ZooKeeperStore:
 
     def __init__(self, client: Any, chroot: str, session_timeout_s: float, clock: Clock) -> None:
         self._client = client
-        self._chroot = chroot
+        self._logs_in = client._connection.sasl_options is not None
+        self._login_refused = False
+        self.chroot = chroot
         self._timeout_s = session_timeout_s
         self._clock = clock
         self._window = KazooWindow(asyncio.get_running_loop())
@@ -116,10 +150,12 @@ class ZooKeeperStore:
         session_timeout_s: float = DEFAULT_SESSION_TIMEOUT_S,
         *,
         clock: Clock | None = None,
+        logins: Logins = (),
+        tls: Callable[[], ssl.SSLContext] | None = None,
     ) -> ZooKeeperStore:
         """Open a session with `host:port[,host:port]`, with everything below `chroot`, which is
-        created if missing. Raises ConnectionFailed when no server answers within the session
-        timeout."""
+        created if missing, for the users of `logins` only. Raises ConnectionFailed when no server
+        answers within the session timeout, and Unauthorized."""
         if chroot:
             check_path(chroot)
         client = KazooClient(
@@ -127,6 +163,9 @@ class ZooKeeperStore:
             timeout=session_timeout_s,
             connection_retry=KazooRetry(max_tries=-1, delay=0.05, backoff=2, max_delay=1.0),
         )
+        if logins:
+            _use_sasl(client._connection, logins[0])
+        encryption = None if tls is None else KazooTls(client, tls)
         chroot = "" if chroot == "/" else chroot
         store = cls(client, chroot, session_timeout_s, clock or SystemClock())
         client.add_listener(store._on_kazoo_state)
@@ -135,18 +174,31 @@ class ZooKeeperStore:
         try:
             async with asyncio.timeout(patience_s):
                 await store._ready.wait()
-                if store._chroot:
-                    await store._ask(client.ensure_path_async, store._chroot)
-        except (TimeoutError, ConnectionLoss) as error:
+                await store._open_root([login.user for login in logins])
+        except BaseException as error:
+            refused = store._login_refused
             await store.close()
-            raise ConnectionFailed(
-                f"no ZooKeeper server answered at {hosts} within {patience_s:g} s"
-            ) from error
-        except BaseException:
-            await store.close()
+            if refused and isinstance(error, MagnetarError | TimeoutError):
+                raise Unauthorized(_WRONG_LOGIN) from error
+            if isinstance(error, TimeoutError | ConnectionLoss):
+                why = f": {encryption.problem}" if encryption and encryption.problem else ""
+                raise ConnectionFailed(
+                    f"no ZooKeeper server answered at {hosts} within {patience_s:g} s{why}"
+                ) from error
             raise
         store._heart = asyncio.create_task(store._beat(), name="zookeeper heartbeat")
         return store
+
+    async def _open_root(self, users: Collection[str]) -> None:
+        client = self._client
+        if self.chroot:
+            await self._ask(client.ensure_path_async, parent_of(self.chroot))
+            await self._ask(partial(client.ensure_path_async, acl=_acl(users)), self.chroot)
+        await self._heartbeat()
+        if client.default_acl == OPEN_ACL_UNSAFE:
+            _log.warning(
+                "every ZooKeeper client can read and change this cluster's metadata until you run"
+                " `magnetar cluster protect`")
 
     @property
     def session_id(self) -> int:
@@ -225,6 +277,16 @@ class ZooKeeperStore:
             transaction.delete(full, expected)
 
         await self._together(steps, path)
+
+    async def restrict(self, path: str, users: Collection[str]) -> bool:
+        """Give only these SASL users access to one node, or everybody if there are none. Returns
+        whether that changed anything. Raises NotFound."""
+        wanted = _acl(users)
+        found, _ = await self._call(self._client.get_acls_async, path)
+        if found == wanted:
+            return False
+        await self._call(partial(self._client.set_acls_async, acls=wanted), path)
+        return True
 
     def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
         check_path(path)
@@ -331,7 +393,7 @@ class ZooKeeperStore:
         return await answer
 
     def _full(self, path: str) -> str:
-        return path if not self._chroot else self._chroot + ("" if path == "/" else path)
+        return path if not self.chroot else self.chroot + ("" if path == "/" else path)
 
     # Watches.
 
@@ -393,6 +455,7 @@ class ZooKeeperStore:
     def _on_kazoo_state(self, state: str) -> None:
         """Runs in kazoo's thread, which must not be delayed."""
         session = self._client.client_id
+        self._login_refused = self._client.client_state == KeeperState.AUTH_FAILED
         self._window.to_loop(self._follow, state, 0 if session is None else session[0])
 
     def _follow(self, state: str, session_id: int) -> None:
@@ -425,7 +488,6 @@ class ZooKeeperStore:
 
     async def _beat(self) -> None:
         """Send heartbeats, and notice when they are not answered."""
-        exists = self._client.exists_async
         while True:
             period_s = self._timeout_s / HEARTBEATS_PER_TIMEOUT
             if self._links.ended:
@@ -433,11 +495,18 @@ class ZooKeeperStore:
             if self._state is SessionState.CONNECTED:
                 with contextlib.suppress(MagnetarError, TimeoutError):
                     async with asyncio.timeout(period_s):
-                        await self._ask(exists, self._full("/"), is_heartbeat=True)
+                        await self._heartbeat()
                 silence_s = self._clock.monotonic_s() - self._proof_s
                 if silence_s > self._timeout_s * 2 / 3 and self._state is SessionState.CONNECTED:
                     self._drop_link()
             await asyncio.sleep(period_s)
+
+    async def _heartbeat(self) -> None:
+        client, root = self._client, self._full("/")
+        if self._logs_in:
+            client.default_acl, _ = await self._ask(client.get_acls_async, root, is_heartbeat=True)
+        else:
+            await self._ask(client.exists_async, root, is_heartbeat=True)
 
     async def _begin_anew(self) -> None:
         """kazoo's thread has ended, which should never happen; without it there is no new
@@ -453,7 +522,8 @@ class ZooKeeperStore:
         sock = self._client._connection._socket
         if sock is not None:
             with contextlib.suppress(OSError):
-                sock.shutdown(socket.SHUT_RDWR)
+                # An SSLSocket's own method would let kazoo's thread write without TLS.
+                socket.socket.shutdown(sock, socket.SHUT_RDWR)
 
 
 def _ignore(value: Any, error: BaseException | None) -> None:

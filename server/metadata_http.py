@@ -15,7 +15,7 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 from magnetar.runtime.network import Address
-from metadata.admin_port import open_admin_port
+from metadata.admin_port import PortGuard, open_admin_port
 from metadata.embedded import EmbeddedStore
 from metadata.metric_table import MetricTable
 from metadata.operator_pages import add_operator_pages
@@ -41,9 +41,10 @@ class MetadataMetrics(Collector):
 class MetadataHttp:
     """The HTTP port of one metadata process."""
 
-    def __init__(self, store: EmbeddedStore) -> None:
+    def __init__(self, store: EmbeddedStore, guard: PortGuard) -> None:
         self._store = store
-        application = web.Application()
+        self._guard = guard
+        application = web.Application(middlewares=guard.middlewares)
         application.add_routes(
             [
                 web.get("/healthz", self._healthy),
@@ -55,7 +56,7 @@ class MetadataHttp:
 
     async def start(self, address: Address) -> Address:
         """Open the port and say which it is."""
-        return await open_admin_port(self._runner, address)
+        return await open_admin_port(self._runner, address, tls=self._guard.tls)
 
     async def stop(self) -> None:
         """Close the port."""
@@ -69,4 +70,5 @@ class MetadataHttp:
         """Whether it serves, and if not, why."""
         if self._store.problem:
             return web.json_response({"status": self._store.problem}, status=503)
-        return web.json_response({"status": "ok"})
+        warning = {"warning": self._guard.warning} if self._guard.warning else {}
+        return web.json_response({"status": "ok", **warning})

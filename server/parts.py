@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import logging
 import random
 import secrets
 import socket
@@ -13,7 +12,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from bookie.http import BookieHttp
 from bookie.identity import name_on_disk
@@ -21,7 +20,7 @@ from bookie.node import BookieNode
 from bookie.rocks_index import RocksIndex
 from bookie.settings import BookieSettings
 from broker.node import BrokerNode
-from broker.settings import AccessSettings, BrokerSettings, LdapSettings, OidcSettings
+from broker.settings import BrokerSettings
 from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument
 from magnetar.ids import BookieId, BrokerId
@@ -29,11 +28,13 @@ from magnetar.runtime.clock import Clock, SystemClock
 from magnetar.runtime.file_disk import FileDisk, write_durably
 from magnetar.runtime.network import Address, Network
 from magnetar.runtime.tcp import TcpNetwork
+from magnetar.runtime.tls import Tls
 from magnetar.setting import Number, with_settings
+from metadata.admin_port import UNGUARDED, PortGuard
 from metadata.cluster import initialize_cluster
 from metadata.embedded import EmbeddedStore
+from metadata.key_rotation import following_keys
 from metadata.limits import MetadataLimits
-from metadata.open import open_store
 from metadata.served import MetadataServer
 from metadata.store import MetadataStore
 from server.advertised import say_if_hidden
@@ -41,8 +42,8 @@ from server.configuration import BOOKIE_IN_STANDALONE
 from server.interfaces import running_system
 from server.metadata_http import MetadataHttp
 from server.process import end_process
-from tenants.administration import TenantAdministration
-from tenants.policies import TopicPolicies, parse_changes
+from server.security import Security
+from tenants.policies import TopicPolicies
 
 STANDALONE_POLICIES: Final = TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1)
 """One process has one bookie, hence one copy."""
@@ -63,7 +64,7 @@ class Standalone:
     advertised: Address | None = None
     accept_loss: bool = False
     settings: Settings = field(default_factory=dict)
-    access: AccessSettings = AccessSettings()  # noqa: RUF009
+    security: Security = field(default_factory=Security)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +84,7 @@ class Bookie:
     settings: Settings = field(default_factory=dict)
     prefix: str = ""
     """Of the bookie's keys in `settings`."""
+    security: Security = field(default_factory=Security)
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,26 +98,7 @@ class Broker:
     advertised: Address | None = None
     broker_id: str = ""
     settings: Settings = field(default_factory=dict)
-    access: AccessSettings = AccessSettings()  # noqa: RUF009
-
-
-def access_settings(options: Mapping[str, Any]) -> AccessSettings:
-    """From the values of `magnetar.cli.access_options`."""
-    def repeated(name: str) -> tuple[str, ...]:
-        return tuple(options[name] or ())
-
-    return AccessSettings(
-        AccessControlMode(options["access_control"]), options["token_key"],
-        options["token_algorithm"], options["token_audience"], options["token_issuer"],
-        repeated("superuser"), options["certificate_role"], options["users_file"],
-        repeated("authentication_provider"),
-        OidcSettings(
-            repeated("oidc_issuer"), options["oidc_audience"], options["oidc_jwks_url"],
-            options["oidc_role_claim"], options["oidc_groups_claim"]),
-        LdapSettings(
-            repeated("ldap_url"), options["ldap_base"], options["ldap_user_attribute"],
-            options["ldap_bind_dn"], options["ldap_bind_password_file"],
-            repeated("ldap_group_role"), options["ldap_trust_certs"]))
+    security: Security = field(default_factory=Security)
 
 
 def _folder(path: Path) -> Path:
@@ -145,7 +128,8 @@ def _broker_id(wanted: str, listen: Address) -> BrokerId:
 
 @asynccontextmanager
 async def _running_bookie(
-    settings: Bookie, store: MetadataStore, network: Network, clock: Clock
+    settings: Bookie, store: MetadataStore, network: Network, clock: Clock,
+    guard: PortGuard = UNGUARDED,
 ) -> AsyncIterator[BookieNode]:
     data = _folder(settings.data)
     disk = FileDisk(_folder(data / "log"))
@@ -164,7 +148,7 @@ async def _running_bookie(
     )
     node = BookieNode(
         own, store, network, disk, index, clock, random.SystemRandom(),
-        on_fatal=end_process, admin=BookieHttp,
+        on_fatal=end_process, admin=lambda node: BookieHttp(node, guard),
     )
     try:
         await node.start()
@@ -177,7 +161,7 @@ async def _running_bookie(
 
 @asynccontextmanager
 async def _running_broker(
-    settings: Broker, store: MetadataStore, network: Network, clock: Clock,
+    settings: Broker, store: MetadataStore, network: Network, clock: Clock, tls: Tls | None,
     defaults: TopicPolicies | None = None,
     bookie: AbstractAsyncContextManager[object] | None = None,
 ) -> AsyncIterator[BrokerNode]:
@@ -190,13 +174,14 @@ async def _running_broker(
             advertised=settings.advertised,
             admin_listen=settings.admin_listen,
             machine=running_system(),
-            access=settings.access,
+            access=settings.security.access,
+            tls_port=settings.security.tls_port,
         ),
         settings.settings,
     )
     node = BrokerNode(
         own, store, network, clock, random.SystemRandom(), defaults=defaults,
-        on_replaced=end_process,
+        on_replaced=end_process, tls=tls,
     )
     async with AsyncExitStack() as stack:
         stack.push_async_callback(node.close_admin)
@@ -209,57 +194,57 @@ async def _running_broker(
 
 
 @asynccontextmanager
-async def _session(
-    url: str, network: Network, clock: Clock, timeout_s: float
-) -> AsyncIterator[MetadataStore]:
-    store = await open_store(url, network=network, clock=clock, session_timeout_s=timeout_s)
-    try:
-        yield store
-    finally:
-        await store.close()
-
-
-@asynccontextmanager
 async def serve_metadata(
-    data: Path, listen: Address, admin_listen: Address | None, settings: Settings | None = None
+    data: Path, listen: Address, admin_listen: Address | None, settings: Settings | None = None,
+    security: Security | None = None,
 ) -> AsyncIterator[str]:
     """Metadata for the processes of one machine."""
-    store = EmbeddedStore.open(_folder(data), on_fatal=end_process)
-    limits = with_settings(MetadataLimits(), settings or {})
-    server = MetadataServer(store, TcpNetwork(), on_fatal=end_process, limits=limits)
-    admin = MetadataHttp(store)
-    try:
+    security, settings = security or Security(), settings or {}
+    mode, tls = security.access.mode, security.load_tls()
+    if mode is not AccessControlMode.OFF and not security.logins:
+        raise InvalidArgument(
+            f"--access-control {mode} needs --metadata-credentials, the file with which brokers and"
+            " bookies log in")
+    async with AsyncExitStack() as stack:
+        store = EmbeddedStore.open(_folder(data), on_fatal=end_process)
+        stack.push_async_callback(store.close)
+        guard = stack.enter_context(security.guard(store.open_session(), tls, listen))
+        server = MetadataServer(
+            store, TcpNetwork(tls=tls), end_process, with_settings(MetadataLimits(), settings),
+            logins=security.logins, enforce=mode is not AccessControlMode.LOG)
+        stack.push_async_callback(server.stop)
         address = await server.start(listen)
         if admin_listen is not None:
+            admin = MetadataHttp(store, guard)
+            stack.push_async_callback(admin.stop)
             await admin.start(admin_listen)
         yield f"magnetar metadata ready on {address}"
-    finally:
-        await admin.stop()
-        await server.stop()
-        await store.close()
 
 
 @asynccontextmanager
 async def serve_bookie(settings: Bookie) -> AsyncIterator[str]:
     """A storage node."""
-    network, clock = TcpNetwork(), SystemClock()
-    timeout_s = settings.session_timeout_s
-    async with (
-        _session(settings.metadata_url, network, clock, timeout_s) as store,
-        _running_bookie(settings, store, network, clock) as node,
-    ):
-        say_if_hidden(node.address, settings.metadata_url)
-        yield f"magnetar bookie {node.settings.bookie_id} ready on {node.address}"
+    security, clock = settings.security, SystemClock()
+    tls = security.load_tls(settings.advertised or settings.listen)
+    async with security.session(settings.metadata_url, tls, settings.session_timeout_s) as store:
+        with security.guard(store, tls, settings.listen) as guard:
+            async with (
+                _running_bookie(settings, store, TcpNetwork(tls=tls), clock, guard) as node,
+                following_keys(store, node.keys, f"bookie {node.settings.bookie_id}", clock),
+            ):
+                say_if_hidden(node.address, settings.metadata_url)
+                yield f"magnetar bookie {node.settings.bookie_id} ready on {node.address}"
 
 
 @asynccontextmanager
 async def serve_broker(settings: Broker) -> AsyncIterator[str]:
     """A broker."""
-    network, clock = TcpNetwork(), SystemClock()
-    timeout_s = settings.session_timeout_s
+    security, clock = settings.security, SystemClock()
+    tls = security.load_tls(settings.advertised or settings.listen, calls_peers=True)
     async with (
-        _session(settings.metadata_url, network, clock, timeout_s) as store,
-        _running_broker(settings, store, network, clock) as node,
+        security.session(settings.metadata_url, tls, settings.session_timeout_s) as store,
+        _running_broker(settings, store, TcpNetwork(tls=tls), clock, tls) as node,
+        following_keys(store, node.keys, f"broker {node.settings.broker_id}", clock),
     ):
         say_if_hidden(node.address, settings.metadata_url)
         yield f"magnetar broker {node.settings.broker_id} ready on {node.address}"
@@ -269,6 +254,7 @@ async def serve_broker(settings: Broker) -> AsyncIterator[str]:
 async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
     """Metadata, a bookie and a broker in this process, over loopback as in a cluster."""
     network, clock = TcpNetwork(), SystemClock()
+    tls = settings.security.load_tls(settings.advertised or settings.listen, calls_peers=True)
     async with AsyncExitStack() as stack:
         embedded = EmbeddedStore.open(_folder(settings.data / "metadata"), clock, end_process)
         stack.push_async_callback(embedded.close)
@@ -283,25 +269,12 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
         broker = Broker(
             metadata_url="", session_timeout_s=0, listen=settings.listen,
             admin_listen=settings.admin_listen, advertised=settings.advertised,
-            broker_id="standalone", settings=settings.settings, access=settings.access,
+            broker_id="standalone", settings=settings.settings, security=settings.security,
         )
         node = await stack.enter_async_context(
             _running_broker(
-                broker, store, network, clock, STANDALONE_POLICIES,
+                broker, store, network, clock, tls, STANDALONE_POLICIES,
                 _running_bookie(bookie, store, network, clock),
             )
         )
         yield f"magnetar standalone ready on {node.address}"
-
-
-async def initialize_metadata(url: str, policies: list[str]) -> tuple[str, dict[str, object]]:
-    """Make the cluster's records where they are missing and set the named policies; answers the
-    cluster's id and what was set."""
-    network, clock = TcpNetwork(), SystemClock()
-    logging.basicConfig(level=logging.WARNING)
-    changes = parse_changes(policies)
-    async with _session(url, network, clock, 6.0) as store:
-        cluster = await initialize_cluster(store, random_bytes=secrets.token_bytes, clock=clock)
-        if changes:
-            await TenantAdministration(store).change_cluster_policies(changes)
-        return cluster.cluster_id, dict(changes)

@@ -19,10 +19,18 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives import serialization
+
+from magnetar.runtime.tls import TlsSettings
+from metadata.credentials import Logins
 
 JARS = Path("/usr/share/java")
+CLASS_PATH = ":".join(f"{JARS / name}.jar" for name in (
+    "zookeeper", "netty-codec", "netty-resolver", "netty-transport-native-unix-common"))
+"""Debian's zookeeper.jar does not name all the parts of Netty that TLS needs."""
 TICK_MS = 500
 START_PATIENCE_S = 30.0
+_AUTH = "org.apache.zookeeper.server.auth"
 
 
 def missing_for_zookeeper() -> list[str]:
@@ -33,9 +41,15 @@ def missing_for_zookeeper() -> list[str]:
 
 
 class ZooKeeperServer:
-    """One server process, to be killed, paused and started again on the same data and port."""
+    """One server process, to be killed, paused and started again on the same data and port.
+    With `tls` it also has a `tls_port`, which requires a client certificate."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(
+        self, directory: Path, logins: Logins = (), tls: TlsSettings | None = None
+    ) -> None:
+        self._logins = logins
+        self._tls = tls
+        self.tls_port = _free_port()
         self.directory = directory
         self.port = _free_port()
         self._process: subprocess.Popen[bytes] | None = None
@@ -56,14 +70,15 @@ class ZooKeeperServer:
         configuration.write_text(
             f"tickTime={TICK_MS}\ndataDir={self.directory / 'data'}\nclientPort={self.port}\n"
             "clientPortAddress=127.0.0.1\nadmin.enableServer=false\nmaxClientCnxns=0\n"
-            "4lw.commands.whitelist=srvr\n"
+            f"4lw.commands.whitelist=srvr\n{self._tls_lines()}"
         )
         with (self.directory / "zookeeper.log").open("ab") as log:
             self._process = subprocess.Popen(
                 [
                     "java", "-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1",
                     "-Xshare:auto", "-Dzookeeper.forceSync=no", "-Dlog4j.rootLogger=WARN",
-                    "-cp", f"{self.directory}:{JARS / 'zookeeper.jar'}",
+                    *self._sasl_options(),
+                    "-cp", f"{self.directory}:{CLASS_PATH}",
                     "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(configuration),
                 ],
                 stdout=log,
@@ -77,6 +92,30 @@ class ZooKeeperServer:
                 log_text = (self.directory / "zookeeper.log").read_text(errors="replace")
                 raise RuntimeError(f"ZooKeeper did not start:\n{log_text[-3000:]}")
             time.sleep(0.05)
+
+    def _tls_lines(self) -> str:
+        if self._tls is None:
+            return ""
+        key = serialization.load_pem_private_key(Path(self._tls.key).read_bytes(), None)
+        pkcs8 = key.private_bytes(
+            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8,
+            serialization.NoEncryption())
+        both = self.directory / "key-store.pem"
+        both.write_bytes(pkcs8 + Path(self._tls.certificate).read_bytes())
+        return (
+            f"secureClientPort={self.tls_port}\nsecureClientPortAddress=127.0.0.1\n"
+            "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n"
+            f"ssl.keyStore.location={both}\nssl.trustStore.location={self._tls.trust_certs}\n")
+
+    def _sasl_options(self) -> list[str]:
+        if not self._logins:
+            return []
+        users = " ".join(f'user_{one.user}="{one.password}"' for one in self._logins)
+        jaas = self.directory / "jaas.conf"
+        jaas.write_text(f"Server {{ {_AUTH}.DigestLoginModule required {users}; }};")
+        return [
+            f"-Djava.security.auth.login.config={jaas}",
+            f"-Dzookeeper.authProvider.sasl={_AUTH}.SASLAuthenticationProvider"]
 
     def _serves(self) -> bool:
         """Not by `ruok`, which is answered before sessions can be opened."""
@@ -112,12 +151,14 @@ def _free_port() -> int:
 
 
 @contextlib.contextmanager
-def running_zookeeper(directory: Path) -> Iterator[ZooKeeperServer]:
+def running_zookeeper(
+    directory: Path, logins: Logins = (), tls: TlsSettings | None = None
+) -> Iterator[ZooKeeperServer]:
     """A server for the length of a `with`; skips the test where ZooKeeper is not installed."""
     missing = missing_for_zookeeper()
     if missing:
         pytest.skip(f"needs `apt-get install zookeeper`; missing: {', '.join(missing)}")
-    server = ZooKeeperServer(directory)
+    server = ZooKeeperServer(directory, logins, tls)
     server.start()
     try:
         yield server

@@ -8,6 +8,7 @@ minutes.
 from __future__ import annotations
 
 import hmac
+from contextlib import suppress
 from typing import Any, Final
 
 import jwt
@@ -16,6 +17,7 @@ from broker.conversation import Principal
 from magnetar.errors import Unauthorized
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock
+from metadata.cluster import ClusterKeys
 
 SCHEME: Final = "Broker "
 BROKER_TOKEN_S: Final = 300
@@ -28,8 +30,8 @@ _BROKERS: Final = "magnetar-brokers"
 class BrokerTokens:
     """Turns a principal into an `authorization` header, and back."""
 
-    def __init__(self, cluster_key: bytes, broker_id: BrokerId, clock: Clock) -> None:
-        self._key = hmac.digest(cluster_key, _BROKERS.encode(), "sha256")
+    def __init__(self, keys: ClusterKeys, broker_id: BrokerId, clock: Clock) -> None:
+        self._keys = keys
         self._broker_id = broker_id
         self._clock = clock
 
@@ -42,22 +44,29 @@ class BrokerTokens:
             claims["for"] = {
                 name: getattr(principal, name)
                 for name in ("peer", "role", "ends_ms", "problem", "groups", "token_id")}
-        return SCHEME + jwt.encode(claims, self._key, _ALGORITHM)
+        return SCHEME + jwt.encode(claims, _derived(self._keys.current), _ALGORITHM)
 
     def principal(self, peer: str, header: str) -> Principal | None:
         """None for a client's header. Raises Unauthorized."""
         if not header.startswith(SCHEME):
             return None
-        try:
-            claims = jwt.decode(
-                header.removeprefix(SCHEME), self._key, algorithms=[_ALGORITHM], issuer=_BROKERS,
-                options={"require": ["exp", "sub"]})
-        except (jwt.InvalidTokenError, UnicodeError):
-            raise Unauthorized(
-                "this is no token of a broker of this cluster, or the clocks of both differ by"
-                f" {BROKER_TOKEN_S // 60} minutes") from None
+        claims = self._claims(header.removeprefix(SCHEME))
         if (caller := claims.get("for")) is None:
             return Principal(peer, claims["sub"], is_broker=True)
         return Principal(
             caller["peer"], caller["role"], caller["ends_ms"], caller["problem"],
             via=claims["sub"], groups=tuple(caller["groups"]), token_id=caller["token_id"])
+
+    def _claims(self, token: str) -> dict[str, Any]:
+        for key in self._keys.accepted:
+            with suppress(jwt.InvalidTokenError, UnicodeError):
+                return jwt.decode(
+                    token, _derived(key), algorithms=[_ALGORITHM], issuer=_BROKERS,
+                    options={"require": ["exp", "sub"]})
+        raise Unauthorized(
+            "this is no token of a broker of this cluster, or the clocks of both differ by"
+            f" {BROKER_TOKEN_S // 60} minutes")
+
+
+def _derived(cluster_key: bytes) -> bytes:
+    return hmac.digest(cluster_key, _BROKERS.encode(), "sha256")

@@ -13,12 +13,13 @@ from magnetar.identity import Provider
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, is_loopback
+from metadata.cluster import ClusterKeys
 from metadata.store import MetadataStore
 from tenants.grants import GrantBook
 
 
 def access_control(
-    settings: AccessSettings, store: MetadataStore, cluster_key: bytes, broker_id: BrokerId,
+    settings: AccessSettings, store: MetadataStore, keys: ClusterKeys, broker_id: BrokerId,
     clock: Clock,
 ) -> AccessControl:
     """Raises InvalidArgument for settings or files that cannot be used."""
@@ -34,7 +35,7 @@ def access_control(
             " --authentication-provider")
     return AccessControl(
         settings.mode, settings.superusers, Authenticator(providers, settings.limits, clock),
-        GrantBook(store), clock, BrokerTokens(cluster_key, broker_id, clock))
+        GrantBook(store), clock, BrokerTokens(keys, broker_id, clock))
 
 
 def providers_of(settings: AccessSettings, clock: Clock) -> Iterator[tuple[str, Provider]]:

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from broker.access.audit import audited
 from broker.access.control import AccessControl
 from broker.access.rules import RULES, Need, Resource
-from broker.broker import Broker
 from broker.conversation import NotPermitted, Principal
 from magnetar.errors import MagnetarError, Unauthorized
 
@@ -37,25 +37,30 @@ async def principal_of(access: AccessControl, request: web.Request) -> Principal
         (tls and tls.getpeercert(binary_form=True)) or b"")
 
 
-def judge_pages(broker: Callable[[], Broker | None]) -> Any:
-    """The middleware for `OPERATIONS`; before there is a broker, these pages know nothing."""
+def judge_pages(control: Callable[[], AccessControl | None]) -> Any:
+    """The middleware for `OPERATIONS`, also of bookies and the served metadata. A broker has no
+    `control` while it starts, when its pages know nothing."""
 
     @web.middleware
     async def judge(request: web.Request, handler: Handler) -> web.StreamResponse:
-        resource, asked = request.match_info.route.resource, broker()
+        resource, access = request.match_info.route.resource, control()
         page = "" if resource is None else resource.canonical
-        if not page or page.startswith(REST) or asked is None:
+        if not page or page.startswith(REST) or access is None:
             return await handler(request)
         operation = OPERATIONS.get(page, page)
         if RULES.get(operation) is Need.NOTHING:  # must not depend on a provider
             return await handler(request)
         try:
-            await asked.permit(await principal_of(asked.access, request), operation, Resource())
+            principal = await principal_of(access, request)
+            await access.check(principal, operation, Resource())
         except Unauthorized as error:
             status = 403 if isinstance(error, NotPermitted) else 401
             return web.Response(text=f"{error}\n", status=status)
         except MagnetarError as error:
             return web.Response(text=f"{error}\n", status=503)
-        return await handler(request)
+        if request.method in ("GET", "HEAD"):
+            return await handler(request)
+        with audited(principal, f"{request.method} {page}"):
+            return await handler(request)
 
     return judge

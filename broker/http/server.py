@@ -52,7 +52,7 @@ class BrokerHttp:
             web.get("/v1/broker", self._state),
         ])
         application.middlewares.append(
-            judge_pages(lambda: None if self._served is None else self._served.broker))
+            judge_pages(lambda: None if self._served is None else self._served.broker.access))
         self._rest = RestApi(lambda: self._served)
         self._rest.add_to(application)
         add_operator_pages(

@@ -34,9 +34,11 @@ from magnetar.ids import BookieId, EntryId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address, FrameLink
 from magnetar.runtime.tcp import TcpNetwork
+from metadata.cluster import ClusterKeys
 from tests.bookie.house import LEDGER, House, house, request
 
 KEY = b"k" * 32
+KEYS = ClusterKeys(KEY)
 BOOKIE = BookieId("bookie-1")
 
 
@@ -101,7 +103,7 @@ async def connect(server: BookieServer, key: bytes = KEY, *, shake: bool = True)
 async def serving(limits: ServerLimits | None = None) -> AsyncIterator[tuple[House, BookieServer]]:
     async with house() as it:
         server = BookieServer(
-            it.storage, TcpNetwork(), KEY, BOOKIE, SystemClock(), random.Random(3), limits
+            it.storage, TcpNetwork(), KEYS, BOOKIE, SystemClock(), random.Random(3), limits
         )
         await server.start(Address("127.0.0.1", 0))
         try:
@@ -268,7 +270,7 @@ def test_no_bytes_harm_the_server(frames: list[bytes], proven: bool) -> None:
     async def run() -> None:
         async with house() as it:
             server = BookieServer(
-                it.storage, TcpNetwork(), KEY, BOOKIE, SystemClock(), random.Random(3)
+                it.storage, TcpNetwork(), KEYS, BOOKIE, SystemClock(), random.Random(3)
             )
             link = DeadLink()
             on_frame, on_closed = server._accept(link)

@@ -12,6 +12,8 @@ import server.parts as parts
 from demo.ports import free_port
 from magnetar import Client, InitialPosition
 from magnetar.runtime.network import Address
+from server.cluster_commands import initialize_metadata
+from server.security import Security
 
 LOOPBACK = "127.0.0.1"
 
@@ -23,8 +25,8 @@ async def metrics(folder: Path) -> dict[str, list[str]]:
     async with AsyncExitStack() as cluster:
         enter = cluster.enter_async_context
         await enter(parts.serve_metadata(folder / "metadata", addresses[0], addresses[1]))
-        await parts.initialize_metadata(
-            url, ["ensemble_size=1", "write_quorum=1", "ack_quorum=1"])
+        await initialize_metadata(
+            url, Security(), ["ensemble_size=1", "write_quorum=1", "ack_quorum=1"])
         await enter(parts.serve_bookie(parts.Bookie(
             url, 6.0, folder / "bookie", addresses[2], addresses[3])))
         await enter(parts.serve_broker(parts.Broker(url, 6.0, addresses[4], addresses[5])))

@@ -34,6 +34,7 @@ from magnetar.runtime.network import Address
 from magnetar.runtime.tcp import TcpNetwork
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import CLIENT_OPTIONS
+from metadata.cluster import ClusterKeys
 from metadata.served import ServedStore
 from tests.faults.good_stream import BOOKIE, Nodes, undisturbed
 
@@ -127,7 +128,7 @@ async def test_a_metadata_session_at_a_wrong_port_fails_in_time(kind: str) -> No
 @asynccontextmanager
 async def bookie_client(address: Address, key: bytes) -> AsyncIterator[FramedBookieClient]:
     client = FramedBookieClient(
-        TcpNetwork(), lambda _: address, key, SystemClock(), random.Random(3),
+        TcpNetwork(), lambda _: address, ClusterKeys(key), SystemClock(), random.Random(3),
         BookieClientLimits(connect_timeout_s=0.5, add_timeout_s=1.0, read_timeout_s=1.0),
     )
     try:

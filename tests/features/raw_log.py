@@ -13,7 +13,7 @@ from magnetar.ids import EntryId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.tcp import TcpNetwork
 from metadata.bookies import BookieDirectory, BookieRepository
-from metadata.cluster import read_cluster
+from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
 from metadata.store import MetadataStore
 from metadata.topics import TopicRepository
@@ -27,7 +27,7 @@ async def _ledgers(store: MetadataStore) -> AsyncIterator[LedgerStore]:
     clock, chance = SystemClock(), random.Random()
     await bookies.start()
     key = (await read_cluster(store)).cluster_key
-    client = FramedBookieClient(TcpNetwork(), bookies.address, key, clock, chance)
+    client = FramedBookieClient(TcpNetwork(), bookies.address, ClusterKeys(key), clock, chance)
     try:
         yield LedgerStore(LedgerRepository(store), bookies, client, clock, chance)
     finally:

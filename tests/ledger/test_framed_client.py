@@ -31,6 +31,7 @@ from magnetar.errors import ConnectionFailed
 from magnetar.ids import BookieId, EntryId, LedgerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address, Buffer
+from metadata.cluster import ClusterKeys
 from tests.ledger.cluster import until
 from tests.ledger.memory_bookies import MemoryBookie
 
@@ -102,7 +103,7 @@ class Link:
         on_closed: Callable[[], None],
     ) -> None:
         self._bookie, self._on_frame, self._on_closed = bookie, on_frame, on_closed
-        self.handshake = ServerHandshake(bookie.key, K1, b"s" * NONCE_BYTES)
+        self.handshake = ServerHandshake([bookie.key], K1, b"s" * NONCE_BYTES)
         self.closed = self.forgotten = False
 
     def send(self, *parts: Buffer) -> None:
@@ -134,7 +135,7 @@ class Link:
 def client(bookie: ScriptedBookie, limits: BookieClientLimits | None = None) -> FramedBookieClient:
     return FramedBookieClient(
         bookie, lambda name: HERE if name == K1 else None,  # type: ignore[arg-type]
-        KEY, SystemClock(), random.Random(1), limits,
+        ClusterKeys(KEY), SystemClock(), random.Random(1), limits,
     )
 
 

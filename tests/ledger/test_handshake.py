@@ -20,7 +20,7 @@ def pair(
 ) -> tuple[ClientHandshake, ServerHandshake]:
     return (
         ClientHandshake(client_key, called, nonce(b"c")),
-        ServerHandshake(server_key, answers, nonce(b"s")),
+        ServerHandshake([server_key], answers, nonce(b"s")),
     )
 
 
@@ -72,7 +72,7 @@ def test_another_bookie_at_the_address_is_refused() -> None:
 def test_a_recorded_proof_does_not_open_another_link() -> None:
     client, server = pair()
     hello, _, proof, _ = shake(client, server)
-    second = ServerHandshake(KEY, K1, nonce(b"t"))
+    second = ServerHandshake([KEY], K1, nonce(b"t"))
     second.receive(memoryview(hello))
     assert isinstance(second.receive(memoryview(proof)).failed, Unauthorized)
 

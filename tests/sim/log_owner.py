@@ -41,7 +41,7 @@ class LedgerUser(Process):
             except MagnetarError:
                 await self.clock.sleep(0.1)
         client = FramedBookieClient(
-            SimNetwork(world.fabric, self.host), directory.address, world.cluster_key, self.clock,
+            SimNetwork(world.fabric, self.host), directory.address, world.keys, self.clock,
             chance,
             BookieClientLimits(
                 add_timeout_s=world.config.add_timeout_s, read_timeout_s=0.7,

@@ -12,7 +12,7 @@ from typing import Any
 
 from ledger.wire import AddRequest
 from magnetar.errors import LedgerError, MagnetarError
-from metadata.cluster import initialize_cluster
+from metadata.cluster import ClusterKeys, initialize_cluster
 from tests.sim.audit import MetadataAudit
 from tests.sim.clock import SimClock
 from tests.sim.config import Config
@@ -83,7 +83,7 @@ class World:
         """Told of each entry that a host sends to a bookie."""
         self.injector = FaultInjector(self, random.Random(f"{seed}/faults"))
         self.violations: list[str] = []
-        self.cluster_key = b""
+        self.keys = ClusterKeys()
 
     # --- for the faults ---------------------------------------------------------------------
     def owner_process(self) -> Process | None:
@@ -143,7 +143,7 @@ class World:
         cluster = await initialize_cluster(
             store, random_bytes=chance.randbytes, clock=SimClock(self.loop)
         )
-        self.cluster_key = cluster.cluster_key
+        self.keys.update(cluster)
         self.config.store.loss_chance = loss
         return store
 

@@ -13,12 +13,19 @@ from typing import Annotated, Any
 
 import typer
 
-from magnetar.cli.access_options import with_access_options
+from magnetar.cli.access_options import ACCESS_OPTIONS
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.option_groups import with_options
 from magnetar.cli.option_sources import ServerCommand, variables_of
 from magnetar.cli.options import LogLevel
 from magnetar.cli.rooms import open_rooms
 from magnetar.cli.settings_file import use_file
+from magnetar.cli.tls_options import (
+    CERTIFICATE_OPTIONS,
+    METADATA_CREDENTIALS,
+    TLS_OPTIONS,
+    TLS_PORT,
+)
 from magnetar.cli.units import in_unit
 
 LOOPBACK = "127.0.0.1"
@@ -28,7 +35,7 @@ MetadataUrl = Annotated[
     typer.Option(
         "--metadata",
         envvar="MAGNETAR_METADATA",
-        help="zk://host:2181[,host:2181…][/chroot] or served://host:port",
+        help="zk://host:2181[,host:2181…][/chroot], zk+tls://… or served://host:port",
     ),
 ]
 DataFolder = Annotated[Path, typer.Option("--data", help="Folder; made if missing.")]
@@ -118,6 +125,12 @@ def settings_of(context: typer.Context, process: str, changes: list[str] | None)
         from_flags(changes or (), [one.name for one in context.command.params]))
 
 
+def _security(context: typer.Context) -> Any:
+    from server.security import Security
+
+    return Security.of(context.params)
+
+
 def _set_values(
     context: typer.Context, process: str, changes: list[str] | None
 ) -> dict[str, int | float]:
@@ -126,7 +139,7 @@ def _set_values(
     return values_of(settings_of(context, process, changes))
 
 
-@with_access_options
+@with_options(*ACCESS_OPTIONS, *TLS_OPTIONS, TLS_PORT)
 def standalone(
     context: typer.Context,
     data: DataFolder,
@@ -143,16 +156,17 @@ def standalone(
     _begin(log_level)
     from magnetar.runtime.network import Address
     from server.advertised import advertised_address, listening_host
-    from server.parts import Standalone, access_settings, serve_standalone
+    from server.parts import Standalone, serve_standalone
     from server.process import run
 
     host = listening_host(host)
     settings = Standalone(
         data, Address(host, port), Address(host, http_port), advertised_address(host, advertised),
-        accept_loss, _set_values(context, "standalone", changes), access_settings(context.params))
+        accept_loss, _set_values(context, "standalone", changes), _security(context))
     run(lambda: serve_standalone(settings))
 
 
+@with_options(*ACCESS_OPTIONS, *TLS_OPTIONS, METADATA_CREDENTIALS)
 def serve_metadata_command(
     context: typer.Context, data: DataFolder, host: Host = LOOPBACK, port: Port = 2180,
     http_port: Annotated[int, _http_port("METADATA")] = 0,
@@ -168,9 +182,11 @@ def serve_metadata_command(
 
     host = listening_host(host)
     values = _set_values(context, "metadata", changes)
-    run(lambda: serve_metadata(data, Address(host, port), Address(host, http_port), values))
+    run(lambda: serve_metadata(
+        data, Address(host, port), Address(host, http_port), values, _security(context)))
 
 
+@with_options(*ACCESS_OPTIONS, *TLS_OPTIONS, METADATA_CREDENTIALS)
 def bookie(
     context: typer.Context,
     metadata: MetadataUrl,
@@ -206,11 +222,12 @@ def bookie(
         rack=rack,
         accept_loss=accept_loss,
         settings=_set_values(context, "bookie", changes),
+        security=_security(context),
     )
     run(lambda: serve_bookie(settings))
 
 
-@with_access_options
+@with_options(*ACCESS_OPTIONS, *TLS_OPTIONS, TLS_PORT, METADATA_CREDENTIALS)
 def broker(
     context: typer.Context,
     metadata: MetadataUrl,
@@ -228,7 +245,7 @@ def broker(
     _begin(log_level)
     from magnetar.runtime.network import Address
     from server.advertised import advertised_address, listening_host
-    from server.parts import Broker, access_settings, serve_broker
+    from server.parts import Broker, serve_broker
     from server.process import run
 
     host = listening_host(host)
@@ -240,26 +257,70 @@ def broker(
         advertised=advertised_address(host, advertised),
         broker_id=id,
         settings=_set_values(context, "broker", changes),
-        access=access_settings(context.params),
+        security=_security(context),
     )
     run(lambda: serve_broker(settings))
 
 
 @cluster_commands.command("init")
+@with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS)
 @with_json_switch
 def initialize(
-    metadata: MetadataUrl, policy: Policies = None, output: OutputFormat = Format.TABLE
+    context: typer.Context, metadata: MetadataUrl, policy: Policies = None,
+    output: OutputFormat = Format.TABLE,
 ) -> None:
     """Make the cluster's records. Run again, it changes nothing but the policies named."""
     open_rooms()
     import asyncio
 
     from magnetar.cli.printing import dump, record
-    from server.parts import initialize_metadata
+    from server.cluster_commands import initialize_metadata
 
-    cluster_id, policies = asyncio.run(initialize_metadata(metadata, policy or []))
+    cluster_id, policies = asyncio.run(
+        initialize_metadata(metadata, _security(context), policy or []))
     made = {"cluster": cluster_id, **policies}
     dump(output, made) if output.structured else record(made)
+
+
+@cluster_commands.command("rotate-key")
+@with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS)
+def rotate_key(
+    context: typer.Context, metadata: MetadataUrl,
+    timeout_s: Annotated[
+        float, typer.Option(
+            parser=in_unit("timeout_s", 0.5, whole=False), metavar="SPAN",
+            help="How long to wait for each process to confirm.")] = 30.0,
+) -> None:
+    """Replace the key that brokers and bookies share, without a restart."""
+    open_rooms()
+    import asyncio
+
+    from server.cluster_commands import rotate_cluster_key
+
+    asyncio.run(rotate_cluster_key(metadata, _security(context), timeout_s))
+    typer.echo("all brokers and bookies use the new cluster key")
+
+
+@cluster_commands.command("protect")
+@with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS)
+def protect(
+    context: typer.Context, metadata: MetadataUrl,
+    dedicated: Annotated[
+        bool, typer.Option("--dedicated", help="Without a chroot: nothing else uses ZooKeeper.")
+    ] = False,
+    undo: Annotated[bool, typer.Option("--undo", help="Give everybody access again.")] = False,
+) -> None:
+    """Restrict the cluster's nodes in ZooKeeper to its own users.
+
+    All brokers and bookies must already run with --metadata-credentials."""
+    open_rooms()
+    import asyncio
+
+    from server.cluster_commands import protect_metadata
+
+    changed = asyncio.run(
+        protect_metadata(metadata, _security(context), undo=undo, dedicated=dedicated))
+    typer.echo(f"the metadata is {'open' if undo else 'protected'}; {changed:,} nodes changed")
 
 
 @cluster_commands.callback()

@@ -1,0 +1,39 @@
+"""TLS for kazoo's connections.
+
+kazoo's own always trusts the system's authorities as well. It also waits for the socket while
+further replies of the same TLS record are decrypted already, which delays them until the next ping.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable
+from typing import Any
+
+from magnetar.runtime.tls import explain
+
+
+class KazooTls:
+    """Replaces two methods of a kazoo client. `problem` explains the last failed handshake."""
+
+    def __init__(self, client: Any, context: Callable[[], ssl.SSLContext]) -> None:
+        context()  # reports unusable files here, not in kazoo's thread
+        self.problem = ""
+        self._context = context
+        self._connection = connection = client._connection
+        self._read, connection._read_socket = connection._read_socket, self._read_all
+        self._connect, client.handler.create_connection = (
+            client.handler.create_connection, self._connect_with_tls)
+
+    def _connect_with_tls(self, *, hostname: str, **named: Any) -> ssl.SSLSocket:
+        with self._connect(**named) as plain:
+            try:
+                return self._context().wrap_socket(plain, server_hostname=hostname)
+            except OSError as error:
+                self.problem = explain(error, hostname)
+                raise OSError(error.errno, self.problem) from error
+
+    def _read_all(self, timeout_s: float) -> Any:
+        while (closed := self._read(timeout_s)) is None and self._connection._socket.pending():
+            pass
+        return closed

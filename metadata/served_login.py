@@ -1,0 +1,59 @@
+"""The login at a served store, before HELLO. Both sides prove the password without sending it.
+
+    client -- CHALLENGE(nonce) --> server, which answers with its own nonce
+    client -- LOGIN(proof)     --> server, which answers with its own proof
+"""
+
+from __future__ import annotations
+
+import hmac
+from random import SystemRandom
+from typing import Final
+
+from magnetar.errors import InvalidFrame, Unauthorized
+from metadata.credentials import Login, Logins
+from metadata.served_link import ServedLink
+from metadata.served_wire import Request, RequestKind
+
+NONCE_BYTES: Final = 32
+_SAME_FILE: Final = "give it and this process the same --metadata-credentials"
+
+
+async def log_in(link: ServedLink, login: Login) -> None:
+    """The client's side. Raises Unauthorized, and the errors of the link."""
+
+    async def ask(kind: RequestKind, value: bytes) -> bytes:
+        return (await link.exchange(Request(kind, link.next_request_id(), value=value))).body
+
+    nonces = SystemRandom().randbytes(NONCE_BYTES)
+    nonces += await ask(RequestKind.CHALLENGE, nonces)
+    answer = await ask(RequestKind.LOGIN, _proof(login, "client", nonces))
+    if not hmac.compare_digest(answer, _proof(login, "server", nonces)):
+        raise Unauthorized(f"the metadata server does not know the password; {_SAME_FILE}")
+
+
+class LoginCheck:
+    """The server's side, for one connection. Without `logins` everybody has `passed`."""
+
+    def __init__(self, logins: Logins) -> None:
+        self._logins = logins
+        self._nonces = b""
+        self.passed = not logins
+
+    def answer(self, request: Request) -> bytes:
+        """The body of the reply. Raises InvalidFrame and Unauthorized."""
+        if request.kind is RequestKind.CHALLENGE and len(request.value) == NONCE_BYTES:
+            self._nonces = request.value + SystemRandom().randbytes(NONCE_BYTES)
+            return self._nonces[NONCE_BYTES:]
+        if request.kind is not RequestKind.LOGIN or not self._nonces:
+            raise InvalidFrame(f"a login begins with a nonce of {NONCE_BYTES} bytes")
+        for login in self._logins:
+            if hmac.compare_digest(request.value, _proof(login, "client", self._nonces)):
+                self.passed = True
+                return _proof(login, "server", self._nonces)
+        raise Unauthorized(f"the metadata server refused the user or password; {_SAME_FILE}")
+
+
+def _proof(login: Login, side: str, nonces: bytes) -> bytes:
+    signed = f"magnetar metadata login, {side}, {login.user}\0".encode() + nonces
+    return hmac.digest(login.password.encode(), signed, "sha256")

@@ -1,0 +1,45 @@
+"""Changes who may use the nodes that a running cluster has in ZooKeeper."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from typing import Final
+
+from magnetar.errors import NotFound
+from magnetar.runtime.clock import Clock
+from metadata.zookeeper import ZooKeeperStore
+
+NODES_AT_ONCE: Final = 64
+_ZOOKEEPERS_OWN: Final = "/zookeeper"
+
+
+async def restrict_all(store: ZooKeeperStore, users: Collection[str], clock: Clock) -> int:
+    """Give only these SASL users access to all nodes, or everybody if there are none. Returns the
+    number of nodes changed. It is safe to repeat."""
+    total = int(await store.restrict("/", users))
+    if total:
+        # Running processes copy the root's ACL to new nodes, and read it with each heartbeat.
+        await clock.sleep(store.session_timeout_s)
+    while changed := await _walk(store, users):
+        total += changed
+    return total
+
+
+async def _walk(store: ZooKeeperStore, users: Collection[str]) -> int:
+    waiting = ["/"]
+
+    async def visit(path: str) -> bool:
+        try:
+            changed = await store.restrict(path, users)
+            children = [f"{path.rstrip('/')}/{name}" for name in await store.children(path)]
+        except NotFound:
+            return False
+        waiting.extend(child for child in children if child != _ZOOKEEPERS_OWN)
+        return changed
+
+    changed = 0
+    while batch := waiting[-NODES_AT_ONCE:]:
+        del waiting[-NODES_AT_ONCE:]
+        changed += sum(await asyncio.gather(*map(visit, batch)))
+    return changed

@@ -1,0 +1,61 @@
+"""What the commands of `magnetar cluster` do, each in a metadata session of its own."""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from contextlib import AbstractAsyncContextManager
+
+from magnetar.errors import InvalidArgument
+from magnetar.runtime.clock import SystemClock
+from metadata.cluster import CLUSTER_KEY_BYTES, initialize_cluster, read_cluster
+from metadata.key_rotation import rotate_key
+from metadata.open import SERVED_PREFIX
+from metadata.store import MetadataStore
+from server.security import Security
+from tenants.administration import TenantAdministration
+from tenants.policies import parse_changes
+
+
+async def initialize_metadata(
+    url: str, security: Security, policies: list[str]
+) -> tuple[str, dict[str, object]]:
+    """Create the cluster's records if they are missing, and set the named policies. Returns the
+    cluster's id and what was set."""
+    changes = parse_changes(policies)
+    async with _session(url, security) as store:
+        cluster = await initialize_cluster(
+            store, random_bytes=secrets.token_bytes, clock=SystemClock())
+        if changes:
+            await TenantAdministration(store).change_cluster_policies(changes)
+        return cluster.cluster_id, dict(changes)
+
+
+async def rotate_cluster_key(url: str, security: Security, timeout_s: float) -> None:
+    async with _session(url, security) as store:
+        await rotate_key(store, secrets.token_bytes(CLUSTER_KEY_BYTES), SystemClock(), timeout_s)
+
+
+async def protect_metadata(url: str, security: Security, *, undo: bool, dedicated: bool) -> int:
+    """Set the ACLs of the cluster's nodes in ZooKeeper. Returns how many changed."""
+    from metadata.zookeeper import ZooKeeperStore
+    from metadata.zookeeper_acls import restrict_all
+
+    if not security.logins:
+        raise InvalidArgument("name the users that keep access with --metadata-credentials FILE")
+    async with _session(url, security) as store:
+        if not isinstance(store, ZooKeeperStore):
+            raise InvalidArgument(
+                "only ZooKeeper has ACLs; start `magnetar metadata` with --metadata-credentials")
+        await read_cluster(store)  # a mistyped chroot may belong to another program
+        if not store.chroot and not dedicated:
+            raise InvalidArgument(
+                "this cluster has no chroot, so every node of ZooKeeper would change; add"
+                " --dedicated if nothing else uses this ZooKeeper")
+        users = [] if undo else [login.user for login in security.logins]
+        return await restrict_all(store, users, SystemClock())
+
+
+def _session(url: str, security: Security) -> AbstractAsyncContextManager[MetadataStore]:
+    logging.basicConfig(level=logging.WARNING)
+    return security.session(url, security.load_tls() if url.startswith(SERVED_PREFIX) else None)

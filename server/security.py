@@ -1,0 +1,119 @@
+"""The security options of a process, and what it builds from them."""
+
+from __future__ import annotations
+
+import logging
+import os
+import secrets
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+from broker.access.opening import access_control, exposure_warning
+from broker.http.credentials import judge_pages
+from broker.settings import AccessSettings, LdapSettings, OidcSettings
+from magnetar.enums import AccessControlMode, TlsMode
+from magnetar.errors import InvalidArgument
+from magnetar.ids import BrokerId
+from magnetar.links.trust import TRUST_VARIABLE
+from magnetar.runtime.clock import SystemClock
+from magnetar.runtime.network import Address
+from magnetar.runtime.tcp import TcpNetwork
+from magnetar.runtime.tls import Tls, TlsSettings, client_context
+from metadata.admin_port import PortGuard
+from metadata.cluster import CLUSTER_KEY_BYTES, ClusterKeys
+from metadata.credentials import Logins, read_logins
+from metadata.embedded import DEFAULT_SESSION_TIMEOUT_S
+from metadata.open import open_store
+from metadata.store import MetadataStore
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Security:
+    """Everything is off by default."""
+
+    access: AccessSettings = field(default_factory=AccessSettings)
+    tls: TlsSettings = field(default_factory=TlsSettings)
+    tls_port: int | None = None
+    logins: Logins = ()
+
+    @classmethod
+    def of(cls, options: Mapping[str, Any]) -> Security:
+        """From those of the options that a command has. Raises InvalidArgument."""
+        return cls(
+            access_settings(options) if "access_control" in options else AccessSettings(),
+            _tls_settings(options), options.get("tls_port"),
+            read_logins(options.get("metadata_credentials", "")))
+
+    def load_tls(self, known_as: Address | None = None, *, calls_peers: bool = False) -> Tls | None:
+        """None without a certificate. Raises InvalidArgument."""
+        if not self.tls.certificate:
+            return None
+        return Tls(self.tls, "" if known_as is None else known_as.host, calls_peers=calls_peers)
+
+    @asynccontextmanager
+    async def session(
+        self, url: str, tls: Tls | None, timeout_s: float = DEFAULT_SESSION_TIMEOUT_S
+    ) -> AsyncIterator[MetadataStore]:
+        """A metadata session. ZooKeeper can be reached with TLS even if `tls` is None."""
+        store = await open_store(
+            url, network=TcpNetwork(tls=tls), clock=SystemClock(), session_timeout_s=timeout_s,
+            logins=self.logins,
+            tls=lambda: client_context(self.tls) if tls is None else tls.current().client)
+        try:
+            yield store
+        finally:
+            await store.close()
+
+    @contextmanager
+    def guard(self, store: MetadataStore, tls: Tls | None, listen: Address) -> Iterator[PortGuard]:
+        """The brokers' access control, for the HTTP port of another process."""
+        no_brokers = ClusterKeys(secrets.token_bytes(CLUSTER_KEY_BYTES))  # they never call it
+        access = access_control(self.access, store, no_brokers, BrokerId(""), SystemClock())
+        if warning := exposure_warning(self.access.mode, listen):
+            _log.warning(warning)
+        try:
+            yield PortGuard(tls, (judge_pages(lambda: access),), warning)
+        finally:
+            access.stop()
+
+
+def access_settings(options: Mapping[str, Any]) -> AccessSettings:
+    """From the values of `magnetar.cli.access_options`."""
+    def repeated(name: str) -> tuple[str, ...]:
+        return tuple(options[name] or ())
+
+    return AccessSettings(
+        AccessControlMode(options["access_control"]), options["token_key"],
+        options["token_algorithm"], options["token_audience"], options["token_issuer"],
+        repeated("superuser"), options["certificate_role"], options["users_file"],
+        repeated("authentication_provider"),
+        OidcSettings(
+            repeated("oidc_issuer"), options["oidc_audience"], options["oidc_jwks_url"],
+            options["oidc_role_claim"], options["oidc_groups_claim"]),
+        LdapSettings(
+            repeated("ldap_url"), options["ldap_base"], options["ldap_user_attribute"],
+            options["ldap_bind_dn"], options["ldap_bind_password_file"],
+            repeated("ldap_group_role"), options["ldap_trust_certs"]))
+
+
+def _tls_settings(options: Mapping[str, Any]) -> TlsSettings:
+    certificate = options["tls_certificate"]
+    for name in ("tls_key", "tls_client_ca", "tls_mode", "tls_port"):
+        if not certificate and options.get(name) not in (None, ""):
+            raise InvalidArgument(f"--{name.replace('_', '-')} needs --tls-certificate")
+    mode = TlsMode(options.get("tls_mode") or TlsMode.REQUIRED)
+    if mode is TlsMode.PERMISSIVE and "tls_port" in options and options["tls_port"] is None:
+        raise InvalidArgument(
+            "--tls-mode permissive needs --tls-port, such as 6651: gRPC cannot serve TLS and plain"
+            " connections on one port")
+    if options.get("certificate_role") and not options["tls_client_ca"]:
+        raise InvalidArgument(
+            "--certificate-role needs --tls-client-ca, the authority of the clients' certificates")
+    return TlsSettings(
+        certificate, options["tls_key"] or certificate,
+        options["tls_trust_certs"] or os.environ.get(TRUST_VARIABLE, ""),
+        options.get("tls_client_ca", ""), mode)

@@ -1,0 +1,75 @@
+"""Who may use the served store."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from magnetar.errors import InvalidArgument, Unauthorized
+from magnetar.runtime.clock import SystemClock
+from magnetar.runtime.network import Address
+from magnetar.runtime.tcp import TcpNetwork
+from metadata.credentials import Login, read_logins
+from metadata.embedded import EmbeddedStore
+from metadata.served import MetadataServer, ServedStore
+from metadata.served_login import LoginCheck
+
+OLD, NEW = Login("old", "one secret"), Login("new", "another: secret")
+
+
+@asynccontextmanager
+async def serving(*logins: Login, enforce: bool = True) -> AsyncIterator[Address]:
+    store = EmbeddedStore.open(None)
+    server = MetadataServer(store, TcpNetwork(), logins=logins, enforce=enforce)
+    try:
+        yield await server.start(Address("127.0.0.1", 0))
+    finally:
+        await server.stop()
+        await store.close()
+
+
+async def use(address: Address, login: Login | None) -> None:
+    store = await ServedStore.connect(TcpNetwork(), address, SystemClock(), 30, login)
+    await store.children("/")
+    await store.close()
+
+
+async def test_only_the_listed_logins_get_a_session() -> None:
+    async with serving(NEW, OLD) as address:
+        await use(address, NEW)
+        await use(address, OLD)
+        for refused in (None, Login(NEW.user, "wrong"), Login(OLD.user, NEW.password)):
+            with pytest.raises(Unauthorized, match="--metadata-credentials"):
+                await use(address, refused)
+
+
+async def test_clients_without_a_login_can_be_logged_first(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with serving(NEW, enforce=False) as address:
+        await use(address, NEW)
+        assert "would be refused" not in caplog.text
+        await use(address, None)
+        assert "would be refused" in caplog.text
+
+
+async def test_the_server_must_know_the_password_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(LoginCheck, "answer", lambda _self, request: request.value)
+    async with serving() as address:
+        with pytest.raises(Unauthorized, match="does not know the password"):
+            await use(address, NEW)
+
+
+def test_the_file_of_logins(tmp_path: Path) -> None:
+    file = tmp_path / "logins"
+    file.write_text("# note\r\nnew: another: secret \r\n\r\nold:one secret", "utf-16")
+    assert read_logins(str(file)) == (NEW, OLD)
+
+    for text in ("", "hunter2", "user:"):
+        file.write_text(text)
+        with pytest.raises(InvalidArgument, match="USER:PASSWORD") as refusal:
+            read_logins(str(file))
+        assert "hunter2" not in str(refusal.value)

@@ -1,0 +1,125 @@
+"""TLS, SASL and ACLs on a real ZooKeeper."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from magnetar.errors import ConnectionFailed, Unauthorized
+from magnetar.runtime.clock import SystemClock
+from magnetar.runtime.tls import TlsSettings, client_context
+from metadata.credentials import Login
+from metadata.store import SessionState
+from metadata.zookeeper import ZooKeeperStore
+from metadata.zookeeper_acls import restrict_all
+from tests.certificates import Authority
+from tests.zookeeper_server import ZooKeeperServer, running_zookeeper
+
+pytestmark = pytest.mark.slow
+
+OURS, OTHER = Login("magnetar", "a secret: long"), Login("other", "another")
+
+
+@pytest.fixture(scope="module")
+def tls(tmp_path_factory: pytest.TempPathFactory) -> TlsSettings:
+    return Authority(tmp_path_factory.mktemp("tls")).issue("node", ("127.0.0.1",))
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory, tls: TlsSettings) -> Iterator[ZooKeeperServer]:
+    with running_zookeeper(tmp_path_factory.mktemp("zookeeper"), (OURS, OTHER), tls) as running:
+        yield running
+
+
+@asynccontextmanager
+async def session(
+    address: str, chroot: str, *logins: Login, tls: TlsSettings | None = None
+) -> AsyncIterator[ZooKeeperStore]:
+    store = await ZooKeeperStore.connect(
+        address, chroot, logins=logins, tls=None if tls is None else lambda: client_context(tls))
+    try:
+        yield store
+    finally:
+        await store.close()
+
+
+async def assert_closed(address: str, paths: list[str]) -> None:
+    for logins in ((), (OTHER,)):
+        async with session(address, "", *logins) as outsider:
+            for path in paths:
+                with pytest.raises(Unauthorized, match="--metadata-credentials"):
+                    await outsider.get(path)
+                with pytest.raises(Unauthorized):
+                    await outsider.put(path, b"changed", 0)
+
+
+async def test_a_new_cluster_is_closed_to_others(server: ZooKeeperServer) -> None:
+    async with session(server.address, "/apps/new", OURS) as store:
+        await store.create("/a/b", b"secret", ephemeral=True)
+
+        await assert_closed(server.address, ["/apps/new", "/apps/new/a", "/apps/new/a/b"])
+        async with session(server.address, "/apps/neighbour") as neighbour:
+            await neighbour.create("/x", b"")
+
+
+async def test_a_running_cluster_is_protected_and_opened_again(server: ZooKeeperServer) -> None:
+    async with (
+        session(server.address, "/old") as anonymous,
+        session(server.address, "/old", OURS) as running,
+        session(server.address, "/old", OURS) as command,
+    ):
+        paths = [f"/a/{number}" for number in range(100)]
+        for path in paths:
+            await running.create(path, b"x")
+        assert (await anonymous.get("/a/0")).value == b"x"
+
+        assert await restrict_all(command, [OURS.user], SystemClock()) == len(paths) + 2
+        await running.create("/later", b"")
+
+        await assert_closed(server.address, [f"/old{path}" for path in ("", "/later", *paths)])
+        await restrict_all(command, [], SystemClock())
+        assert (await anonymous.get("/a/0")).value == b"x"
+
+
+async def test_a_wrong_password_is_named(server: ZooKeeperServer) -> None:
+    with pytest.raises(Unauthorized, match="refused the user or password"):
+        await ZooKeeperStore.connect(server.address, "/x", logins=(Login(OURS.user, "wrong"),))
+
+
+async def test_a_server_without_sasl_is_named(tmp_path: Path) -> None:
+    with running_zookeeper(tmp_path) as plain, pytest.raises(Unauthorized, match="JAAS"):
+        await ZooKeeperStore.connect(plain.address, "/x", logins=(OURS,))
+
+
+async def test_a_session_over_mutual_tls_logs_in_again_after_a_reconnect(
+    server: ZooKeeperServer, tls: TlsSettings
+) -> None:
+    async with session(f"127.0.0.1:{server.tls_port}", "/tls", OURS, tls=tls) as store:
+        large = bytes(900_000)
+        await store.create("/large", large, ephemeral=True)
+        await asyncio.gather(*(store.create(f"/{number}", b"x") for number in range(200)))
+        states: asyncio.Queue[SessionState] = asyncio.Queue()
+        store.on_session(states.put_nowait)
+
+        store._drop_link()
+
+        assert await states.get() is SessionState.SUSPENDED
+        assert await states.get() is SessionState.CONNECTED
+        assert (await store.get("/large")).value == large
+
+
+async def test_a_certificate_for_another_host_or_of_another_authority_is_refused(
+    server: ZooKeeperServer, tls: TlsSettings, tmp_path: Path
+) -> None:
+    for host, settings, advice in (
+        ("localhost", tls, "not for the host localhost"),
+        ("127.0.0.1", replace(tls, trust_certs=Authority(tmp_path).path), "--tls-trust-certs"),
+    ):
+        with pytest.raises(ConnectionFailed, match=advice):
+            async with session(f"{host}:{server.tls_port}", "/tls", OURS, tls=settings):
+                pass

@@ -1,0 +1,212 @@
+"""The steps of docs/operating/encryption.md, on real processes."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from demo.cluster import ProcessCluster
+from demo.ports import LOOPBACK, free_port
+from magnetar.enums import TlsMode
+from magnetar.errors import ConnectionFailed
+from magnetar.runtime.tls import TlsSettings, client_context
+from magnetar.sync import Client
+from magnetar.tokens import Key
+from metadata.credentials import Login
+from tests.certificates import Authority, options
+from tests.chaos.traffic import Traffic, read_log
+from tests.server.test_access import run
+from tests.server.test_standalone import Standalone
+from tests.zookeeper_server import running_zookeeper
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+TOPIC = "persistent://public/default/orders"
+LOGIN = Login("magnetar", "a long password")
+SECRET = "a secret of thirty-two bytes or more"
+PROGRESS_LIMIT_S = 90
+
+
+class Secrets:
+    """The files of a cluster, and the options that name them."""
+
+    def __init__(self, folder: Path) -> None:
+        self.tls = tls = Authority(folder).issue("node", mutual=True, mode=TlsMode.PERMISSIVE)
+        (folder / "login").write_text(f"{LOGIN.user}:{LOGIN.password}\n")
+        (folder / "key").write_text(SECRET)
+        self.login = f"--metadata-credentials={folder / 'login'}"
+        self.certificate = [
+            f"--tls-certificate={tls.certificate}", f"--tls-key={tls.key}",
+            f"--tls-trust-certs={tls.trust_certs}"]
+        self.accept_both = [
+            *options(tls), self.login, "--access-control=log", f"--token-key={folder / 'key'}",
+            "--superuser=root"]
+        self.enforce = ["--tls-mode=required", "--access-control=enforce"]
+
+    def give_to_clients(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setenv("MAGNETAR_TOKEN", token("root"))
+        monkeypatch.setenv("MAGNETAR_TLS_TRUST_CERTS", self.tls.trust_certs)
+        monkeypatch.setenv("MAGNETAR_TLS_CERTIFICATE", self.tls.certificate)
+        monkeypatch.setenv("MAGNETAR_TLS_KEY", self.tls.key)
+
+
+def token(role: str) -> str:
+    return Key("HS256", SECRET.encode()).sign({"sub": role})
+
+
+@pytest.fixture
+def secrets(tmp_path: Path) -> Secrets:
+    return Secrets(tmp_path)
+
+
+@pytest.fixture(params=["served", "zookeeper"])
+def open_cluster(
+    request: pytest.FixtureRequest, tmp_path: Path, secrets: Secrets
+) -> Iterator[tuple[ProcessCluster, str]]:
+    """With the URL of its metadata over TLS."""
+    if request.param == "served":
+        with ProcessCluster(tmp_path / "cluster") as cluster:
+            yield cluster, cluster.metadata_url
+        return
+    with (
+        running_zookeeper(tmp_path / "zookeeper", (LOGIN,), secrets.tls) as zookeeper,
+        ProcessCluster(tmp_path / "cluster", metadata_url=f"zk://{zookeeper.address}/m") as cluster,
+    ):
+        yield cluster, f"zk+tls://{LOOPBACK}:{zookeeper.tls_port}/m"
+
+
+class Load(Traffic):
+    """Traffic in a thread, so that it goes on while the test waits for a process."""
+
+    def __init__(self, url: str, name: str) -> None:
+        super().__init__(url, TOPIC, name)
+        self._thread = threading.Thread(target=asyncio.run, args=[self.run()], daemon=True)
+        self._thread.start()
+        self.wait_for_progress()
+
+    def wait_for_progress(self) -> None:
+        wanted, deadline_s = self.sent + 100, time.monotonic() + PROGRESS_LIMIT_S
+        while len(self.confirmed) < wanted:
+            assert self._thread.is_alive() and time.monotonic() < deadline_s
+            time.sleep(0.05)
+
+    def __enter__(self) -> Load:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+        self._thread.join()
+
+
+def test_a_running_cluster_is_secured_without_a_failed_send(
+    open_cluster: tuple[ProcessCluster, str], secrets: Secrets, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster, metadata_url = open_cluster
+    metadata = f"--metadata={metadata_url}"
+    tls_ports = {name: free_port() for name in cluster.broker_names}
+    tls_url = "magnetar+tls://" + ",".join(f"{LOOPBACK}:{port}" for port in tls_ports.values())
+
+    def command(name: str) -> None:
+        status, _, told = run("cluster", name, metadata, secrets.login, *secrets.certificate)
+        assert status == 0, told
+
+    with Load(cluster.service_url, "plain") as plain:
+        for name in cluster.children:
+            own = [] if name == "metadata" else [metadata]
+            own += [f"--tls-port={tls_ports[name]}"] if name in tls_ports else []
+            cluster.restart(name, *secrets.accept_both, *own)
+            plain.wait_for_progress()
+        logs = "".join(cluster.children[name].log.read_text() for name in tls_ports)
+        assert "the client 127.0.0.1 does not use TLS" in logs
+        secrets.give_to_clients(monkeypatch)
+        encrypted = Load(tls_url, "encrypted")
+    with encrypted:
+        if metadata_url.startswith("zk"):
+            command("protect")
+        # Each process that restarts below knows the new key only, and meets those that did not.
+        command("rotate-key")
+        for name in cluster.children:
+            cluster.restart(name, *secrets.enforce)
+            encrypted.wait_for_progress()
+        command("rotate-key")
+        cluster.restart("broker-1")
+        encrypted.wait_for_progress()
+
+    log = asyncio.run(read_log(tls_url, TOPIC))
+    for load in (plain, encrypted):
+        assert load.failures == [] and len(load.confirmed) == load.sent
+        load.check(log)
+    for port in tls_ports.values():  # one of them has to ask the other
+        status, _, told = run(
+            "admin", "topics", "stats", TOPIC, f"--url=magnetar+tls://{LOOPBACK}:{port}")
+        assert status == 0, told
+    with pytest.raises(ConnectionFailed), Client(
+        cluster.service_url, operation_timeout_seconds=2
+    ) as unencrypted:
+        unencrypted.create_producer(TOPIC)
+    status, _, told = run("cluster", "init", metadata, *secrets.certificate)
+    assert status == 1 and "--metadata-credentials" in told
+
+
+async def ask(
+    port: int, path: str, tls: TlsSettings | None, role: str = "", body: object = None
+) -> tuple[int, str]:
+    async with aiohttp.ClientSession() as session, session.request(
+        "GET" if body is None else "POST", f"{'https' if tls else 'http'}://{LOOPBACK}:{port}{path}",
+        headers={"Authorization": f"Bearer {token(role)}"} if role else {}, json=body,
+        ssl=client_context(tls) if tls else True,
+    ) as answer:
+        return answer.status, await answer.text()
+
+
+async def test_the_http_ports_of_bookies_and_metadata_are_guarded(
+    tmp_path: Path, secrets: Secrets
+) -> None:
+    tls, ports = secrets.tls, {"metadata": free_port(), "bookie-1": free_port()}
+    with ProcessCluster(tmp_path / "cluster", bookies=1, brokers=0) as cluster:
+        for name, port in ports.items():
+            cluster.restart(name, *secrets.accept_both, *secrets.enforce, f"--http-port={port}")
+            for path in ("/healthz", "/readyz"):
+                assert (await ask(port, path, None))[0] == 200
+            assert (await ask(port, "/metrics", None, "app"))[0] == 400
+            assert (await ask(port, "/metrics", tls))[0] == 401
+            assert (await ask(port, "/metrics", tls, "app"))[0] == 200
+
+        body = {"reason": "a test", "read_only": False}
+        for action in ("accept-loss", "read-only", "gc"):
+            for role, status in (("", 401), ("app", 403), ("root", 200)):
+                assert (await ask(port, f"/v1/bookie/{action}", tls, role, body))[0] == status
+        assert (await ask(port, "/v1/bookie", tls, "app"))[0] == 403
+        log = cluster.children["bookie-1"].log.read_text()
+        assert re.search(r"POST /v1/bookie/accept-loss by .*root.*: done", log)
+
+
+def test_standalone_needs_only_a_certificate(tmp_path: Path, secrets: Secrets) -> None:
+    server = Standalone(tmp_path / "data")
+    server.start(*secrets.certificate)
+    try:
+        status, _, told = run(
+            f"--tls-trust-certs={secrets.tls.trust_certs}", "produce", TOPIC, "-m", "x",
+            "--url", server.url.replace("://", "+tls://"))
+        assert status == 0, told
+    finally:
+        server.kill()
+
+
+def test_options_that_do_not_fit_stop_the_start(tmp_path: Path, secrets: Secrets) -> None:
+    for process, given, advice in (
+        ("standalone", ["--tls-mode=required"], "needs --tls-certificate"),
+        ("standalone", options(secrets.tls), "needs --tls-port"),
+        ("standalone", [*secrets.certificate, "--advertised=127.0.0.2"], "not for the host"),
+        ("metadata", ["--access-control=enforce"], "needs --metadata-credentials"),
+    ):
+        status, _, told = run(process, f"--data={tmp_path}", "--port=0", "--http-port=0", *given)
+
+        assert status != 0 and advice in told and "Traceback" not in told
