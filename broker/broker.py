@@ -21,6 +21,7 @@ from dataclasses import replace
 from random import Random
 
 from broker.access.admissions import Admissions, Ending
+from broker.access.audit import audited
 from broker.access.control import AccessControl
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, WATCH, Resource
 from broker.catalog.topic_catalog import TopicCatalog
@@ -144,7 +145,7 @@ class Broker:
         self.schedules = ScheduleMemory(settings.limits.schedule_memory_bytes, clock)
         self.lanes = LaneOffice(
             forwarder or NoForwarder(), ByteBudget(settings.limits.forwarding_bytes), clock, random,
-            ForwardCounters(), lane_limits or settings.lanes,
+            ForwardCounters(), lane_limits or settings.lanes, self._permit_dead_letters,
         )
         self.registry = TopicRegistry(self._load, settings.limits)
         self.ownership = Ownership(
@@ -321,13 +322,20 @@ class Broker:
         await self.permit(principal, operation, Resource.of(name, subscription))
         return name
 
-    async def _may_consume(self, principal: Principal, request: OpenConsumer) -> TopicName:
-        """Who names a dead-letter topic has the broker publish there."""
+    async def _may_consume(
+        self, principal: Principal, request: OpenConsumer
+    ) -> tuple[TopicName, OpenConsumer]:
+        """Who names a dead-letter topic has the broker publish there, under their roles."""
         name = await self._admitted(principal, CONSUME, request.topic, request.subscription)
         if request.dead_letter_topic:
             await self._admitted(
                 principal, PRODUCE, dead_letter_name(request.dead_letter_topic).full)
-        return name
+            request = replace(request, roles=() if principal.is_broker else principal.roles)
+        return name, request
+
+    async def _permit_dead_letters(self, roles: tuple[str, ...], target: str) -> None:
+        stored = Principal("a subscription's dead letters", roles[0], groups=roles[1:])
+        await self.permit(stored, PRODUCE, Resource.named(topic=target))
 
     async def lookup(
         self, principal: Principal, topic: str, unreachable_address: str = "", *,
@@ -382,7 +390,7 @@ class Broker:
         backlog_bytes: Callable[[], int] = lambda: 0, on_event: OnEvent = lambda _event: None,
     ) -> ConsumerSession:
         """See Topic.open_consumer."""
-        name = await self._may_consume(principal, request)
+        name, request = await self._may_consume(principal, request)
         opened = await self._open(name, must_exist=request.must_exist)
         request = replace(request, host=principal.host)
         session = await opened.open_consumer(request, deliver, ended, backlog_bytes, on_event)
@@ -394,7 +402,7 @@ class Broker:
         self, principal: Principal, opening: OpenConsumer, asked: PullRequest
     ) -> Answer:
         """Messages for a client that asks call by call; see PullSessions.receive."""
-        name = await self._may_consume(principal, opening)
+        name, opening = await self._may_consume(principal, opening)
         opened = await self._open(name)
         return await self._admissions.during(
             principal, CONSUME, Resource.of(name, opening.subscription),
@@ -422,8 +430,9 @@ class Broker:
                 opened, replace(request, topic=name.full), self.clock, told,
                 lambda to: self.permit(principal, PRODUCE, Resource.of(to)))
             try:
-                await self._admissions.during(
-                    principal, CONSUME, Resource.of(name, request.subscription), run.run())
+                with audited(principal, f"Redrive: {name.full}"):
+                    await self._admissions.during(
+                        principal, CONSUME, Resource.of(name, request.subscription), run.run())
             finally:
                 told(run.progress)
         finally:

@@ -240,6 +240,8 @@ class OpenConsumer:
     """The token from its previous connection."""
     in_hand: Sequence[MessagePosition] = ()
     """Messages of that connection that its application still has."""
+    roles: tuple[str, ...] = ()
+    """Of the client that names `dead_letter_topic`; set by the broker."""
     host: str = ""
     """Where the client is; the broker fills it in."""
 

@@ -17,7 +17,9 @@ SUSPECTS: Final = 2
 """Adds state records of messages that a consumer had when it was lost."""
 LEDGER_PAGES: Final = 3
 """Adds topic records with the oldest ledgers in separate pages."""
-LEVEL: Final = LEDGER_PAGES
+STORED_ROLES: Final = 4
+"""Adds to a subscription's options the roles of whoever named its dead-letter topic."""
+LEVEL: Final = STORED_ROLES
 """The newest formats that this release reads."""
 
 NO_BOUND: Final = 1 << 30

@@ -14,7 +14,8 @@ import pytest
 
 REPOSITORY = Path(__file__).resolve().parent.parent
 URL_IN_README = "magnetar://127.0.0.1:6650"
-EXAMPLES = re.findall(r"^```python\n(.*?)^```", (REPOSITORY / "README.md").read_text(), re.S | re.M)
+OPEN_CLUSTER = (REPOSITORY / "README.md").read_text().partition("## Tenants and access control")[0]
+EXAMPLES = re.findall(r"^```python\n(.*?)^```", OPEN_CLUSTER, re.S | re.M)
 READY = re.compile(r"ready on (\S+:\d+)")
 LIMIT_S = 60
 

@@ -108,6 +108,7 @@ class Admissions:
         """For ever. A task of its own, so that a slow provider delays no revocation."""
         while True:
             await self._clock.sleep(interval_s)
+            self._note_change()  # so that log mode keeps listing streams that stay open
             waiting = iter([*self._open])
             await asyncio.gather(*(self._end_changed(waiting) for _ in range(CHECKS_AT_ONCE)))
 

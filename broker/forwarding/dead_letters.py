@@ -29,6 +29,9 @@ class GivingSubscription(LaneHost, Protocol):
     def dead_letter_target(self) -> str:
         """The dead-letter topic's full name; it may change."""
 
+    @property
+    def dead_letter_roles(self) -> tuple[str, ...]: ...
+
 
 class DeadLetterHost(Protocol):
     """What dead letters need of their topic."""
@@ -118,9 +121,11 @@ class TopicDeadLetters:
             self._lane_to(subscription, partition).add([piece])
 
         is_partition = TopicName.parse(target).partition >= 0
-        return self._lanes.lane(
+        lane = self._lanes.lane(
             subscription, target, lambda: self._in_trouble(subscription), REDRIVE,
             None if is_partition else pass_on)
+        _renew_roles(lane, self._host.lane_hosts()[subscription])
+        return lane
 
     def _former(self, subscription: str, target: str) -> list[ForwardLane]:
         """The lanes to other targets than that one and its partitions."""
@@ -130,14 +135,22 @@ class TopicDeadLetters:
         ]
 
     def _in_trouble(self, subscription: str) -> None:
-        """A lane fails: it may be that its target is no longer the one that is wanted."""
+        """A lane fails: it may be that its target or its roles are no longer the subscription's."""
         host = self._host.lane_hosts().get(subscription)
         if host is None:
             return
+        for lane in self._lanes.of(subscription).values():
+            _renew_roles(lane, host)
         for other in self._former(subscription, host.dead_letter_target):
             pieces = other.take_all()
             if pieces:
                 self._lane(subscription).add(pieces)
+
+
+def _renew_roles(lane: ForwardLane, host: GivingSubscription) -> None:
+    """A lane to a former target keeps the roles that named it."""
+    if _belongs(lane.target, host.dead_letter_target):
+        lane.roles = host.dead_letter_roles
 
 
 def _belongs(target: str, topic: str) -> bool:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from hashlib import blake2b
@@ -104,6 +104,8 @@ class LaneOffice:
     random: Random
     counters: ForwardCounters
     limits: LaneLimits
+    permit: Callable[[tuple[str, ...], str], Awaitable[None]]
+    """Raises Unauthorized unless these roles may publish to the topic."""
 
 
 class ForwardLane:
@@ -123,6 +125,8 @@ class ForwardLane:
         """Called after each failure."""
         self.keep_for = ""
         """A subscription that is made at the target before the first message ever goes there."""
+        self.roles: tuple[str, ...] = ()
+        """If there are any, each parcel needs their permission to publish to the target."""
         self.routes: PartitionRoutes | None = None
         """By these the messages go on to the lanes of the target's partitions, if it has any."""
         self._backoff = Backoff(office.random, limits.retry_first_s, limits.retry_most_s)
@@ -259,6 +263,8 @@ class ForwardLane:
         if not self._waiting:
             await self._until_news_or_aside_due()
             return
+        if self.roles:
+            await self._office.permit(self.roles, self.target)
         if self.routes is not None and (partitions := await self.routes.count()):
             await self._spread(self.routes, partitions)
             return

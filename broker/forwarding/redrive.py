@@ -48,8 +48,12 @@ from magnetar.errors import (
 )
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.recent import Recent
 from magnetar.topic import TopicName
 
+PERMITTED_S = 1.0
+"""The permission to publish to a target is checked again after this."""
+MAX_PERMITTED = 1_000
 READ_ENTRIES = 100
 READ_BYTES = 1 << 20
 GIVEN_MESSAGES = 4_000
@@ -122,7 +126,7 @@ class Redrive:
         self._given_bytes = 0
         self._chosen = 0
         self._partitions: dict[str, int] = {}
-        self._permitted: set[TopicName] = set()
+        self._permitted = Recent(clock, PERMITTED_S, MAX_PERMITTED)
         self._used: set[str] = set()
         self._labels: dict[str, RedriveLabels] = {}
         """By target."""
@@ -253,9 +257,9 @@ class Redrive:
             name = TopicName.parse(to)
         except InvalidTopicName:
             return ""
-        if name.base not in self._permitted:
+        if to not in self._permitted:
             await self._permit(name)  # the message names it, which anybody may have written
-            self._permitted.add(name.base)
+            self._permitted.add(to)
         if name.partition >= 0:
             return name.full
         partitions = await self._partitions_of(name.full)

@@ -17,7 +17,7 @@ from aiohttp import web
 from broker.administration.limits import REQUEST_BYTES
 from broker.door import DoorCounters, Served
 from broker.health import BrokerHealth
-from broker.http.credentials import judge_pages
+from broker.http.credentials import add_challenges, judge_pages
 from broker.http.metrics import BrokerMetrics
 from broker.http.rest.api import RestApi
 from broker.state.subscription_name import group_of
@@ -53,6 +53,7 @@ class BrokerHttp:
         ])
         application.middlewares.append(
             judge_pages(lambda: None if self._served is None else self._served.broker.access))
+        application.on_response_prepare.append(add_challenges)
         self._rest = RestApi(lambda: self._served)
         self._rest.add_to(application)
         add_operator_pages(

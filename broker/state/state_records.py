@@ -65,12 +65,14 @@ class FilterSet:
 class OptionsSet:
     """How failed messages are treated from now on. `hold_failed_keys` 0: as the type of the
     subscription does, 1: later ones of their keys wait, 2: those pass. `max_deliveries` 0: no
-    bound. An empty `dead_letter_topic`: the default one."""
+    bound. An empty `dead_letter_topic`: the default one. `roles` are those of the client that
+    named it, written only while all brokers read them."""
 
     name: str
     hold_failed_keys: int
     max_deliveries: int
     dead_letter_topic: str
+    roles: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -247,6 +249,7 @@ class _Kind(IntEnum):
     LOG_LENGTH = 34
     FAILED = 36
     SUSPECTED = 40
+    OPTIONS_WITH_ROLES = 41
 
 
 def encode(record: StateRecord) -> bytes:
@@ -274,11 +277,7 @@ def encode(record: StateRecord) -> bytes:
             for text in (record.name, record.tags, record.expression):
                 out.text(text)
         case OptionsSet():
-            out = Writer(_Kind.OPTIONS_SET)
-            out.text(record.name)
-            out.number(record.hold_failed_keys)
-            out.number(record.max_deliveries)
-            out.text(record.dead_letter_topic)
+            out = _write_options(record)
         case Redelivered():
             out = _write_redelivered(record)
         case Suspected():
@@ -318,6 +317,19 @@ def encode(record: StateRecord) -> bytes:
             out.text(record.claimant)
             out.number(int(record.connected))
     return bytes(out.out)
+
+
+def _write_options(record: OptionsSet) -> Writer:
+    out = Writer(_Kind.OPTIONS_WITH_ROLES if record.roles else _Kind.OPTIONS_SET)
+    out.text(record.name)
+    out.number(record.hold_failed_keys)
+    out.number(record.max_deliveries)
+    out.text(record.dead_letter_topic)
+    if record.roles:
+        out.number(len(record.roles))
+        for role in record.roles:
+            out.text(role)
+    return out
 
 
 def _write_redelivered(record: Redelivered) -> Writer:
@@ -490,6 +502,10 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
     _Kind.FILTER_SET: lambda data: FilterSet(data.text(), data.text(), data.text()),
     _Kind.OPTIONS_SET: lambda data: OptionsSet(
         data.text(), data.number(), data.number(), data.text()
+    ),
+    _Kind.OPTIONS_WITH_ROLES: lambda data: OptionsSet(
+        data.text(), data.number(), data.number(), data.text(),
+        tuple(data.text() for _ in range(data.number())),
     ),
     _Kind.TOPIC_EPOCH: _read_topic_epoch,
     _Kind.LOG_LENGTH: lambda data: LogLength(*(data.number() for _ in range(5))),

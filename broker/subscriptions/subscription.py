@@ -185,6 +185,11 @@ class Subscription:
         return self.options.max_deliveries
 
     @property
+    def dead_letter_roles(self) -> tuple[str, ...]:
+        """Dead letters are published with their permissions; empty if no role named the topic."""
+        return self.options.roles
+
+    @property
     def dead_letter_target(self) -> str:
         """Where dead letters go, by its full name."""
         if self.options.dead_letter_topic:

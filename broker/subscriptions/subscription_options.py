@@ -33,6 +33,7 @@ class SubscriptionOptions:
         self.hold = HoldFailedKeys.DEFAULT
         self.max_deliveries = 0
         self.dead_letter_topic = ""
+        self.roles: tuple[str, ...] = ()
 
     def holds(self, kind: SubscriptionKind) -> bool:
         """Whether a failed message holds back the later ones of its key."""
@@ -52,7 +53,7 @@ class SubscriptionOptions:
         subscription = self._subscription
         wanted = OptionsSet(
             subscription.name, request.hold_failed_keys, request.max_deliveries,
-            self._full_name(request.dead_letter_topic),
+            self._full_name(request.dead_letter_topic), request.roles,
         )
         if not subscription.consumers:
             if wanted == self._record():
@@ -60,7 +61,10 @@ class SubscriptionOptions:
             self.restore(wanted)
             return wanted
         self._refuse_unless_same(request, wanted)
-        return None
+        if wanted.roles in ((), self.roles):
+            return None
+        self.roles = wanted.roles  # an application can move to a new role while it runs
+        return self._record()
 
     def _full_name(self, topic: str) -> str:
         if not topic:
@@ -91,7 +95,8 @@ class SubscriptionOptions:
 
     def _record(self) -> OptionsSet:
         return OptionsSet(
-            self._subscription.name, self.hold, self.max_deliveries, self.dead_letter_topic
+            self._subscription.name, self.hold, self.max_deliveries, self.dead_letter_topic,
+            self.roles,
         )
 
     def restore(self, record: OptionsSet) -> None:
@@ -99,6 +104,7 @@ class SubscriptionOptions:
         self.hold = HoldFailedKeys(record.hold_failed_keys)
         self.max_deliveries = record.max_deliveries
         self.dead_letter_topic = record.dead_letter_topic
+        self.roles = record.roles
 
     def snapshot(self) -> list[StateRecord]:
         """The record that makes the options as they are; none when all is open."""

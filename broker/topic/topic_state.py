@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from dataclasses import replace
 
 from broker.log.holes import LOST, Hole
 from broker.log.topic_log import TopicLog
@@ -42,7 +43,7 @@ from ledger.position import BEFORE_FIRST, Position
 from magnetar.entry import MAX_MESSAGES_A_BATCH, parse_header, parse_prefix
 from magnetar.errors import CorruptRecord, LedgerClosed, MagnetarError
 from magnetar.ids import EntryId, LedgerId
-from metadata.levels import SUSPECTS
+from metadata.levels import STORED_ROLES, SUSPECTS
 
 _log = logging.getLogger(__name__)
 
@@ -175,7 +176,12 @@ class TopicState:
             if error is not None and not isinstance(error, LedgerClosed):
                 self._on_failed(error)
 
-        self._log.managed.state.append(encode(record), written)
+        self._log.managed.state.append(self._encode(record), written)
+
+    def _encode(self, record: StateRecord) -> bytes:
+        if isinstance(record, OptionsSet) and record.roles and self._level() < STORED_ROLES:
+            record = replace(record, roles=())
+        return encode(record)
 
     def _is_read_by_all(self, record: StateRecord) -> bool:
         return not isinstance(record, Suspected) or self._level() >= SUSPECTS
@@ -276,7 +282,7 @@ class TopicState:
         self._compacting = True
         try:
             records = [
-                encode(record) for record in self.snapshot() if self._is_read_by_all(record)]
+                self._encode(record) for record in self.snapshot() if self._is_read_by_all(record)]
             self._snapshot_bytes = sum(map(len, records))
             await self._log.managed.state.compact(records)
         finally:

@@ -18,7 +18,7 @@ from magnetar.earlier_paths import find_earlier_paths
 
 if TYPE_CHECKING:
     from magnetar.admin.schedule_values import ScheduleOutcome
-    from magnetar.authentication import AuthenticationBasic, AuthenticationToken
+    from magnetar.authentication import AuthenticationBasic, AuthenticationTLS, AuthenticationToken
     from magnetar.authentication.oauth2 import AuthenticationOauth2
     from magnetar.batch_receive_policy import BatchReceivePolicy
     from magnetar.client import Client
@@ -55,6 +55,7 @@ __all__ = [
     "Acknowledgement",
     "AuthenticationBasic",
     "AuthenticationOauth2",
+    "AuthenticationTLS",
     "AuthenticationToken",
     "BatchReceivePolicy",
     "Client",
@@ -91,6 +92,7 @@ _HOMES = {
     "Acknowledgement": "receiving.acknowledgements",
     "AuthenticationBasic": "authentication",
     "AuthenticationOauth2": "authentication.oauth2",
+    "AuthenticationTLS": "authentication",
     "AuthenticationToken": "authentication",
     "BatchReceivePolicy": "batch_receive_policy",
     "Client": "client",

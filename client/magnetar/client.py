@@ -9,7 +9,12 @@ from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING, TypeVar
 
-from magnetar.authentication import Authentication, from_environment
+from magnetar.authentication import (
+    Authentication,
+    AuthenticationTLS,
+    certificate_files,
+    from_environment,
+)
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.concurrency.closable import Closable, where_it_lives
 from magnetar.concurrency.opening import opening
@@ -112,9 +117,11 @@ class Client(Handling, Closable):
             raise InvalidArgument("timeouts must be above 0")
         if keep_alive_interval_seconds < 0.05:
             raise InvalidArgument("keep_alive_interval_seconds is 0.05 or more")
-        tls = ClientTls(
-            tls_trust_certs_file_path, tls_certificate_file_path, tls_private_key_file_path,
-            tls_server_name)
+        if isinstance(authentication, AuthenticationTLS) and not url.tls:
+            raise InvalidArgument("AuthenticationTLS needs a URL that begins with magnetar+tls://")
+        certificate, key = certificate_files(
+            authentication, tls_certificate_file_path, tls_private_key_file_path)
+        tls = ClientTls(tls_trust_certs_file_path, certificate, key, tls_server_name)
         self._settings = ConnectionSettings(
             operation_timeout_seconds, connection_timeout_ms / 1000, tls,
             keep_alive_interval_seconds, authentication or from_environment())

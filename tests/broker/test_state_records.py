@@ -58,6 +58,7 @@ RECORDS: dict[str, StateRecord] = {
     )),
     "sources_forgotten": SourcesForgotten(("~1-1", "~1-2")),
     "options_set": OptionsSet("s", 2, 300, "persistent://public/default/größe"),
+    "options_with_roles": OptionsSet("s", 0, 3, "persistent://a/b/dead", ("app", "größe")),
     "filter_set": FilterSet("s", "A || B", "größe > 1"),
     "forward_planned": ForwardPlanned(
         "s", "persistent://public/default/orders-s-dead", 300,

@@ -27,6 +27,11 @@ from metadata.partitioned_topics import (
     decode_any_topic,
     encode_partitioned_topic,
 )
+from metadata.revoked_tokens import (
+    RevokedTokensRecord,
+    decode_revoked_tokens,
+    encode_revoked_tokens,
+)
 from metadata.served_wire import (
     Reply,
     ReplyKind,
@@ -111,6 +116,10 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
         BookieRegistration(B1, Address("10.0.0.1", 3181), Address("10.0.0.1", 8001), "rack-a",
                            True, "77aa", FIRST_LEVEL),
         lambda record: encode_bookie(record, SESSION_ID), decode_bookie,
+    ),
+    "revoked_tokens": (
+        RevokedTokensRecord({"5f" * 16: 1_700_000_000_000}), encode_revoked_tokens,
+        decode_revoked_tokens,
     ),
     "bookie_mark": (BookieMark(14, 1 << 27), encode_mark, decode_mark),
     "broker": (

@@ -1,53 +1,55 @@
-"""Access control as its manual has it: a server, tokens and permissions, by the command line."""
+"""The README's walk through access control, run as it is written against `magnetar standalone`."""
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.server.test_standalone import ENVIRONMENT, RUN_LIMIT_S, Standalone
 
-TOPIC = "persistent://shop/orders/new"
+README = (Path(__file__).parents[2] / "README.md").read_text()
+SECTION = README.partition("\n## Tenants and access control\n")[2].partition("\n## ")[0]
+START, CLI, CURL, SDK = re.findall(r"^```\w+\n(.*?)^```", SECTION, re.S | re.M)
 
 
-def run(*arguments: str, token: Path | None = None, given: str = "") -> tuple[int, str, str]:
-    named = {} if token is None else {"MAGNETAR_TOKEN_FILE": str(token)}
-    done = subprocess.run(
-        [sys.executable, "-m", "magnetar", *arguments], capture_output=True, text=True,
-        input=given, timeout=RUN_LIMIT_S, env={**ENVIRONMENT, **named})
-    return done.returncode, done.stdout, done.stderr
-
-
-def test_a_token_that_may_only_produce(tmp_path: Path) -> None:
-    key, root, app = (tmp_path / name for name in ("cluster.key", "root.token", "app.token"))
-    assert run("token", "create-key", str(key))[0] == 0
-    assert key.stat().st_mode & 0o077 == 0
-    for file, role in ((root, "root"), (app, "app")):
-        status, token, _ = run("token", "create", role, "--key", str(key), "--expires-in", "1h")
-        assert status == 0
-        file.write_text(token)
-    status, shown, _ = run("token", "show", str(app))
-    assert status == 0 and "app" in shown and "HS256" in shown
-    assert app.read_text().strip() not in shown
-
+@pytest.mark.parametrize("script", [
+    pytest.param(CLI, id="cli", marks=pytest.mark.slow),
+    pytest.param(CURL, id="curl", marks=pytest.mark.slow),
+    pytest.param(f"python -W error - <<'END'\n{SDK}END", id="sdk"),
+])
+def test_a_token_that_may_only_produce(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
     server = Standalone(tmp_path / "data")
-    server.start("--access-control", "enforce", "--token-key", str(key), "--superuser", "root")
-    url = ("--url", server.url)
-    try:
-        for command in (
-            ("tenants", "create", "shop"), ("namespaces", "create", "shop/orders"),
-            ("permissions", "grant", "app", "produce", "--namespace", "shop/orders"),
-        ):
-            assert run("admin", *command, *url, token=root)[0] == 0
-        status, _, told = run("produce", TOPIC, *url, token=app, given="hello\n")
-        assert status == 0, told
 
-        status, _, told = run("consume", TOPIC, "-s", "s", "-n", "1", *url, token=app)
-        assert status == 1
-        assert "Unauthorized: role 'app' lacks the grant to consume" in told
-        assert f"magnetar admin permissions grant app consume --topic {TOPIC}" in told
-        status, _, told = run("produce", TOPIC, *url, given="hello\n")
-        assert status == 1 and "asks who you are" in told
+    def run(text: str) -> str:
+        text = text.replace(":6650", f":{server.port}").replace(":8080", f":{server.admin_port}")
+        done = subprocess.run(
+            ["bash", "-c", text], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+            timeout=RUN_LIMIT_S, env={
+                **ENVIRONMENT, "MAGNETAR_SERVICE_URL": server.url, "no_proxy": "*",
+                "PATH": f"{Path(sys.executable).parent}:{ENVIRONMENT['PATH']}"})
+        assert done.returncode == 0, done.stdout
+        return done.stdout
+
+    tokens, _, options = START.partition("magnetar standalone --data /tmp/magnetar")
+    shown = run(f"{tokens}magnetar token show app.token")
+    assert "HS256" in shown and Path("app.token").read_text().strip() not in shown
+    assert Path("cluster.key").stat().st_mode & 0o077 == 0
+    server.start(*options.split())
+    try:
+        printed = run(script)
+        policies = run("magnetar --token-file root.token admin policies get --namespace shop/orders"
+                       " --json")
     finally:
         server.kill()
+
+    assert '"retention_minutes": 60' in policies
+    assert "role 'app' lacks the grant to consume" in printed
+    assert "permissions grant app consume --topic persistent://shop/orders/new" in printed
+    assert re.findall(r'(?:^backlog +|"msgBacklog": ?)(\d+)', printed, re.M) == ["3", "0"], printed

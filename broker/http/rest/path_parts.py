@@ -33,6 +33,7 @@ PARTS: Final[dict[str, Part]] = {
     "namespace": Part(str, "Name of a namespace, without its tenant"),
     "topic": Part(str, "Last part of a topic's name, with `-partition-N` for a partition"),
     "role": Part(str, "Whom a token names"),
+    "tokenId": Part(str, "Id of a token, as `magnetar token show` prints it"),
     "subscription": Part(
         str, "Name of a subscription; decoded twice, so encode `+` and `%` twice"),
     "ledger": Part(Count, "Ledger of the message"),

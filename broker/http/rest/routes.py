@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from broker.http.rest import (
+    access,
     backlogs,
     dead_letters,
     permissions,
@@ -22,7 +23,7 @@ ROUTES: Final[dict[str, tuple[Route, ...]]] = {
     "Topics": topics.ROUTES,
     "Subscriptions": (*subscriptions.ROUTES, *backlogs.ROUTES),
     "Delayed messages and dead letters": (*schedule.ROUTES, *dead_letters.ROUTES),
-    "Permissions": permissions.ROUTES,
+    "Permissions": (*permissions.ROUTES, *access.ROUTES),
     "Policies": policies.ROUTES,
     "Brokers and bookies": processes.ROUTES,
 }

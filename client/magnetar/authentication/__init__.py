@@ -11,11 +11,12 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from magnetar.authentication.basic import AuthenticationBasic
+from magnetar.authentication.certificate import AuthenticationTLS
 from magnetar.authentication.token import AuthenticationToken
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.small_files import text_of
 
-__all__ = ["Authentication", "AuthenticationBasic", "AuthenticationToken", "from_environment"]
+__all__ = ["AuthenticationBasic", "AuthenticationTLS", "AuthenticationToken"]
 
 TOKEN_FILE_VARIABLE: Final = "MAGNETAR_TOKEN_FILE"
 TOKEN_VARIABLE: Final = "MAGNETAR_TOKEN"
@@ -25,6 +26,8 @@ PASSWORD_FILE_VARIABLE: Final = "MAGNETAR_PASSWORD_FILE"
 PASSWORD_VARIABLE: Final = "MAGNETAR_PASSWORD"
 VARIABLES: Final = (TOKEN_FILE_VARIABLE, TOKEN_VARIABLE, OAUTH2_FILE_VARIABLE, USERNAME_VARIABLE)
 """Each of these chooses a way to authenticate; the first that is set counts."""
+CERTIFICATE_VARIABLE: Final = "MAGNETAR_TLS_CERTIFICATE"
+KEY_VARIABLE: Final = "MAGNETAR_TLS_KEY"
 
 
 class Authentication(Protocol):
@@ -47,6 +50,17 @@ def from_environment() -> Authentication | None:
     if username := os.environ.get(USERNAME_VARIABLE):
         return AuthenticationBasic(username, _password(username))
     return None
+
+
+def certificate_files(
+    authentication: Authentication | None, certificate: str | None, key: str | None
+) -> tuple[str | None, str | None]:
+    """The certificate and key that a client presents, alone or together with other credentials."""
+    if isinstance(authentication, AuthenticationTLS):
+        return authentication.certificate_path, authentication.private_key_path
+    if certificate or key:
+        return certificate, key
+    return os.environ.get(CERTIFICATE_VARIABLE), os.environ.get(KEY_VARIABLE)
 
 
 def _password(username: str) -> str:

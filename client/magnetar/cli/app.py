@@ -89,6 +89,8 @@ def settings(
     oauth2_file: credentials.Oauth2File = "",
     username: credentials.Username = "",
     password_file: credentials.PasswordFile = "",
+    tls_certificate: credentials.Certificate = "",
+    tls_key: credentials.Key = "",
     _version: Annotated[
         bool, typer.Option(
             "--version", callback=_print_version, is_eager=True, show_envvar=False,

@@ -8,6 +8,8 @@ from typing import Annotated
 import typer
 
 from magnetar.authentication import (
+    CERTIFICATE_VARIABLE,
+    KEY_VARIABLE,
     OAUTH2_FILE_VARIABLE,
     PASSWORD_FILE_VARIABLE,
     TOKEN_FILE_VARIABLE,
@@ -28,13 +30,17 @@ Username = Annotated[str, typer.Option(
 PasswordFile = Annotated[str, typer.Option(
     metavar="FILE", envvar=PASSWORD_FILE_VARIABLE,
     help="Your password; MAGNETAR_PASSWORD can hold the password itself.")]
+Certificate = Annotated[str, typer.Option(
+    metavar="FILE", envvar=CERTIFICATE_VARIABLE, help="Your certificate, for mutual TLS.")]
+Key = Annotated[str, typer.Option(metavar="FILE", envvar=KEY_VARIABLE, help="Its private key.")]
 
 
 def export(context: typer.Context) -> None:
     """A typed option overrides whichever identity the environment has. Raises InvalidArgument."""
+    ours = (*VARIABLES, PASSWORD_FILE_VARIABLE, CERTIFICATE_VARIABLE, KEY_VARIABLE)
     typed = {
         str(option.envvar): context.params[option.name] for option in context.command.params
-        if option.name and option.envvar in (*VARIABLES, PASSWORD_FILE_VARIABLE)
+        if option.name and option.envvar in ours
         and getattr(context.get_parameter_source(option.name), "name", "") == "COMMANDLINE"}
     identities = typed.keys() & VARIABLES
     if len(identities) > 1:

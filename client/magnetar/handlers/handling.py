@@ -115,7 +115,8 @@ class Handling:
     ) -> None:
         """Reply to a request that was received without `reply`; returns when the reply is sent.
 
-        Raises InvalidArgument if the message does not ask for a reply, and what `send` raises.
+        Raises InvalidArgument if the message does not ask for a reply, or for one in another
+        tenant, and what `send` raises.
         """
         await self._all_requests().reply(request, content, properties)
 

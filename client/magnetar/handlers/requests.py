@@ -137,6 +137,14 @@ class Requests:
         """
         async def handle(message: Message) -> None:
             try:
+                if REPLY_TO in message.properties:
+                    _reply_address(message)
+            except InvalidArgument as error:  # delivering it again would not help
+                _log.warning(
+                    "dropped the request %s of %s: %s", message.message_id, message.topic_name,
+                    error)
+                return
+            try:
                 answer = await handler(message)
                 reply = answer if isinstance(answer, Reply) else Reply(answer or b"")
             except Exception as error:
@@ -154,10 +162,7 @@ class Requests:
         self, request: Message, content: bytes, properties: Mapping[str, str] | None
     ) -> None:
         """See Handling.reply_to."""
-        asked = request.properties
-        reply_to, correlation_id = asked.get(REPLY_TO), asked.get(CORRELATION_ID)
-        if reply_to is None or correlation_id is None:
-            raise InvalidArgument("the message asks for no reply: it has no property 'reply_to'")
+        reply_to, correlation_id = _reply_address(request)
         await (await self._producers.send(
             reply_to, content, {**(properties or {}), CORRELATION_ID: correlation_id}))
 
@@ -167,3 +172,17 @@ class Requests:
         for inbox in self._inboxes.values():
             await inbox.close()
         await self._producers.close()
+
+
+def _reply_address(request: Message) -> tuple[str, str]:
+    """The topic and the correlation id. The requester names the topic, but the reply is sent with
+    the replier's permissions, so it must stay in the request's tenant. Raises InvalidArgument."""
+    for name in (REPLY_TO, CORRELATION_ID):
+        if name not in request.properties:
+            raise InvalidArgument(f"the message asks for no reply: it has no property {name!r}")
+    reply_to = request.properties[REPLY_TO]
+    tenant = TopicName.parse(request.topic_name).tenant
+    if TopicName.parse(reply_to).tenant != tenant:
+        raise InvalidArgument(
+            f"the reply topic {reply_to!r} is outside the request's tenant {tenant}")
+    return reply_to, request.properties[CORRELATION_ID]

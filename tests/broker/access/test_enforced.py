@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -17,44 +16,14 @@ from broker.access.admissions import Admissions, Ending
 from broker.access.control import AccessControl
 from broker.access.rules import Resource
 from broker.conversation import NotPermitted, Principal
-from broker.node import BrokerNode
 from broker.settings import AccessSettings
-from magnetar import AuthenticationToken, Client, ConsumerType, DeadLetterPolicy
+from magnetar import AuthenticationToken, ConsumerType, DeadLetterPolicy
 from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument, MagnetarError, Unauthorized
 from magnetar.runtime.clock import SystemClock
-from magnetar.tokens import Key
 from magnetar.wire import broker_pb2 as pb
-from tests.broker.test_node import Machine, machine
-
-SECRET = "a secret of thirty-two bytes or more"
-KEY = Key("HS256", SECRET.encode())
-ORDERS = "persistent://shop/sales/orders"
-
-
-@pytest.fixture
-async def made(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Machine]:
-    monkeypatch.setenv("CLUSTER_KEY", SECRET)
-    async with machine() as one:
-        yield one
-
-
-def access(mode: AccessControlMode = AccessControlMode.ENFORCE) -> AccessSettings:
-    return AccessSettings(mode, "env:CLUSTER_KEY", superusers=("root",))
-
-
-def client(node: BrokerNode, role: str = "", **more: Any) -> Client:
-    given = AuthenticationToken(KEY.sign({"sub": role})) if role else None
-    return Client(f"magnetar://{node.address}", **{"authentication": given, **more})
-
-
-async def prepare(node: BrokerNode) -> None:
-    """A tenant, a namespace, and an application that may only produce."""
-    async with client(node, "root") as root:
-        await root.admin.tenants.create("shop", admin_roles=["boss"])
-    async with client(node, "boss") as boss:
-        await boss.admin.namespaces.create("shop/sales")
-        await boss.admin.permissions.grant("app", ["produce"], namespace="shop/sales")
+from tests.broker.access.guarded import KEY, ORDERS, access, client, prepare
+from tests.broker.test_node import Machine
 
 
 async def test_a_producer_may_not_consume_and_learns_what_it_lacks(

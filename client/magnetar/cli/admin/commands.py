@@ -5,6 +5,7 @@ from __future__ import annotations
 import typer
 
 from magnetar.cli.admin import (
+    access,
     cluster,
     ledgers,
     messages,
@@ -21,6 +22,7 @@ app = typer.Typer(rich_markup_mode=None)
 app.add_typer(tenants.app, name="tenants")
 app.add_typer(namespaces.app, name="namespaces")
 app.add_typer(permissions.app, name="permissions")
+app.add_typer(access.app, name="access")
 app.add_typer(policies.app, name="policies")
 app.add_typer(topics.app, name="topics")
 app.add_typer(subscriptions.app, name="subscriptions")

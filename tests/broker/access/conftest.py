@@ -1,0 +1,18 @@
+"""Brokers of these tests check the tokens of `guarded.KEY`, and judge open streams often."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import pytest
+
+from tests.broker.access.guarded import SECRET
+from tests.broker.test_node import Machine, machine
+
+
+@pytest.fixture
+async def made(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Machine]:
+    monkeypatch.setenv("CLUSTER_KEY", SECRET)
+    monkeypatch.setattr("broker.access.admissions.AGAIN_S", 0.05)
+    async with machine() as one:
+        yield one

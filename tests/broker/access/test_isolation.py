@@ -1,0 +1,140 @@
+"""No message crosses between tenants, and later work is done with the permissions of its role."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+
+from broker.node import BrokerNode
+from magnetar import Client, ConsumerType, DeadLetterPolicy, Message
+from magnetar.dead_letter import DeadLetter, with_dead_letter
+from magnetar.errors import InvalidArgument, Unauthorized
+from metadata.levels import LEDGER_PAGES, STORED_ROLES
+from tests.broker.access.guarded import ORDERS, WAIT_MS, access, bearer, client, get, prepare
+from tests.broker.test_node import Machine
+
+THEIRS = "persistent://other/sales/orders"
+FAILING = {
+    "consumer_type": ConsumerType.Shared, "negative_ack_redelivery_delay_ms": 1,
+    "dead_letter_policy": DeadLetterPolicy(1, THEIRS)}
+
+
+@pytest.fixture
+async def node(made: Machine) -> AsyncIterator[BrokerNode]:
+    async with made.broker("b1", access=access()) as one:
+        await prepare(one)
+        yield one
+
+
+@pytest.fixture
+async def root(node: BrokerNode) -> AsyncIterator[Client]:
+    async with client(node, "root") as one:
+        await one.admin.tenants.create("other")
+        await one.admin.namespaces.create("other/sales")
+        await one.admin.topics.create(THEIRS)
+        await one.admin.subscriptions.create(THEIRS, "s")
+        yield one
+
+
+@pytest.fixture
+async def boss(node: BrokerNode, root: Client) -> AsyncIterator[Client]:
+    async with client(node, "boss") as one:
+        yield one
+
+
+async def arrived(root: Client) -> int:
+    return (await root.admin.subscriptions.stats(THEIRS, "s")).backlog_messages
+
+
+async def test_by_name(node: BrokerNode, boss: Client) -> None:
+    for name in (THEIRS, "other/sales/orders", f"{THEIRS}-partition-0", f"non-{THEIRS}"):
+        with pytest.raises(Unauthorized, match="other/sales/orders"):
+            await boss.subscribe(name, "s")
+    for path in ("shop/sales/..%2F..%2Fother%2Fsales%2Forders", "shop/..%2Fother%2Fsales/orders"):
+        assert (await get(node, f"/admin/v2/persistent/{path}/stats", bearer("boss")))[0] == 412
+
+
+async def test_by_message_id(node: BrokerNode, root: Client, boss: Client) -> None:
+    theirs = await (await root.create_producer(THEIRS)).send(b"secret")
+    await (await boss.create_producer(ORDERS)).send(b"ours")
+
+    with pytest.raises(InvalidArgument):
+        await boss.admin.messages.get(ORDERS, theirs)
+    path = f"/sales/orders/ledger/{theirs.ledger_id}/entry/{theirs.entry_id}"
+    assert "secret" in (await get(node, f"/admin/v2/persistent/other{path}", bearer("root")))[1]
+    assert (await get(node, f"/admin/v2/persistent/shop{path}", bearer("boss")))[0] in (404, 412)
+    reader = await boss.create_reader(ORDERS, theirs, start_message_id_inclusive=True)
+    assert (await reader.read_next(WAIT_MS)).data == b"ours"
+
+
+async def test_by_pattern(root: Client, boss: Client) -> None:
+    await boss.admin.topics.create(ORDERS)
+    with pytest.raises(Unauthorized, match="namespace other/sales"):
+        await boss.subscribe(pattern="persistent://other/sales/.*", subscription_name="p")
+    await boss.subscribe(pattern="persistent://shop/sales/.*|.*other.*", subscription_name="p")
+    assert await root.admin.subscriptions.list(ORDERS) == ("p",)
+    assert await root.admin.subscriptions.list(THEIRS) == ("s",)
+
+
+async def test_by_a_dead_letter_that_names_a_foreign_origin(root: Client, boss: Client) -> None:
+    forged = with_dead_letter({}, DeadLetter(THEIRS, "s", "1:1:-1:0", 1, "", 1, 1, "p", 1))
+    await (await boss.create_producer(ORDERS)).send(b"planted", properties=forged)
+    with pytest.raises(Unauthorized, match=f"produce on {THEIRS}"):
+        await boss.redrive(ORDERS)
+    assert await arrived(root) == 0
+
+
+async def test_by_reply_topic(root: Client, boss: Client) -> None:
+    handled = []
+
+    @root.reply(ORDERS)
+    async def echo(request: Message) -> bytes:
+        handled.append(request.data)
+        return request.data
+
+    await root.start_listeners()
+    by_hand = await root.subscribe(ORDERS, "by-hand")
+    await (await boss.create_producer(ORDERS)).send(
+        b"planted", properties={"reply_to": THEIRS, "correlation_id": "1"})
+
+    assert (await boss.request(ORDERS, b"honest", 30)).data == b"honest"
+    with pytest.raises(InvalidArgument, match="outside the request's tenant shop"):
+        await root.reply_to(await by_hand.receive(WAIT_MS), b"planted")
+    assert (handled, await arrived(root)) == ([b"honest"], 0)
+
+
+async def test_dead_letters_wait_while_their_role_may_not_publish(
+    node: BrokerNode, root: Client, boss: Client
+) -> None:
+    await root.admin.permissions.grant("boss", ["produce"], topic=THEIRS)
+    consumer = await boss.subscribe(ORDERS, "s", **FAILING)
+    await root.admin.permissions.revoke("boss", topic=THEIRS)
+    await (await boss.create_producer(ORDERS)).send(b"bad")
+    consumer.negative_acknowledge(await consumer.receive(WAIT_MS))
+
+    async def problem() -> str:
+        while not (problems := (await node.broker.existing_topic(ORDERS)).lanes.problems):
+            assert await arrived(root) == 0
+            await asyncio.sleep(0.01)
+        return problems["s"]
+
+    assert "role 'boss' lacks the grant to produce" in await problem()
+    await consumer.close()
+    await root.admin.topics.unload(ORDERS)
+    assert "role 'boss' lacks the grant to produce" in await problem()
+
+    await root.admin.permissions.grant("boss", ["produce"], topic=THEIRS)
+    assert (await (await root.subscribe(THEIRS, "s")).receive(WAIT_MS)).data == b"bad"
+
+
+@pytest.mark.parametrize("level, stored", [(LEDGER_PAGES, ()), (STORED_ROLES, ("root",))])
+async def test_the_role_is_stored_once_every_broker_reads_it(
+    node: BrokerNode, root: Client, level: int, stored: tuple[str, ...]
+) -> None:
+    node.broker._common_level = lambda: level
+    await (await root.subscribe(ORDERS, "s", **FAILING)).close()
+    await root.admin.topics.unload(ORDERS)
+    subscription = (await node.broker.existing_topic(ORDERS)).subscription_named("s")
+    assert (subscription.dead_letter_target, subscription.dead_letter_roles) == (THEIRS, stored)

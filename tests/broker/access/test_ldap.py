@@ -1,0 +1,145 @@
+"""The LDAP provider against OpenLDAP, which here accepts passwords only over TLS."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import subprocess
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from broker.access.providers.ldap import LdapProvider
+from broker.settings import AuthenticationLimits, LdapSettings
+from demo.ports import free_port
+from magnetar import AuthenticationBasic
+from magnetar.authentication.basic import basic_header
+from magnetar.errors import ConnectionFailed, Unauthorized
+from magnetar.identity import Credentials, Identity
+from tests.broker.access.guarded import (
+    ORDERS,
+    QUICK,
+    TENANTS,
+    WAIT_MS,
+    access,
+    client,
+    get,
+    prepare,
+)
+from tests.broker.test_node import Machine
+from tests.certificates import Authority
+
+SLAPD = shutil.which("slapd", path=f"{os.environ['PATH']}:/usr/sbin")
+pytestmark = [
+    pytest.mark.slow, pytest.mark.skipif(not SLAPD, reason="needs scripts/system-packages all")]
+
+PASSWORD = "sésame²"
+USERS = {"alice": "cn=Jörg\\, Alice (ops),o=shop", "root": "cn=root,o=shop"}
+CONFIGURATION = """\
+include /etc/ldap/schema/core.schema
+include /etc/ldap/schema/cosine.schema
+include /etc/ldap/schema/nis.schema
+include /etc/ldap/schema/inetorgperson.schema
+TLSCertificateFile {tls.certificate}
+TLSCertificateKeyFile {tls.key}
+security tls=1
+database ldif
+suffix o=shop
+directory {folder}
+rootdn cn=search,o=shop
+rootpw searching
+access to * by anonymous auth
+"""
+ENTRIES = "\n\n".join([
+    "dn: o=shop\nobjectClass: organization",
+    *(f"dn: {dn}\nobjectClass: inetOrgPerson\nsn: x\nuid: {uid}\nuserPassword: {PASSWORD}"
+      for uid, dn in USERS.items()),
+    f"dn: cn=Shop Admins,o=shop\nobjectClass: groupOfNames\nmember: {USERS['alice']}",
+    "dn: cn=unix,o=shop\nobjectClass: posixGroup\ngidNumber: 1\nmemberUid: alice\n",
+])
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Iterator[LdapSettings]:
+    authority, configuration = Authority(tmp_path), tmp_path / "slapd.conf"
+    configuration.write_text(
+        CONFIGURATION.format(tls=authority.issue("slapd", ("127.0.0.1",)), folder=tmp_path))
+    (tmp_path / "password").write_text("searching\n")
+    subprocess.run([SLAPD, "-T", "add", "-f", configuration], input=ENTRIES.encode(), check=True)
+    port = free_port()
+    urls = (f"ldap://127.0.0.1:{free_port()}", f"ldaps://127.0.0.1:{port}")
+    with subprocess.Popen([SLAPD, "-d", "0", "-f", configuration, "-h", " ".join(urls)]) as slapd:
+        try:
+            while not listens(port):
+                assert slapd.poll() is None
+                time.sleep(0.02)
+            yield LdapSettings(
+                urls, "o=shop", "UID", "cn=search,o=shop", str(tmp_path / "password"),
+                ("boss=CN=shop admins, O=shop", "unix=cn=unix,o=shop", "gone=cn=gone,o=shop"),
+                authority.path)
+        finally:
+            slapd.kill()
+
+
+def listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+async def identify(settings: LdapSettings, name: str = "alice", **changes: Any) -> Identity | None:
+    provider = LdapProvider(replace(settings, **changes), AuthenticationLimits(timeout_s=6))
+    return await provider.identify(Credentials(username=name, password=PASSWORD))
+
+
+async def test_groups_become_roles_over_starttls_and_ldaps(directory: LdapSettings) -> None:
+    for url in directory.urls:
+        found = await identify(directory, " ALICE", urls=(url,))
+        assert found == Identity("ldap:alice", groups=("boss", "unix"))
+    assert await identify(directory, "root") == Identity("ldap:root")
+
+
+async def test_a_name_is_not_a_filter(directory: LdapSettings) -> None:
+    for name in ("ali*", "*", "alice)(uid=*", "\\61lice", "alice\0", "é"):
+        assert await identify(directory, name) is None
+
+
+async def test_the_server_must_prove_its_name(directory: LdapSettings, tmp_path: Path) -> None:
+    for url in directory.urls:
+        with pytest.raises(ConnectionFailed, match="Hostname mismatch"):
+            await identify(directory, urls=(url.replace("127.0.0.1", "localhost"),))
+        with pytest.raises(ConnectionFailed, match="CERTIFICATE_VERIFY_FAILED"):
+            await identify(directory, urls=(url,), trust_certs=Authority(tmp_path / "other").path)
+
+
+async def test_a_silent_server_is_passed_over(directory: LdapSettings) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        urls = (f"ldaps://127.0.0.1:{silent.getsockname()[1]}", directory.urls[0])
+        assert await identify(directory, urls=urls)
+
+
+async def test_a_wrong_search_password_is_not_blamed_on_the_user(directory: LdapSettings) -> None:
+    Path(directory.bind_password_file).write_text("outdated")
+    with pytest.raises(ConnectionFailed, match="refuses --ldap-bind-dn"):
+        await identify(directory)
+
+
+async def test_a_user_has_a_role_while_in_its_group(
+    made: Machine, directory: LdapSettings, tmp_path: Path
+) -> None:
+    async with (
+        made.broker("b1", access=access(ldap=directory, limits=QUICK)) as node,
+        client(node, authentication=AuthenticationBasic("alice", PASSWORD)) as alice,
+    ):
+        await prepare(node)
+        for password, status in ((PASSWORD, 403), ("guess", 401), ("", 401)):
+            assert (await get(node, TENANTS, basic_header("root", password)))[0] == status
+        consumer = await alice.subscribe(ORDERS, "s")
+
+        (tmp_path / "o=shop" / "cn=shop admins.ldif").unlink()  # slapd's database
+        with pytest.raises(Unauthorized, match="role 'ldap:alice' lacks the grant"):
+            await consumer.receive(WAIT_MS)

@@ -1,0 +1,122 @@
+"""Every RPC and route, by every kind of role, in its own tenant and in another, at a real broker.
+
+The requests are generated from the protocol and the table of routes. Who may make them is written
+down here a second time, so that a changed rule or a call that skips the check fails.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from itertools import chain, product
+from typing import Any
+
+import aiohttp
+import grpc
+import pytest
+from google.protobuf.message_factory import GetMessageClass
+
+from broker.access.rules import RULES
+from broker.http.credentials import OPERATIONS as PAGES
+from broker.http.rest.routes import ROUTES
+from broker.node import BrokerNode
+from broker.rpc.operations import OPERATIONS
+from magnetar.errors import InvalidArgument
+from magnetar.wire import admin_pb2, broker_pb2
+from tests.broker.access.guarded import access, bearer, client, prepare
+from tests.broker.test_node import Machine
+
+ROLES = ("", "stranger", "app", "reader", "boss", "root")
+ALLOWED = {
+    ROLES: "cluster.health",
+    ROLES[1:]: "cluster.get cluster.metrics",
+    ("app", "reader", "boss", "root"): """
+        topics.lookup topics.watch topics.list topics.get topics.stats messages.first_ids
+        messages.last_ids schedule.count""",
+    ("app", "boss", "root"): "topics.produce schedule.cancel schedule.move",
+    ("reader", "boss", "root"): """
+        topics.consume topics.redrive messages.get schedule.list subscriptions.list
+        subscriptions.stats subscriptions.create subscriptions.delete subscriptions.seek
+        subscriptions.skip subscriptions.clear_backlog subscriptions.expire subscriptions.peek""",
+    ("boss", "root"): """
+        tenants.get namespaces.list namespaces.get namespaces.create namespaces.delete
+        namespaces.update permissions.list permissions.set policies.get policies.set topics.create
+        topics.grow topics.delete topics.terminate topics.truncate topics.unload""",
+}
+"""All other operations are for `root` alone."""
+
+
+def expected(role: str, operation: str, own: bool) -> bool:
+    roles = next((roles for roles, names in ALLOWED.items() if operation in names.split()), ())
+    return role == "root" or (role in roles and (own or "stranger" in roles))
+
+
+def headers(role: str) -> dict[str, str]:
+    return {"authorization": bearer(role)} if role else {}
+
+
+@pytest.fixture
+async def node(made: Machine, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """A request that passes the check stops there, so that none changes what the next finds."""
+    async with made.broker("b1", access=access()) as one:
+        await prepare(one)
+        async with client(one, "root") as root:
+            await root.admin.permissions.grant("reader", ["consume"], namespace="shop/sales")
+            await root.admin.tenants.create("other", admin_roles=["rival"])
+            await root.admin.namespaces.create("other/sales")
+        permit = one.broker.access.check
+
+        async def stop_if_permitted(principal: Any, operation: str, resource: Any) -> None:
+            await permit(principal, operation, resource)
+            raise InvalidArgument(f"permitted {operation}")
+
+        monkeypatch.setattr(one.broker.access, "check", stop_if_permitted)
+        yield one
+
+
+def request_of(method: Any, tenant: str) -> bytes:
+    request = GetMessageClass(method.input_type)()
+    part = getattr(request, "open", getattr(request, "consumer", request))
+    places = {"topic": f"{tenant}/sales/orders", "namespace": f"{tenant}/sales", "tenant": tenant}
+    if name := next((name for name in places if hasattr(part, name)), None):
+        setattr(part, name, places[name])
+    if hasattr(part, "subscription"):
+        part.subscription = "s"
+    return request.SerializeToString()
+
+
+def test_the_matrix_names_only_operations_that_exist() -> None:
+    assert {*" ".join(ALLOWED.values()).split()} <= {*RULES}
+
+
+async def test_every_rpc(node: BrokerNode) -> None:
+    methods = [
+        method for module in (broker_pb2, admin_pb2)
+        for service in module.DESCRIPTOR.services_by_name.values() for method in service.methods
+        if method.name != "Hello"]
+    async with grpc.aio.insecure_channel(str(node.address)) as channel:
+        for method, role, tenant in product(methods, ROLES, ("shop", "other")):
+            call = channel.unary_unary(f"/{method.containing_service.full_name}/{method.name}")
+            frame = await call(request_of(method, tenant), metadata=(*headers(role).items(),))
+            error = GetMessageClass(method.output_type).FromString(frame).error
+
+            case, operation = (method.name, role, tenant), OPERATIONS[method.name]
+            if expected(role, operation, tenant == "shop"):
+                assert error.message == f"permitted {operation}", case
+            else:
+                assert error.code == broker_pb2.UNAUTHORIZED, case
+
+
+async def test_every_route_and_page(node: BrokerNode) -> None:
+    calls = [(one.method, one.path, one.operation) for one in chain(*ROUTES.values())]
+    calls += [("GET", path, name) for path, name in PAGES.items() if name != "cluster.health"]
+    async with aiohttp.ClientSession(f"http://{node.admin_address}") as http:
+        for (method, path, operation), role, tenant in product(calls, ROLES, ("shop", "other")):
+            url = path.format_map(
+                defaultdict(lambda: "1", domain="persistent", tenant=tenant, namespace="sales"))
+            async with http.request(method, url, headers=headers(role)) as answer:
+                text = await answer.text()
+
+            if expected(role, operation, "/shop" in url):
+                assert f"permitted {operation}" in text, (method, url, role)
+            else:
+                assert answer.status == (403 if role else 401), (method, url, role)

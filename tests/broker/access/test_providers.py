@@ -1,0 +1,238 @@
+"""Each way to authenticate, from the SDK and over HTTP to a real broker."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import re
+import tomllib
+from pathlib import Path
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner
+
+from broker.access.opening import providers_of
+from broker.access.providers.oidc import OidcProvider
+from broker.settings import AccessSettings, AuthenticationLimits, LdapSettings, OidcSettings
+from magnetar import (
+    AuthenticationBasic,
+    AuthenticationOauth2,
+    AuthenticationTLS,
+    AuthenticationToken,
+    Client,
+)
+from magnetar.authentication.basic import basic_header
+from magnetar.cli.app import app
+from magnetar.cli.new_key import new_key
+from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
+from magnetar.identity import Credentials
+from magnetar.runtime.clock import SystemClock
+from magnetar.tokens import Key
+from magnetar.users import read_users
+from tests.broker import test_tls
+from tests.broker.access.guarded import (
+    KEY,
+    ORDERS,
+    QUICK,
+    TENANTS,
+    WAIT_MS,
+    access,
+    bearer,
+    client,
+    get,
+    prepare,
+)
+from tests.broker.test_node import Machine
+from tests.certificates import Authority
+from tests.identity_provider import AUDIENCE, IdentityProvider, SkippingClock
+
+MANUAL = Path(__file__).parents[3] / "docs/operating/authentication.md"
+
+
+async def test_signing_keys_are_replaced_while_the_broker_runs(
+    made: Machine, tmp_path: Path
+) -> None:
+    keys = tmp_path / "keys"
+    keys.mkdir()
+    (keys / "old.key").write_bytes(KEY.material)
+    private, public = new_key("EdDSA")
+    (tmp_path / "new").write_bytes(private)
+    new = "Bearer " + Key.read(str(tmp_path / "new")).sign({"sub": "root"})
+    async with (
+        made.broker("b1", access=access(token_key=str(keys), limits=QUICK)) as node,
+        client(node, "root") as old,
+    ):
+        consumer = await old.subscribe("orders", "s")
+        assert (await get(node, TENANTS, new))[0] == 401
+        (keys / "new.pub").write_bytes(public[:40])
+        assert [(await get(node, TENANTS, one))[0] for one in (bearer("root"), new)] == [200, 503]
+        (keys / "new.pub").write_bytes(public)
+        assert [(await get(node, TENANTS, one))[0] for one in (bearer("root"), new)] == [200, 200]
+
+        (keys / "old.key").unlink()
+        with pytest.raises(Unauthorized, match="not signed with EdDSA"):
+            await consumer.receive(WAIT_MS)
+
+
+async def test_tokens_of_an_identity_provider(made: Machine) -> None:
+    async with IdentityProvider() as idp:
+        oidc = OidcSettings((f"{idp.url}/",), AUDIENCE, groups_claim="realm_access.roles")
+        async with made.broker("b1", access=access(oidc=oidc)) as node:
+            await prepare(node)
+            async with client(node, authentication=AuthenticationOauth2(idp.parameters())) as one:
+                await (await one.create_producer(ORDERS)).send(b"1")
+            for claims, status, says in (
+                ({"realm_access": {"roles": ["staff", "root"]}}, 200, "shop"),
+                ({}, 403, "role 'app' may not"),
+                ({"aud": "wiki"}, 401, "not for the audience"),
+                ({"exp": 1}, 401, "expired"),
+                ({"exp": None}, 401, "no claim `exp`"),
+                ({"nbf": 2**40}, 401, "not valid yet"),
+                ({"iss": f"{idp.url}/other"}, 401, "not signed with HS256"),
+            ):
+                answer = await get(node, TENANTS, f"Bearer {idp.token(**claims)}")
+                assert answer[0] == status and says in answer[1]
+
+
+@pytest.mark.parametrize("discovery", [True, False])
+async def test_published_keys_rotate_and_outlast_an_outage(discovery: bool) -> None:
+    clock = SkippingClock()
+    async with IdentityProvider() as idp:
+        settings = OidcSettings((idp.url,), AUDIENCE, "" if discovery else f"{idp.url}/keys")
+        provider = OidcProvider(idp.url, settings, AuthenticationLimits(timeout_s=60), clock)
+        first = Credentials(idp.token())
+        await asyncio.gather(*(provider.identify(first) for _ in range(20)))
+        assert idp.key_requests == 1
+
+        clock.skip(1)
+        idp.add_key("second")
+        second = Credentials(idp.token())
+        assert (await provider.identify(second)).role == "app"
+
+        del idp.keys["first"]
+        clock.skip(300)
+        await provider.identify(second)
+        clock.skip(1)
+        with pytest.raises(Unauthorized, match="another key"):
+            await provider.identify(first)
+
+        idp.down = True
+        clock.skip(300)
+        assert (await provider.identify(second)).role == "app"
+        clock.skip(1)
+        with pytest.raises(ConnectionFailed):
+            await provider.identify(first)
+
+
+def users(file: Path, *arguments: str, given: str = "") -> str:
+    return CliRunner().invoke(
+        app, ["users", *arguments, "--file", str(file)], given, catch_exceptions=False).stdout
+
+
+async def test_passwords_of_a_file(made: Machine, tmp_path: Path) -> None:
+    file = tmp_path / "users"
+    users(file, "set", "root", given="sésame: open\r\n")
+    assert file.stat().st_mode & 0o077 == 0 and "open" not in file.read_text()
+    file.write_text(f"# staff\r\n\r\n{file.read_text()}", "utf-16")
+    assert users(file, "list") == "root\n"
+    limits = AuthenticationLimits(cache_s=0.3, timeout_s=60)
+    async with (
+        made.broker("b1", access=access(users_file=str(file), limits=limits)) as node,
+        client(node, authentication=AuthenticationBasic("root", "se\u0301same: open")) as root,
+    ):
+        wrong = await get(node, TENANTS, basic_header("root", "guess"))
+        assert wrong[0] == 401 and wrong == await get(node, TENANTS, basic_header("eve", "guess"))
+        consumer = await root.subscribe("orders", "s")
+
+        users(file, "delete", "root")
+        with pytest.raises(Unauthorized, match="user name or the password is wrong"):
+            await consumer.receive(WAIT_MS)
+    assert file.read_text() == "# staff\n\n"
+
+
+def test_a_plain_password_in_the_file_is_refused_and_not_shown(tmp_path: Path) -> None:
+    (tmp_path / "users").write_text("\nalice:hunter2\n")
+    with pytest.raises(InvalidArgument, match="line 2: expected NAME:ARGON2-HASH") as refused:
+        read_users(tmp_path / "users")
+    assert "hunter2" not in str(refused.value)
+
+
+@pytest.mark.parametrize("kind, role", [("CN", "alice"), ("dns", "alice.test")])
+async def test_client_certificates(made: Machine, tmp_path: Path, kind: str, role: str) -> None:
+    authority = Authority(tmp_path)
+    alice, bob = (authority.issue(name, (f"{name}.test",)) for name in ("alice", "bob"))
+    settings = access(certificate_role=kind, superusers=(role,))
+    async with made.broker("b1", access=settings, tls=authority.issue("b", mutual=True)) as node:
+        async with Client(
+            f"magnetar+tls://{node.tls_address}", tls_trust_certs_file_path=authority.path,
+            authentication=AuthenticationTLS(alice.certificate, alice.key),
+        ) as one:
+            await (await one.create_producer("orders")).send(b"1")
+        assert [(await test_tls.get(node, TENANTS, tls))[0] for tls in (alice, bob)] == [200, 403]
+        token = AuthenticationToken(KEY.sign({"sub": "app"}))
+        async with test_tls.client(node, alice, authentication=token) as both:
+            with pytest.raises(Unauthorized, match="role 'app'"):
+                await both.admin.tenants.list()
+
+
+async def test_a_certificate_that_nobody_verified_gives_no_role(
+    made: Machine, tmp_path: Path
+) -> None:
+    authority = Authority(tmp_path)
+    root, settings = authority.issue("root"), access(certificate_role="cn")
+    with pytest.raises(InvalidArgument, match="--certificate-role needs --tls-client-ca"):
+        async with made.broker("b1", access=settings, tls=root):
+            pass
+
+
+async def test_the_plug_in_of_the_manual(
+    made: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    section = MANUAL.read_text().partition("## Your own provider")[2]
+    blocks = dict(re.findall(r"^```(\w+)\n(.*?)^```", section, re.S | re.M))
+    assert len(blocks["python"].splitlines()) <= 50
+    (tmp_path / "api_keys.py").write_text(blocks["python"])
+    (group, points), = tomllib.loads(blocks["toml"])["project"]["entry-points"].items()
+    installed = tmp_path / "api_keys-1.dist-info"
+    installed.mkdir()
+    (installed / "METADATA").write_text("Name: api-keys\nVersion: 1\n")
+    (installed / "entry_points.txt").write_text(f"[{group}]\napi-keys = {points['api-keys']}\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    file = tmp_path / "keys.json"
+    file.write_text(f'{{"{hashlib.sha256(b"key-123").hexdigest()}": "app"}}')
+
+    async with made.broker("b1", access=access(plugins=(f"api-keys={file}",))) as node:
+        await prepare(node)
+        async with client(node, authentication=AuthenticationToken("key-123")) as one:
+            await (await one.create_producer(ORDERS)).send(b"1")
+        assert (await get(node, TENANTS, "Bearer key-456"))[0] == 401
+        file.unlink()
+        for path, expected in ((TENANTS, 503), ("/metrics", 503), ("/readyz", 200)):
+            status, text = await get(node, path, "Bearer key-456")
+            assert status == expected and str(file) not in text
+
+
+async def test_malformed_credentials_get_401(made: Machine) -> None:
+    async with made.broker("b1", access=access()) as node:
+        for header in (
+            "Bearer", "Bearer ä.ö.ü", "Bearer a.b.c", "Bearer x", "Basic !", "Basic cm9vdDo=",
+            "Broker ä", "Negotiate x", basic_header("root", "x"),
+        ):
+            assert (await get(node, TENANTS, header))[0] == 401, header
+
+
+@pytest.mark.parametrize("settings, says", [
+    ({"oidc": OidcSettings(("https://login.invalid",))}, "needs --oidc-audience"),
+    ({"oidc": OidcSettings(("http://login.invalid",), "a")}, "must be an https:// URL"),
+    ({"token_key": str(MANUAL.parent)}, "is not named like a key"),
+    ({"certificate_role": "ou"}, "is cn, dns, uri or email"),
+    ({"users_file": "missing"}, "cannot read missing"),
+    ({"ldap": LdapSettings(("ldap://a.invalid",))}, "--ldap-base needs a distinguished name"),
+    ({"ldap": LdapSettings(("a.invalid:389",), "dc=a")}, "--ldap-url is ldaps://"),
+    ({"ldap": LdapSettings(("ldap://a.invalid",), "dc=a", group_roles=("cn=g,dc=a",))}, "ROLE=DN"),
+    ({"plugins": ("missing",)}, "no installed package has an entry point 'missing'"),
+])
+def test_bad_settings_stop_the_start(settings: dict[str, Any], says: str) -> None:
+    with pytest.raises(InvalidArgument, match=says):
+        dict(providers_of(AccessSettings(**settings), SystemClock()))
