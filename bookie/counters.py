@@ -13,6 +13,7 @@ class StorageCounters:
     added_bytes: int = 0
     adds_refused: int = 0
     entries_read: int = 0
+    read_bytes: int = 0
     cache_hits: int = 0
     corrupt_reads: int = 0
     fences: int = 0

@@ -50,6 +50,7 @@ class EntryReader:
                     status = Status.NO_ENTRY if given_up else Status.DAMAGED
         if entries:
             self._counters.entries_read += len(entries)
+            self._counters.read_bytes += sum(len(entry.body) for entry in entries)
             return ReadReply(Status.OK, tuple(entries))
         if status is None:
             status = self._negative(ledger)

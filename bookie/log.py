@@ -39,6 +39,7 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.disk import AppendFile, DiskFull
 from magnetar.runtime.network import Buffer
+from metadata.histogram import SECONDS, Histogram
 
 _NOBODY = LedgerId(0)
 
@@ -150,7 +151,7 @@ class Log:
         self._marked = True
         self._roll_wanted = False
         self.commits = 0
-        self.commit_seconds = 0.0
+        self.commit_seconds = Histogram(SECONDS, clock.monotonic_s())
         self.written_bytes = 0
 
     @property
@@ -250,7 +251,7 @@ class Log:
             return
         self._marked = False
         self.commits += 1
-        self.commit_seconds += self._clock.monotonic_s() - started
+        self.commit_seconds.observe(self._clock.monotonic_s() - started)
         self._owner.committed(written, self._mark)
 
     def roll_soon(self) -> None:

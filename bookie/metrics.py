@@ -9,6 +9,7 @@ from typing import Final
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
+from bookie.bookkeeper_metrics import BOOKKEEPER_METRICS, bookkeeper_values
 from bookie.node import BookieNode
 from metadata.metric_table import MetricTable
 
@@ -37,6 +38,8 @@ BOOKIE_METRICS: Final = MetricTable("magnetar_bookie_", {
         " A write holds all entries that were waiting.",
         "commit_seconds_total": "Time spent on writes to the log, including fsync."
         " Divide by the number of commits for the average.",
+        "fsync_seconds": "Histogram of the time of one write to the log with its fsync.",
+        "add_seconds": "Histogram of the time from receiving an entry until it is durable.",
         "written_bytes_total": "Bytes written to the log.",
         "pending_bytes": "Bytes received that are not on disk yet.",
         "unindexed_bytes": "Bytes on disk that are not in the index yet.",
@@ -45,6 +48,8 @@ BOOKIE_METRICS: Final = MetricTable("magnetar_bookie_", {
     },
     "Reading": {
         "entries_read_total": "Entries read.",
+        "read_bytes_total": "Bytes of the entries read.",
+        "read_seconds": "Histogram of the time to read a range of entries.",
         "cache_hits_total": "Entries read from memory instead of the disk.",
         "cached_bytes": "Memory used to cache the newest entries.",
         "corrupt_reads_total": "Reads that found a damaged entry on the disk.",
@@ -66,7 +71,8 @@ class BookieMetrics(Collector):
         yield from BOOKIE_METRICS.families({
             **{f"{name}_total": value for name, value in asdict(storage.counters).items()},
             "commits_total": log.commits,
-            "commit_seconds_total": log.commit_seconds,
+            "commit_seconds_total": log.commit_seconds.sum,
+            "fsync_seconds": log.commit_seconds,
             "written_bytes_total": log.written_bytes,
             "pending_bytes": storage.pending_bytes,
             "unindexed_bytes": indexer.waiting_bytes,
@@ -79,3 +85,7 @@ class BookieMetrics(Collector):
             "limbo": storage.states.node_state.limbo_ceiling >= 0,
             "links": self._node.server.link_count if self._node.server else 0,
         })
+        if (server := self._node.server) is not None:
+            yield from BOOKIE_METRICS.families(
+                {"add_seconds": server.add_seconds, "read_seconds": server.read_seconds})
+            yield from BOOKKEEPER_METRICS.families(bookkeeper_values(server))

@@ -34,6 +34,7 @@ from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, FrameLink, Listener, Network, OnClosed, OnFrame
 from metadata.cluster import ClusterKeys
+from metadata.histogram import SECONDS, Histogram
 
 _MAX_HANDSHAKE_FRAME_BYTES: Final = 4096
 _ADD_KIND: Final = bytes([Kind.ADD])
@@ -60,12 +61,14 @@ class BookieServer:
         self._network = network
         self._keys = keys
         self._bookie_id = bookie_id
-        self._clock = clock
+        self.clock = clock
         self._random = random_
         self._listener: Listener | None = None
         self._links: dict[_ServerLink, None] = {}
         self.links_refused = 0
         self.bad_frames = 0
+        self.add_seconds = Histogram(SECONDS, clock.monotonic_s())
+        self.read_seconds = Histogram(SECONDS, clock.monotonic_s())
 
     @property
     def address(self) -> Address:
@@ -116,6 +119,7 @@ class _ServerLink:
     ) -> None:
         self._server = server
         self._storage = server.storage
+        self._now_s = server.clock.monotonic_s
         self._link = link
         self._forget = forget
         self._handshake = server.new_handshake()
@@ -137,7 +141,7 @@ class _ServerLink:
             elif frame[:1] == _ADD_KIND:
                 add = decode_add(frame)
                 request_id = int.from_bytes(frame[1:9], "big")
-                self._storage.add(add, partial(self._answer_add, request_id))
+                self._storage.add(add, partial(self._answer_add, request_id, self._now_s()))
             else:
                 self._dispatch(frame)
         except InvalidFrame as error:
@@ -202,7 +206,10 @@ class _ServerLink:
                 return
         reply: ReadReply | ReadLacReply
         if isinstance(request, ReadRequest):
+            began_s = self._now_s()
             reply = await self._storage.read(request)
+            if reply.entries:
+                self._server.read_seconds.observe(self._now_s() - began_s)
         else:
             reply = await self._storage.read_lac(request)
         self._answer_read(request_id, request, reply)
@@ -222,7 +229,9 @@ class _ServerLink:
             known = reply if isinstance(reply, ReadLacReply) else ReadLacReply(Status.OVERLOADED)
             self._link.send(encode_read_lac_reply(request_id, known))
 
-    def _answer_add(self, request_id: int, status: Status) -> None:
+    def _answer_add(self, request_id: int, began_s: float, status: Status) -> None:
+        if status is Status.OK:
+            self._server.add_seconds.observe(self._now_s() - began_s)
         if self._closed:
             return
         if not self._answers:

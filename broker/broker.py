@@ -56,6 +56,7 @@ from broker.forwarding.port import Forwarder, NoForwarder
 from broker.forwarding.redrive import Redrive
 from broker.log.tail_cache import TailCache
 from broker.log.topic_log import TopicLog
+from broker.meters import MeterRegistry
 from broker.ownership.membership import Membership
 from broker.ownership.memory_ownership import MemoryOwnership
 from broker.ownership.memory_topics import MemoryTopics
@@ -142,6 +143,7 @@ class Broker:
         self._gate = SessionGate(store)
         self.cache = TailCache(settings.limits.tail_cache_bytes)
         self.counters = TopicCounters()
+        self._meters = MeterRegistry(settings.metrics, clock)
         self.schedules = ScheduleMemory(settings.limits.schedule_memory_bytes, clock)
         self.lanes = LaneOffice(
             forwarder or NoForwarder(), ByteBudget(settings.limits.forwarding_bytes), clock, random,
@@ -576,6 +578,7 @@ class Broker:
         return Topic(
             name, log, policies, self.settings.limits, self.clock, self._gate, self.counters,
             self._closed, self.lanes, self.schedules, self._common_level,
+            self._meters.acquire(TopicName.parse(name)),
         )
 
     def _common_level(self) -> int:
@@ -598,6 +601,7 @@ class Broker:
 
     def _closed(self, topic: Topic) -> None:
         self.registry.remove(topic)
+        self._meters.release(topic.meters)
         if topic.memory is None and topic.schedule.count:
             self.schedule_rounds.left(topic.name)
         self._held_back.pop(topic.name, None)

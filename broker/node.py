@@ -12,6 +12,8 @@ import logging
 from collections.abc import Callable
 from random import Random
 
+from prometheus_client.registry import Collector
+
 from broker.access.asking import OnBehalf
 from broker.access.control import AccessControl
 from broker.access.opening import access_control, exposure_warning
@@ -158,6 +160,12 @@ class BrokerNode:
     def _authentication(self, principal: Principal) -> Authentication | None:
         """For what this broker does as a client, for itself or for somebody else."""
         return OnBehalf(self._access, principal)
+
+    def add_metrics(self, collector: Collector) -> None:
+        """Show the metrics of another part of this process too."""
+        for door in self._doors:
+            if isinstance(door, BrokerHttp):
+                door.collectors.append(collector)
 
     async def open_admin(self) -> None:
         """Answer health checks, before `start` if that has to wait. Raises OSError."""

@@ -70,6 +70,23 @@ class LaneLimits:
 
 
 @dataclass(frozen=True, slots=True)
+class MetricLimits:
+    """How many series `/metrics` has."""
+
+    namespaces: int = setting(
+        200, 0, 10_000,
+        "Namespaces with metrics of their own; the others are summed under an empty label.",
+        section="Metrics")
+    topics: int = setting(
+        0, 0, 10_000,
+        "Topics with metrics of their own, in the order of loading; the others are summed by"
+        " namespace. 0 turns metrics by topic and subscription off.")
+    subscriptions: int = setting(
+        1_000, 0, 100_000,
+        "Subscriptions of those topics with metrics of their own, largest backlog first.")
+
+
+@dataclass(frozen=True, slots=True)
 class PullLimits:
     """Consumers of one topic that ask call by call."""
 
@@ -364,6 +381,7 @@ class BrokerSettings:
     machine: str = ""
     """Tells this running system from others with the same name and addresses."""
     limits: BrokerLimits = group(BrokerLimits)
+    metrics: MetricLimits = group(MetricLimits, "metrics")
     forwarding: ForwarderLimits = group(ForwarderLimits, "forwarding")
     lanes: LaneLimits = group(LaneLimits, "forwarding")
     ledger: LedgerLimits = group(LedgerLimits, "ledger")

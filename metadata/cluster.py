@@ -23,6 +23,8 @@ from metadata.tenants import (
 
 CLUSTER_ID_BYTES: Final = 8
 CLUSTER_KEY_BYTES: Final = 32
+CLUSTER_NAME: Final = "standalone"
+"""What Pulsar's tools and dashboards call this cluster."""
 CLUSTER_FORMAT_VERSION: Final = 1
 DEFAULT_TENANT: Final = "public"
 DEFAULT_NAMESPACE: Final = "default"

@@ -3,38 +3,59 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from itertools import accumulate
 from typing import Final
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
+
+from metadata.histogram import Histogram
 
 _TOTAL: Final = "_total"
 
-Value = float | Mapping[str, float]
-"""Of a metric with a label: a number for each of the label's values."""
+Value = float | Histogram | Mapping[str, float] | Mapping[tuple[str, ...], float | Histogram]
+"""A metric with labels has a mapping from their values."""
 
 
 @dataclass(frozen=True, slots=True)
 class MetricTable:
     """`groups` has a text for each metric, by heading and name. A name that ends in `_total` is a
-    counter's, others are gauges'; `name{label}` has a series for each value of the label."""
+    counter's, others are gauges' or histograms'. `name{a,b}` has the labels `a` and `b`, and all
+    metrics have the constant `labels`."""
 
     prefix: str
     groups: Mapping[str, Mapping[str, str]]
+    labels: Mapping[str, str] = field(default_factory=dict)
 
     def families(self, values: Mapping[str, Value]) -> Iterator[Metric]:
-        """As Prometheus takes them. Raises KeyError for a value without a text."""
-        texts = {name: text for group in self.groups.values() for name, text in group.items()}
+        """As Prometheus takes them; `values` may leave the labels out of a name. Raises KeyError
+        for a value without a text."""
+        declared = {
+            shown.partition("{")[0]: (shown.rstrip("}").partition("{")[2].split(","), text)
+            for group in self.groups.values() for shown, text in group.items()
+        }
         for shown, value in values.items():
-            name, _, label = shown.rstrip("}").partition("{")
-            kind = CounterMetricFamily if name.endswith(_TOTAL) else GaugeMetricFamily
-            family = kind(
-                self.prefix + name.removesuffix(_TOTAL), texts[shown],
-                labels=[label] if label else None,
-            )
-            if isinstance(value, Mapping):
-                for of_label, number in value.items():
-                    family.add_metric([of_label], float(number))
+            short = shown.partition("{")[0]
+            label_names, text = declared[short]
+            name = self.prefix + short
+            family = Metric(
+                name.removesuffix(_TOTAL), text, "counter" if name.endswith(_TOTAL) else "gauge")
+            if not isinstance(value, Mapping):
+                _add(family, name, {**self.labels}, value)
             else:
-                family.add_metric([], float(value))
-            yield family
+                for key, one in value.items():
+                    own = zip(label_names, (key,) if isinstance(key, str) else key, strict=True)
+                    _add(family, name, {**self.labels, **dict(own)}, one)
+            if family.samples:
+                yield family
+
+
+def _add(family: Metric, name: str, labels: dict[str, str], value: float | Histogram) -> None:
+    if not isinstance(value, Histogram):
+        family.add_sample(name, labels, float(value))
+        return
+    family.type = "histogram"
+    for bound, count in zip((*value.bounds, "+Inf"), accumulate(value.counts), strict=True):
+        family.add_sample(f"{name}_bucket", {**labels, "le": str(bound)}, count)
+    family.add_sample(f"{name}_count", labels, sum(value.counts))
+    family.add_sample(f"{name}_sum", labels, value.sum)

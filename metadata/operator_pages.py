@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from html import escape
+from itertools import chain
 from typing import Final
 
 from aiohttp import web
-from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client import Metric, ProcessCollector, generate_latest
 from prometheus_client.registry import Collector
 
 from magnetar import __version__
@@ -26,18 +29,28 @@ td {{ padding: 0 1.5rem 0 0; vertical-align: top }}</style>
 """
 
 
+@dataclass(frozen=True)
+class _One(Collector):
+    family: Metric
+
+    def collect(self) -> Iterator[Metric]:
+        yield self.family
+
+
 def add_operator_pages(
     application: web.Application, title: Callable[[], str], collector: Collector
 ) -> None:
     """Add both. `title` says which process this is, such as `bookie b1`. The page lists the routes
     whose handler has a docstring, with its first line."""
-    registry = CollectorRegistry()
-    registry.register(collector)
+    process = ProcessCollector(registry=None)
 
     async def metrics(_: web.Request) -> web.Response:
         """Metrics for Prometheus"""
-        return web.Response(
-            body=generate_latest(registry), content_type="text/plain", charset="utf-8")
+        parts = []
+        for family in chain(collector.collect(), process.collect()):
+            parts.append(generate_latest(_One(family)))
+            await asyncio.sleep(0)  # messages must not wait for thousands of series
+        return web.Response(body=b"".join(parts), content_type="text/plain", charset="utf-8")
 
     async def start(request: web.Request) -> web.Response:
         heading = f"Magnetar {title()}, version {__version__}"

@@ -122,21 +122,31 @@ def _fields(kind: Any) -> Iterator[str]:
 
 def metrics() -> str:
     """The metrics of each process."""
+    from bookie.bookkeeper_metrics import BOOKKEEPER_METRICS
     from bookie.metrics import BOOKIE_METRICS
     from broker.http.metrics import BROKER_METRICS
+    from broker.http.pulsar_metrics import PULSAR_METRICS
+    from broker.http.topic_metrics import TOPIC_METRICS
     from server.metadata_http import METADATA_METRICS
 
     lines = [
         "# Metrics", "", GENERATED, "",
-        "Names that end in `_total` are counters: they count from the start of the process. The"
-        " others are gauges. `name{label}` has a series for each value of the label. What to alert"
-        " on is in [monitoring.md](monitoring.md).",
+        "Names that end in `_total` are counters: they count from the start of the process, or"
+        " from the loading of a topic. The others are gauges, or histograms where it says so."
+        " `name{label}` has a series for each value of the label. On Linux, every process also has"
+        " the usual `process_*` metrics. [monitoring.md](monitoring.md) has alerts and"
+        " dashboards.",
     ]
     for process, table in (
-        ("Brokers", BROKER_METRICS), ("Bookies", BOOKIE_METRICS),
+        ("Brokers", BROKER_METRICS), ("Topics, at their brokers", TOPIC_METRICS),
+        ("Bookies", BOOKIE_METRICS),
         ("`magnetar metadata`", METADATA_METRICS),
+        ("Brokers, for Pulsar's dashboards", PULSAR_METRICS),
+        ("Bookies, for Pulsar's dashboards", BOOKKEEPER_METRICS),
     ):
         lines += ["", f"## {process}"]
+        for label, value in table.labels.items():
+            lines += ["", f'All of these also have the label `{label}="{value}"`.']
         for heading, texts in table.groups.items():
             lines += ["", f"### {heading}", "", "| metric | meaning |", "|---|---|"]
             lines += [f"| `{table.prefix}{name}` | {text} |" for name, text in texts.items()]

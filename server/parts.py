@@ -16,6 +16,7 @@ from typing import Final
 
 from bookie.http import BookieHttp
 from bookie.identity import name_on_disk
+from bookie.metrics import BookieMetrics
 from bookie.node import BookieNode
 from bookie.rocks_index import RocksIndex
 from bookie.settings import BookieSettings
@@ -163,7 +164,7 @@ async def _running_bookie(
 async def _running_broker(
     settings: Broker, store: MetadataStore, network: Network, clock: Clock, tls: Tls | None,
     defaults: TopicPolicies | None = None,
-    bookie: AbstractAsyncContextManager[object] | None = None,
+    bookie: AbstractAsyncContextManager[BookieNode] | None = None,
 ) -> AsyncIterator[BrokerNode]:
     """With the `bookie` of its own process, if it has one: while that reads its log, the broker's
     port for health checks answers."""
@@ -187,7 +188,7 @@ async def _running_broker(
         stack.push_async_callback(node.close_admin)
         await node.open_admin()
         if bookie is not None:
-            await stack.enter_async_context(bookie)
+            node.add_metrics(BookieMetrics(await stack.enter_async_context(bookie)))
         stack.push_async_callback(node.stop)
         await node.start()
         yield node

@@ -26,10 +26,12 @@ from broker.log.cut_entry import (
 )
 from broker.log.filtered_log import ENTRY_COST_BYTES, FilteredLog
 from broker.log.stored_entry import StoredEntry
+from broker.meters import Meters
 from broker.settings import BrokerLimits
 from broker.state.cursor import Cursor, lowest_bits
 from broker.state.redelivery import RedeliveryCounts
 from broker.traffic import TrafficCounter
+from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
 
 NO_BOUND = 1 << 62
@@ -66,6 +68,7 @@ class DeskHost(Protocol):
     epoch: int
     counts: RedeliveryCounts
     expiry: Expiry
+    meters: Meters
 
     @property
     def policies(self) -> TopicPolicies: ...
@@ -81,7 +84,7 @@ class Desk:
     def __init__(
         self, host: DeskHost, reader: FilteredLog, flights: Flights, waiting: Waiting,
         bodies: Bodies, limits: BrokerLimits, traffic: TrafficCounter, throttle: DispatchThrottle,
-        *, tracked: bool,
+        clock: Clock, *, tracked: bool,
     ) -> None:
         self.host = host
         self.reader = reader
@@ -92,6 +95,7 @@ class Desk:
         self.tracked = tracked
         self.traffic = traffic
         self.throttle = throttle
+        self._clock = clock
         self.mode: Mode
         self.choice: Choice
         self.again: deque[Piece] = deque()
@@ -310,6 +314,11 @@ class Desk:
         size_bytes = len(body)
         self.budget -= size_bytes + ENTRY_COST_BYTES
         self.traffic.count(messages, size_bytes)
+        meters = self.host.meters
+        meters.outgoing.count(messages, size_bytes)
+        if self.tracked and not redelivered:
+            age_ms = self._clock.wall_ms() - entry.append_time_ms
+            meters.end_to_end_seconds.observe(age_ms / 1000 if age_ms > 0 else 0.0)
         if self.throttle.queues and not self.throttle.spend(messages, size_bytes):
             self.budget = 0
         self._served[consumer.consumer_id] = consumer

@@ -74,7 +74,7 @@ class Dispatcher:
         self.throttle = DispatchThrottle(topic_rate, host.policies, clock, self._pump)
         self.desk = Desk(
             host, self.reader, self.flights, self.waiting, self._bodies, limits, self.traffic,
-            self.throttle, tracked=tracked,
+            self.throttle, clock, tracked=tracked,
         )
         self.paused = True
         self.beginnings = 0

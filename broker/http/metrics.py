@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from typing import Final
 
@@ -12,6 +12,8 @@ from prometheus_client.registry import Collector
 from broker.broker import Broker
 from broker.door import Served
 from broker.http.dispatch_metrics import dispatch_metrics
+from broker.http.pulsar_metrics import PULSAR_METRICS, pulsar_values
+from broker.http.topic_metrics import TOPIC_METRICS, TopicSnapshot
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from metadata.metric_table import MetricTable, Value
@@ -98,9 +100,11 @@ BROKER_METRICS: Final = MetricTable("magnetar_broker_", {
 
 
 class BrokerMetrics(Collector):
-    """Reads the counters when asked, so that counting costs nothing."""
+    """Reads the counters when asked, so that counting costs nothing. `others` are the collectors of
+    other parts of this process."""
 
-    def __init__(self, served: Callable[[], Served | None]) -> None:
+    def __init__(self, served: Callable[[], Served | None], others: Sequence[Collector]) -> None:
+        self._others = others
         self._served = served
 
     def collect(self) -> Iterator[Metric]:
@@ -126,7 +130,12 @@ class BrokerMetrics(Collector):
             "admin_failed_calls_total": sum(one.admin_failed_calls for one in doors),
             "serving": broker.serving,
         }
+        snapshot = TopicSnapshot(topics, broker.settings.metrics.subscriptions)
         yield from BROKER_METRICS.families(values)
+        yield from TOPIC_METRICS.families(snapshot.values)
+        yield from PULSAR_METRICS.families(pulsar_values(snapshot, broker.clock.monotonic_s()))
+        for other in self._others:
+            yield from other.collect()
 
 
 def _totals(broker: Broker) -> dict[str, Value]:

@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from aiohttp import web
+from prometheus_client.registry import Collector
 
 from broker.administration.limits import REQUEST_BYTES
 from broker.door import DoorCounters, Served
@@ -44,6 +45,8 @@ class BrokerHttp:
         self._broker_id = broker_id
         self._health = health
         self._served: Served | None = None
+        self.collectors: list[Collector] = []
+        """More metrics to show beside the broker's."""
         application = web.Application(client_max_size=REQUEST_BYTES)
         application.add_routes([
             web.get("/healthz", self._alive),
@@ -57,7 +60,8 @@ class BrokerHttp:
         self._rest = RestApi(lambda: self._served)
         self._rest.add_to(application)
         add_operator_pages(
-            application, lambda: f"broker {broker_id}", BrokerMetrics(lambda: self._served))
+            application, lambda: f"broker {broker_id}",
+            BrokerMetrics(lambda: self._served, self.collectors))
         self._runner = web.AppRunner(application, access_log=None)
 
     @property

@@ -33,11 +33,11 @@ class Verdict(Enum):
 
 class Intake:
     """Delayed batches of all producers of a topic. `on_stored` hears of each that is, how many
-    messages and bytes it has."""
+    messages and bytes it has, and when storing it began."""
 
     def __init__(
         self, schedule: Schedule, positions: SchedulePositions, clock: Clock,
-        on_stored: Callable[[int, int], None],
+        on_stored: Callable[[int, int, float], None],
     ) -> None:
         self._schedule = schedule
         self._positions = positions
@@ -85,10 +85,11 @@ class Intake:
         if refuses():
             return Verdict.REFUSED
         flying = source.push(header.first_sequence_id, header.last_sequence_id)
+        began_s = self._clock.monotonic_s()
 
         def stored(place: Position) -> None:
             self._stored(session, receipt, source, flying, place)
-            self._on_stored(header.count, len(batch))
+            self._on_stored(header.count, len(batch), began_s)
 
         self._schedule.append(batch, times_ms, stored)
         return Verdict.NEW

@@ -24,6 +24,7 @@ from broker.conversation import (
 )
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
+from broker.meters import Meters
 from broker.on_done import OnDone
 from broker.publishing.delayed_intake import Intake, Verdict
 from broker.publishing.producer_door import ProducerDoor
@@ -79,6 +80,7 @@ class PublishingHost(Protocol):
 
     policies: TopicPolicies
     publish_gate: PublishGate
+    meters: Meters
     closing: bool
     closed: bool
 
@@ -391,9 +393,10 @@ class Publishing:
         if self._host.publish_gate.refuses(partial(self._refuse, session, receipt)):
             return
         flying = source.push(header.first_sequence_id, header.last_sequence_id)
+        began_s = self._clock.monotonic_s()
 
         def stored(result: StoredEntry | MagnetarError) -> None:
-            self._batch_stored(session, receipt, flying, result)
+            self._batch_stored(session, receipt, flying, result, began_s)
 
         self._log.append(batch, header.count, stored)
         self._storage.appended()
@@ -419,7 +422,7 @@ class Publishing:
 
     def _batch_stored(
         self, session: ProducerSession, receipt: Receipt, flying: BatchInFlight,
-        result: StoredEntry | MagnetarError,
+        result: StoredEntry | MagnetarError, began_s: float,
     ) -> None:
         if isinstance(result, MagnetarError):
             self._host.fail(result)
@@ -432,15 +435,19 @@ class Publishing:
         for waiting in flying.waiting:
             waiting(result.position)
         self._state.entry_stored(len(result.body))
-        self._count_and_release(result.count, len(result.body))
+        self._count_and_release(result.count, len(result.body), began_s)
         self._host.something_stored()
 
-    def _count_and_release(self, messages: int, size_bytes: int) -> None:
+    def _count_and_release(self, messages: int, size_bytes: int, began_s: float) -> None:
         """So much came from a producer and is stored, in the log or in the schedule."""
         self._counters.published_batches += 1
         self._counters.published_messages += messages
         self._counters.published_bytes += size_bytes
         self.traffic.count(messages, size_bytes)
+        meters = self._host.meters
+        meters.incoming.count(messages, size_bytes)
+        meters.batch_bytes.observe(size_bytes)
+        meters.publish_seconds.observe(self._clock.monotonic_s() - began_s)
         self.release_if_room()
 
     async def drained(self) -> None:

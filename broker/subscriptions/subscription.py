@@ -32,6 +32,7 @@ from broker.dispatch.subscription_stats import Block, SubscriptionStats
 from broker.dispatch.waiting import Wait
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
+from broker.meters import Meters
 from broker.on_done import OnDone, done
 from broker.rates.rate_queue import RateQueue
 from broker.settings import BrokerLimits
@@ -69,6 +70,7 @@ class SubscriptionHost(Protocol):
 
     policies: TopicPolicies
     dispatch_rate: RateQueue
+    meters: Meters
 
     @property
     def name(self) -> str: ...
@@ -116,6 +118,7 @@ class Subscription:
         self._log = log
         self._limits = limits
         self.name = name
+        self.meters = host.meters
         self.kind = kind
         self.durable = durable
         self.created_ms = created_ms

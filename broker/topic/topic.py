@@ -27,6 +27,7 @@ from broker.forwarding.dead_letters import TopicDeadLetters
 from broker.forwarding.lane import LaneOffice
 from broker.forwarding.lanes import TopicLanes
 from broker.log.topic_log import TopicLog
+from broker.meters import Meters
 from broker.on_done import done
 from broker.publishing.publish_gate import PublishGate
 from broker.publishing.publishing import Publishing, TopicCounters
@@ -79,10 +80,11 @@ class Topic:
         self, name: str, log: TopicLog, policies: TopicPolicies, limits: BrokerLimits,
         clock: Clock, gate: DispatchGate, counters: TopicCounters,
         on_closed: Callable[[Topic], None], office: LaneOffice, memory: ScheduleMemory,
-        level: Callable[[], int],
+        level: Callable[[], int], meters: Meters,
     ) -> None:
         self._name = name
         self.log = log
+        self.meters = meters
         self.policies = policies
         self._limits = limits
         self._clock = clock

@@ -71,3 +71,27 @@ groups:
         annotations:
           summary: "Failed messages on {{ $labels.instance }} cannot reach their dead-letter topic"
           page: docs/operating/troubleshooting.md#dead-letters-do-not-arrive
+
+      - alert: MagnetarPublishingSlow
+        expr: histogram_quantile(0.99, sum by (instance, le) (rate(magnetar_topic_publish_seconds_bucket[5m]))) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Broker {{ $labels.instance }} needs more than a second to store some messages"
+          page: docs/operating/troubleshooting.md#publishing-is-slow
+
+      - alert: MagnetarDiskSlow
+        expr: histogram_quantile(0.99, rate(magnetar_bookie_fsync_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of bookie {{ $labels.instance }} needs more than 500 ms for some writes"
+          page: docs/operating/troubleshooting.md#publishing-is-slow
+
+      - alert: MagnetarRateLimitReached
+        expr: sum by (namespace) (magnetar_topic_throttled_producers + magnetar_topic_throttled_subscriptions) > 0
+        for: 30m
+        labels: { severity: info }
+        annotations:
+          summary: "A rate limit slows down clients of {{ $labels.namespace }}"
+          page: docs/policies.md#rates

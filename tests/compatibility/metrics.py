@@ -29,7 +29,8 @@ async def metrics(folder: Path) -> dict[str, list[str]]:
             url, Security(), ["ensemble_size=1", "write_quorum=1", "ack_quorum=1"])
         await enter(parts.serve_bookie(parts.Bookie(
             url, 6.0, folder / "bookie", addresses[2], addresses[3])))
-        await enter(parts.serve_broker(parts.Broker(url, 6.0, addresses[4], addresses[5])))
+        await enter(parts.serve_broker(parts.Broker(
+            url, 6.0, addresses[4], addresses[5], settings={"metrics.topics": 1})))
         client = await enter(Client(f"magnetar://{addresses[4]}"))
         consumer = await client.subscribe("t", "s", initial_position=InitialPosition.Earliest)
         await (await client.create_producer("t")).send(b"one")

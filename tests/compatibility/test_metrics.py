@@ -1,4 +1,4 @@
-"""The pages and the alert rules name the metrics that a running cluster has."""
+"""The pages, the alert rules and the dashboards name the metrics that a running cluster has."""
 
 from __future__ import annotations
 
@@ -7,26 +7,41 @@ from pathlib import Path
 
 import yaml
 
+from tests.deploy.dashboards import dashboard_queries
+
 REPOSITORY = Path(__file__).resolve().parents[2]
 RULES = yaml.safe_load((REPOSITORY / "deploy/prometheus/alerts.yml").read_text())["groups"]
-METRIC = re.compile(r"magnetar_\w+")
+METRIC = re.compile(r"(?:magnetar|process)_\w+")
+LABEL = re.compile(r"(\w+)[=!]~?\"|by \(([^)]+)\)")
 
 
 def test_the_page_lists_exactly_the_metrics_that_exist(
     cluster_metrics: dict[str, list[str]]
 ) -> None:
     page = (REPOSITORY / "docs/operating/metrics.md").read_text()
-    listed = re.findall(r"^\| `(\w+)(?:\{(\w+)\})?` \| \S", page, re.MULTILINE)
+    listed = re.findall(r"^\| `(\w+)(?:\{([\w,]+)\})?` \| (\w+)", page, re.MULTILINE)
+    expected = {}
+    for name, shown, first_word in listed:
+        labels = re.findall(r"\w+", shown) + ([] if name.startswith("magnetar_") else ["cluster"])
+        endings = {"_bucket": ["le"], "_count": [], "_sum": []}
+        for ending, more in endings.items() if first_word == "Histogram" else [("", [])]:
+            expected[name + ending] = sorted(labels + more)
 
-    assert {name: [label] if label else [] for name, label in listed} == cluster_metrics
+    assert expected == {
+        name: labels for name, labels in cluster_metrics.items() if not name.startswith("process_")}
 
 
-def test_alerts_are_about_metrics_that_exist(cluster_metrics: dict[str, list[str]]) -> None:
-    named = {name for group in RULES for rule in group["rules"] for name in METRIC.findall(
-        rule["expr"])}
+def test_alerts_and_dashboards_use_metrics_and_labels_that_exist(
+    cluster_metrics: dict[str, list[str]]
+) -> None:
+    alerts = [rule["expr"] for group in RULES for rule in group["rules"]]
 
-    assert named
-    assert named <= cluster_metrics.keys()
+    for query in (*alerts, *dashboard_queries()):
+        names = METRIC.findall(query)
+        labels = {*re.findall(r"\w+", " ".join(map("".join, LABEL.findall(query))))}
+        assert names or "up{" in query, query
+        for name in names:
+            assert labels <= {*cluster_metrics[name], "instance", "job"}, query
 
 
 def test_alerts_lead_to_a_section_that_exists() -> None:

@@ -1,0 +1,64 @@
+"""What topics count for the metrics, and under which labels.
+
+A topic gets its `Meters` when it is loaded, so the path of a message looks up no label. Topics
+beyond the bounds share one, with an empty label: every topic is counted exactly once, and sums over
+the series are right whatever the bounds are.
+"""
+
+from __future__ import annotations
+
+from broker.settings import MetricLimits
+from broker.traffic import TrafficCounter
+from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
+from metadata.histogram import BYTES, SECONDS, Histogram
+
+
+class Meters:
+    """The counters of one series."""
+
+    __slots__ = (
+        "batch_bytes", "end_to_end_seconds", "incoming", "namespace", "outgoing", "publish_seconds",
+        "topic", "users",
+    )
+
+    def __init__(self, namespace: str, topic: str, now_s: float) -> None:
+        self.namespace = namespace
+        self.topic = topic
+        self.users = 0
+        self.incoming = TrafficCounter(now_s)
+        self.outgoing = TrafficCounter(now_s)
+        self.publish_seconds = Histogram(SECONDS, now_s)
+        self.end_to_end_seconds = Histogram(SECONDS, now_s)
+        self.batch_bytes = Histogram(BYTES, now_s)
+
+
+class MeterRegistry:
+    """A series lives as long as one of its topics is loaded."""
+
+    def __init__(self, limits: MetricLimits, clock: Clock) -> None:
+        self._limits = limits
+        self._clock = clock
+        self._topics = 0
+        self._of_namespaces: dict[str, Meters] = {}
+
+    def acquire(self, name: TopicName) -> Meters:
+        namespace, now_s = f"{name.tenant}/{name.namespace}", self._clock.monotonic_s()
+        if self._topics < self._limits.topics:
+            self._topics += 1
+            return Meters(namespace, name.full, now_s)
+        shared = self._of_namespaces
+        if namespace not in shared and len(shared) - ("" in shared) >= self._limits.namespaces:
+            namespace = ""
+        if namespace not in shared:
+            shared[namespace] = Meters(namespace, "", now_s)
+        shared[namespace].users += 1
+        return shared[namespace]
+
+    def release(self, meters: Meters) -> None:
+        if meters.topic:
+            self._topics -= 1
+            return
+        meters.users -= 1
+        if not meters.users:
+            del self._of_namespaces[meters.namespace]

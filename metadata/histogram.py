@@ -1,0 +1,63 @@
+"""A histogram cheap enough for the path of a message: one bisection and two additions.
+
+That of `prometheus_client` takes two locks for each observation and searches its buckets in Python.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Sequence
+from typing import Final
+
+# Both include the bounds of Pulsar's buckets, so that those can be derived exactly.
+SECONDS: Final = (
+    0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 5.0, 30.0, 300.0)
+BYTES: Final = (128, 512, 1 << 10, 2 << 10, 4 << 10, 16 << 10, 100 << 10, 1 << 20)
+
+QUANTILES: Final = (0.5, 0.75, 0.95, 0.99, 0.999, 0.9999, 1.0)
+MINUTE_S: Final = 60.0
+SNAPSHOT_PAUSE_S: Final = 5.0
+
+
+class Histogram:
+    """`counts` is not cumulative; its last bucket holds what is above all bounds."""
+
+    __slots__ = ("_snapshots", "bounds", "counts", "sum")
+
+    def __init__(self, bounds: Sequence[float], now_s: float) -> None:
+        self.bounds = bounds
+        self.counts = [0] * (len(bounds) + 1)
+        self.sum = 0.0
+        self._snapshots = deque([(now_s, self.counts[:])])
+
+    def observe(self, value: float) -> None:
+        self.counts[bisect_left(self.bounds, value)] += 1
+        self.sum += value
+
+    def last_minute(self, now_s: float) -> list[float]:
+        """The counts of the last minute, from the difference to an earlier call."""
+        snapshots = self._snapshots
+        if now_s - snapshots[-1][0] >= SNAPSHOT_PAUSE_S:
+            snapshots.append((now_s, self.counts[:]))
+        while len(snapshots) > 1 and snapshots[1][0] <= now_s - MINUTE_S:
+            snapshots.popleft()
+        then_s, before = snapshots[0]
+        share = MINUTE_S / max(now_s - then_s, MINUTE_S)
+        return [(now - then) * share for now, then in zip(self.counts, before, strict=True)]
+
+
+def quantiles_ms(counts: Sequence[float]) -> dict[str, float]:
+    """The quantiles that Pulsar and BookKeeper publish, interpolated from counts over `SECONDS`;
+    NaN without observations."""
+    return {str(one): _quantile_s(counts, one * sum(counts)) * 1000 for one in QUANTILES}
+
+
+def _quantile_s(counts: Sequence[float], rank: float) -> float:
+    found = math.nan
+    for low, high, count in zip((0, *SECONDS), (*SECONDS, SECONDS[-1]), counts, strict=False):
+        if count and rank > 0:
+            found = low + (high - low) * min(rank / count, 1)
+            rank -= count
+    return found

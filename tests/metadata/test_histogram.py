@@ -1,0 +1,41 @@
+"""Buckets, the window of the last minute, and quantiles."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+
+from metadata.histogram import SECONDS, Histogram, quantiles_ms
+
+
+def test_a_bound_belongs_to_its_bucket() -> None:
+    histogram = Histogram((1, 10), now_s=0)
+
+    for value in (0, 1, 2, 10, 11):
+        histogram.observe(value)
+
+    assert (histogram.counts, histogram.sum) == ([2, 2, 1], 24)
+
+
+@pytest.mark.parametrize("scrape_interval_s", [1, 15, 120])
+def test_the_last_minute_does_not_depend_on_the_scrape_interval(scrape_interval_s: int) -> None:
+    histogram = Histogram((1,), now_s=0)
+
+    for now_s in range(1, 601):
+        histogram.observe(0 if now_s < 300 else 2)
+        if now_s % scrape_interval_s == 0:
+            found = histogram.last_minute(now_s)
+
+    assert found == [0, 60]
+
+
+def test_quantiles_are_interpolated_within_a_bucket() -> None:
+    histogram = Histogram(SECONDS, now_s=0)
+    assert math.isnan(quantiles_ms(histogram.counts)["0.5"])
+
+    for value_s in [0.0015] * 98 + [0.15] * 2:
+        histogram.observe(value_s)
+
+    found = quantiles_ms(histogram.counts)
+    assert (found["0.5"], found["0.99"], found["1.0"]) == pytest.approx((1.51, 150, 200), rel=0.01)

@@ -1,0 +1,68 @@
+"""The values that `/metrics` shows, by namespace and topic."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from pathlib import Path
+
+import aiohttp
+from prometheus_client.parser import text_string_to_metric_families
+
+from tests.server.observed import standalone
+
+
+async def scrape(http: aiohttp.ClientSession) -> dict[str, dict[str, float]]:
+    """By name, and by the narrowest label that is not empty."""
+    found: dict[str, dict[str, float]] = defaultdict(dict)
+    async with http.get("/metrics") as answer:
+        for family in text_string_to_metric_families(await answer.text()):
+            for name, labels, value, *_ in family.samples:
+                narrowest = filter(None, map(labels.get, ("subscription", "topic", "namespace")))
+                found[name][next(narrowest, "")] = value
+    return found
+
+
+async def test_a_namespace_sums_its_topics_also_after_one_is_unloaded(tmp_path: Path) -> None:
+    async with standalone(tmp_path) as (client, http, _):
+        consumer = await client.subscribe("a", "s")
+        for topic in "ab":
+            async with await client.create_producer(topic) as producer:
+                await producer.send_many([bytes(1000)] * 3)
+        await consumer.acknowledge(await consumer.receive(30_000))
+        await client.admin.topics.unload("b")
+
+        found = await scrape(http)
+
+    for name, value in {
+        "magnetar_topic_published_messages_total": 6, "magnetar_topic_publish_seconds_count": 2,
+        "magnetar_topic_delivered_messages_total": 3, "magnetar_topic_end_to_end_seconds_count": 1,
+        "magnetar_topic_backlog_messages": 2, "pulsar_msg_backlog": 2,
+        "pulsar_entry_size_le_4_kb": 2, "pulsar_entry_size_le_16_kb": 0,
+    }.items():
+        assert found[name] == {"public/default": value}, name
+    assert found["pulsar_rate_in"]["public/default"] > 0
+    assert not found["magnetar_subscription_backlog_messages"]
+    assert found["magnetar_bookie_add_seconds_count"][""] >= 2
+    assert found["magnetar_bookie_fsync_seconds_sum"][""] > 0
+
+
+async def test_series_are_bounded_and_still_add_up(tmp_path: Path) -> None:
+    bounds = {"metrics.topics": 1, "metrics.namespaces": 1, "metrics.subscriptions": 1}
+    async with standalone(tmp_path, bounds) as (client, http, _):
+        await client.admin.namespaces.create("public/other")
+        await (await client.subscribe("a", "behind")).close()
+        for topic in ("a", "b", "c", "public/other/d"):
+            async with await client.create_producer(topic) as producer:
+                await producer.send(b"m")
+        await client.admin.subscriptions.create("a", "current")
+
+        before = await scrape(http)
+        await client.admin.topics.unload("a")
+        await client.create_producer("next")
+        after = await scrape(http)
+
+    assert before["magnetar_topic_published_messages_total"] == {
+        "persistent://public/default/a": 1, "public/default": 2, "": 1}
+    assert before["pulsar_subscription_back_log"] == {"behind": 1}
+    assert after["magnetar_topic_loaded"] == {
+        "persistent://public/default/next": 1, "public/default": 2, "": 1}
