@@ -17,6 +17,7 @@ from bookie.limits import ServerLimits
 from bookie.storage import BookieStorage
 from ledger.handshake import NONCE_BYTES, HandshakeState, ServerHandshake, encode_error
 from ledger.wire import (
+    AddRequest,
     Kind,
     ReadLacReply,
     ReadLacRequest,
@@ -31,6 +32,7 @@ from ledger.wire import (
 )
 from magnetar.errors import InvalidFrame
 from magnetar.ids import BookieId
+from magnetar.request_id import of_entry
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, FrameLink, Listener, Network, OnClosed, OnFrame
 from metadata.cluster import ClusterKeys
@@ -120,6 +122,7 @@ class _ServerLink:
         self._server = server
         self._storage = server.storage
         self._now_s = server.clock.monotonic_s
+        self._logs_adds = _log.isEnabledFor(logging.DEBUG)
         self._link = link
         self._forget = forget
         self._handshake = server.new_handshake()
@@ -141,7 +144,8 @@ class _ServerLink:
             elif frame[:1] == _ADD_KIND:
                 add = decode_add(frame)
                 request_id = int.from_bytes(frame[1:9], "big")
-                self._storage.add(add, partial(self._answer_add, request_id, self._now_s()))
+                answer = partial(self._answer_add, request_id, self._now_s())
+                self._storage.add(add, _logged(add, answer) if self._logs_adds else answer)
             else:
                 self._dispatch(frame)
         except InvalidFrame as error:
@@ -254,3 +258,14 @@ class _ServerLink:
         self._link.send(encode_add_reply(first, status, count))
         if self._link.pending_bytes > self._server.limits.max_unsent_replies_bytes:
             self.refuse(Status.OVERLOADED, "the client does not read its replies")
+
+
+def _logged(add: AddRequest, answer: Callable[[Status], None]) -> Callable[[Status], None]:
+    """`answer`, with a log record that has the request id of the producer's batch."""
+    place, extra = f"{add.ledger_id}:{add.entry_id}", {"request_id": of_entry(add.body)}
+
+    def log_and_answer(status: Status) -> None:
+        _log.debug("adding entry %s: %s", place, status.name, extra=extra)
+        answer(status)
+
+    return log_and_answer

@@ -124,7 +124,7 @@ class Broker:
         self.ledgers = ledgers
         self.resolver = resolver
         self.clock = clock
-        self._random = random
+        self.random = random
         self.settings = settings
         self._address = address
         self._on_replaced = on_replaced
@@ -186,6 +186,11 @@ class Broker:
     def serving(self) -> bool:
         """Registered with a live session and not stopping."""
         return self._membership.registration is not None and not self._stopping
+
+    @property
+    def ready(self) -> bool:
+        """Serving, and connected to the metadata store."""
+        return self.serving and self._store.state is SessionState.CONNECTED
 
     @property
     def address(self) -> Address:

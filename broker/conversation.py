@@ -169,6 +169,8 @@ class Receipt:
     error: MagnetarError | None = None
     settled: bool = False
     scheduled: bool = False
+    request_id: str = ""
+    """Set if the result is to be logged."""
 
 
 class Pace(NamedTuple):

@@ -2,25 +2,52 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import sys
 import time
 from typing import Final, TextIO
 
-from magnetar.cli.options import LogLevel
+from magnetar import request_id
+from magnetar.cli.options import LogFormat, LogLevel
 
-FORMAT: Final = "%(asctime)s.%(msecs)03dZ %(levelname)s %(name)s: %(message)s"
 DATE_FORMAT: Final = "%Y-%m-%dT%H:%M:%S"
 TALKATIVE: Final = ("kazoo", "asyncio", "grpc")
 """Libraries that tell their every step at INFO; they are heard from WARNING on, unless all is."""
+_STANDARD_ATTRIBUTES: Final = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
 
-def configure_logging(level: LogLevel, stream: TextIO | None = None) -> None:
+def _fields(record: logging.LogRecord) -> dict[str, object]:
+    """The usual ones, and those given as `extra`."""
+    seconds = time.strftime(DATE_FORMAT, time.gmtime(record.created))
+    return {
+        "time": f"{seconds}.{int(record.msecs):03d}Z", "level": record.levelname,
+        "logger": record.name, "message": record.getMessage(), "request_id": request_id.current(),
+        **{name: one for name, one in vars(record).items() if name not in _STANDARD_ATTRIBUTES},
+    }
+
+
+class _Text(logging.Formatter):
+    def formatMessage(self, record: logging.LogRecord) -> str:
+        fields = _fields(record)
+        line = "{time} {level} {logger}: {message}".format_map(fields)
+        return f"{line} [request {fields['request_id']}]" if fields["request_id"] else line
+
+
+class _Json(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        fields = {name: value for name, value in _fields(record).items() if value != ""}
+        if record.exc_info:
+            fields["exception"] = self.formatException(record.exc_info)
+        return json.dumps(fields, default=str)
+
+
+def configure_logging(
+    level: LogLevel, stream: TextIO | None = None, log_format: LogFormat = LogFormat.TEXT
+) -> None:
     """Replaces what was configured before."""
     handler = logging.StreamHandler(sys.stderr if stream is None else stream)
-    formatter = logging.Formatter(FORMAT, DATE_FORMAT)
-    formatter.converter = time.gmtime
-    handler.setFormatter(formatter)
+    handler.setFormatter(_Json() if log_format is LogFormat.JSON else _Text())
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)
     for name in TALKATIVE:
         logging.getLogger(name).setLevel(

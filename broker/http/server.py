@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from aiohttp import web
+from aiohttp.typedefs import Handler
 from prometheus_client.registry import Collector
 
 from broker.administration.limits import REQUEST_BYTES
@@ -22,6 +23,7 @@ from broker.http.credentials import add_challenges, judge_pages
 from broker.http.metrics import BrokerMetrics
 from broker.http.rest.api import RestApi
 from broker.state.subscription_name import group_of
+from magnetar import request_id
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
 from magnetar.runtime.tls import Tls
@@ -47,7 +49,7 @@ class BrokerHttp:
         self._served: Served | None = None
         self.collectors: list[Collector] = []
         """More metrics to show beside the broker's."""
-        application = web.Application(client_max_size=REQUEST_BYTES)
+        application = web.Application(client_max_size=REQUEST_BYTES, middlewares=[self._identify])
         application.add_routes([
             web.get("/healthz", self._alive),
             web.get("/readyz", self._readiness),
@@ -77,6 +79,18 @@ class BrokerHttp:
 
     async def close(self, grace_s: float | None) -> None:
         await self._runner.cleanup()
+
+    @web.middleware
+    async def _identify(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Run the request under the id that it came with, or a new one, and answer with the id."""
+        if self._served is None:
+            return await handler(request)
+        chosen = request_id.given_or_new(
+            request.headers.get(request_id.HEADER, ""), self._served.broker.random)
+        with request_id.using(chosen):
+            response = await handler(request)
+        response.headers[request_id.HEADER] = chosen
+        return response
 
     async def _alive(self, _: web.Request) -> web.Response:
         """Whether the process runs."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
@@ -10,9 +11,12 @@ from typing import NamedTuple, Protocol
 from broker.conversation import OnEnded, OnReceipts, Pace, Receipt
 from broker.state.deduplication import Source
 from broker.state.producer_access import Admission
+from magnetar import request_id
 from magnetar.entry import EntryHeader
 from magnetar.errors import AlreadyClosed, MagnetarError
 from magnetar.runtime.network import Buffer
+
+_log = logging.getLogger(__name__)
 
 
 class PublishHost(Protocol):
@@ -114,8 +118,10 @@ class ProducerSession:
         if self.closed:
             raise AlreadyClosed("the producer's session ended")
 
-    def expect(self, receipt: Receipt) -> None:
+    def expect(self, receipt: Receipt, batch: Buffer) -> None:
         """The next receipt in order."""
+        if _log.isEnabledFor(logging.DEBUG):
+            receipt.request_id = request_id.of_batch(batch)
         self._outstanding.append(receipt)
 
     def settle(
@@ -127,6 +133,11 @@ class ProducerSession:
         receipt.entry_id = entry_id
         receipt.error = error
         receipt.settled = True
+        if receipt.request_id:
+            _log.debug(
+                "%s: %d messages of %r: %s", self.topic, receipt.count, self.producer_name,
+                error or f"stored in entry {ledger_id}:{entry_id}",
+                extra={"request_id": receipt.request_id})
         if not self._flush_scheduled and self._outstanding[0] is receipt:
             self._flush_scheduled = True
             asyncio.get_running_loop().call_soon(self.flush)

@@ -300,7 +300,7 @@ class Publishing:
             return
         header = parse_header(batch)
         receipt = Receipt(header.first_sequence_id, header.count)
-        session.expect(receipt)
+        session.expect(receipt, batch)
         if len(batch) > self._host.policies.max_message_size_bytes:
             self._refuse(session, receipt, MessageTooLarge(
                 f"the batch has {len(batch)} bytes; this topic accepts"

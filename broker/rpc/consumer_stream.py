@@ -19,6 +19,7 @@ from broker.rpc.stream_codec import (
     positions_of,
 )
 from broker.rpc.stream_writer import Context, StreamWriter
+from magnetar import request_id
 from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 
@@ -54,6 +55,7 @@ class ConsumerStream:
                 self._principal, open_consumer_of(opening), self._deliver, self._end,
                 lambda: self._writer.pending_bytes, self._event,
             )
+            request_id.end()
             opened = pb.ConsumerOpened(
                 consumer_id=session.consumer_id, topic=session.topic, consumer_name=session.name,
                 keep_alive_ms=keep_alive_ms,

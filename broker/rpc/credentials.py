@@ -8,6 +8,7 @@ from typing import Final
 from broker.access.control import AccessControl
 from broker.conversation import Principal
 from broker.rpc.stream_writer import Context
+from magnetar import request_id
 
 AUTHORIZATION: Final = "authorization"
 
@@ -28,5 +29,5 @@ async def principal_of(access: AccessControl, context: Context) -> Principal:
 
 def passed_on(access: AccessControl, principal: Principal) -> Metadata:
     """What goes with a call to another broker on behalf of `principal`."""
-    header = access.passed_on(principal)
-    return ((AUTHORIZATION, header),) if header else None
+    headers = {AUTHORIZATION: access.passed_on(principal), request_id.HEADER: request_id.current()}
+    return tuple((name, value) for name, value in headers.items() if value) or None

@@ -9,7 +9,9 @@ import grpc
 from broker.door import DoorCounters, Served
 from broker.rpc.administration.service import AdminService
 from broker.rpc.peer_channels import OpenChannel
+from broker.rpc.request_ids import WithRequestIds
 from broker.rpc.service import BrokerService
+from broker.rpc.standard_services import add_standard_services
 from broker.settings import BrokerSettings
 from magnetar.runtime.network import Address
 from magnetar.runtime.ports import cannot_listen
@@ -71,7 +73,11 @@ class GrpcDoor:
             self._tls)
         self._admin = AdminService(
             served.administration, served.broker, served.broker.settings.limits.administration)
-        self._server.add_generic_rpc_handlers((self._service.handlers(), self._admin.handlers()))
+        self._server.add_generic_rpc_handlers([
+            WithRequestIds(handlers, served.broker.random)
+            for handlers in (self._service.handlers(), self._admin.handlers())
+        ])
+        add_standard_services(self._server, served.broker)
         await self._server.start()
 
     async def close(self, grace_s: float | None) -> None:

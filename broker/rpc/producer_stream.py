@@ -15,6 +15,7 @@ from broker.rpc.stream_codec import (
     receipts_frame,
 )
 from broker.rpc.stream_writer import Context, StreamWriter
+from magnetar import request_id
 from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_batches
@@ -53,6 +54,7 @@ class ProducerStream:
             )
             session.on_held_up = self._held_up
             session.on_pace = lambda: self._tell_pace(session)
+            request_id.end()
             opened = pb.ProducerOpened(
                 producer_name=session.producer_name, producer_epoch=session.producer_epoch,
                 last_sequence_id=session.last_sequence_id,

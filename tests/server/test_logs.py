@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
+import json
 import logging
 import re
 import subprocess
@@ -12,10 +14,13 @@ from pathlib import Path
 
 import pytest
 
+from demo.cluster import ProcessCluster
 from demo.ports import free_port
 from demo.processes import start, stop
-from magnetar.cli.options import LogLevel
+from magnetar import Client, request_id
+from magnetar.cli.options import LogFormat, LogLevel
 from server.logs import configure_logging
+from tests.server.observed import standalone
 
 RUN_LIMIT_S = 60.0
 
@@ -97,3 +102,76 @@ def test_who_changed_what_is_in_the_servers_log(
 
     told = "INFO audit: CreateTopic: " in log.read_text()
     assert told is is_told
+
+
+def test_a_json_record_is_one_line_with_its_exception(stream: io.StringIO) -> None:
+    configure_logging(LogLevel.INFO, stream, LogFormat.JSON)
+
+    logging.getLogger("broker").error("two\n%s", "lines", exc_info=KeyError(1), extra={"n": 0})
+
+    [record] = map(json.loads, stream.getvalue().splitlines())
+    assert record.pop("time").endswith("Z")
+    assert record == {
+        "level": "ERROR", "logger": "broker", "message": "two\nlines", "exception": "KeyError: 1",
+        "n": 0}
+
+
+async def test_a_task_that_outlives_a_request_loses_its_id() -> None:
+    async def current() -> str:
+        return request_id.current()
+
+    with request_id.using("r1"):
+        assert await asyncio.create_task(current()) == "r1"
+        later = asyncio.create_task(current())
+
+    assert await later == ""
+
+
+def loggers_of(request: str, log: str) -> set[str]:
+    records = [json.loads(line) for line in log.splitlines() if line.startswith("{")]
+    return {one["logger"] for one in records if one.get("request_id") == request}
+
+
+async def test_requests_are_logged_under_one_id(stream: io.StringIO, tmp_path: Path) -> None:
+    configure_logging(LogLevel.DEBUG, stream, LogFormat.JSON)
+
+    async with standalone(tmp_path) as (client, http, _):
+        with request_id.using("by-sdk"):
+            await client.admin.topics.create("t")
+        await (await client.create_producer("t")).send(b"m")
+        answered = []
+        for given in ("by-curl", "not valid"):
+            async with http.put(
+                "/admin/v2/persistent/public/default/u", headers={"X-Request-Id": given}
+            ) as answer:
+                answered.append(answer.headers["X-Request-Id"])
+
+    log = stream.getvalue()
+    [batch] = re.findall(r"sending a batch as request ([\w-]+)", log)
+    assert loggers_of(batch, log) == {
+        "magnetar.sending.producer", "broker.publishing.producer_session", "bookie.server"}
+    assert loggers_of("by-sdk", log) >= {"magnetar.links.connection", "audit"}
+    assert re.fullmatch(r"by-curl [0-9a-f]{16}", " ".join(answered))
+    assert all("audit" in loggers_of(one, log) for one in answered)
+
+
+@pytest.mark.slow
+async def test_ids_reach_the_other_processes(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG, "magnetar.sending")
+    environment = {"MAGNETAR_LOG_FORMAT": "JSON", "MAGNETAR_LOG_LEVEL": "debug"}
+    with ProcessCluster(tmp_path, bookies=2, environment=environment) as cluster:
+        owner = await cluster.owner_of("t")
+        [other] = {*cluster.broker_names} - {owner}
+        async with Client(f"magnetar://127.0.0.1:{cluster.ports[other]}") as client:
+            await (await client.create_producer("t")).send(b"m")
+            with request_id.using("forwarded"):
+                await client.admin.topics.stats("t")
+
+    def processes(request: str) -> set[str]:
+        return {log.stem for log in tmp_path.glob("*.log") if loggers_of(request, log.read_text())}
+
+    [batch] = re.findall(r"sending a batch as request ([\w-]+)", caplog.text)
+    assert processes(batch) == {owner, *cluster.bookie_names}
+    assert processes("forwarded") == {owner, other}

@@ -42,6 +42,13 @@ TIMEOUT_S = 10.0
 """How long a command waits for a server; a person waits, so less than a program would."""
 
 
+class LogFormat(StrEnum):
+    """How a server writes its log."""
+
+    TEXT = "text"
+    JSON = "json"
+
+
 class LogLevel(StrEnum):
     """From which importance on records are written."""
 

@@ -17,7 +17,7 @@ from magnetar.cli.access_options import ACCESS_OPTIONS
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.option_groups import with_options
 from magnetar.cli.option_sources import ServerCommand, variables_of
-from magnetar.cli.options import LogLevel
+from magnetar.cli.options import LogFormat, LogLevel
 from magnetar.cli.rooms import open_rooms
 from magnetar.cli.settings_file import use_file
 from magnetar.cli.tls_options import (
@@ -73,6 +73,12 @@ Level = Annotated[
         "--log-level", envvar="MAGNETAR_LOG_LEVEL",
         help="Write log records of this level and above to stderr."),
 ]
+LogStyle = Annotated[
+    LogFormat,
+    typer.Option(
+        "--log-format", envvar="MAGNETAR_LOG_FORMAT", case_sensitive=False,
+        help="Write each log record as a line of text, or as a JSON object."),
+]
 ConfigFile = Annotated[
     Path | None,
     typer.Option(
@@ -102,13 +108,13 @@ AcceptLoss = Annotated[
 cluster_commands = typer.Typer(help="Prepare a cluster's metadata.", no_args_is_help=True)
 
 
-def _begin(log_level: LogLevel) -> None:
+def _begin(log_level: LogLevel, log_format: LogFormat) -> None:
     """Open the rooms, log from `log_level` on, and collect no garbage: what loading the rooms makes
     lives as long as the process. `server.process` collects again once it serves."""
     open_rooms()
     from server.logs import configure_logging
 
-    configure_logging(log_level)
+    configure_logging(log_level, log_format=log_format)
     gc.disable()
 
 
@@ -151,9 +157,10 @@ def standalone(
     config: ConfigFile = None,
     changes: Changes = None,
     log_level: Level = LogLevel.INFO,
+    log_format: LogStyle = LogFormat.TEXT,
 ) -> None:
     """Run a whole cluster in one process. Every message is durable on this disk."""
-    _begin(log_level)
+    _begin(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import advertised_address, listening_host
     from server.parts import Standalone, serve_standalone
@@ -172,9 +179,10 @@ def serve_metadata_command(
     http_port: Annotated[int, _http_port("METADATA")] = 0,
     config: ConfigFile = None, changes: Changes = None,
     log_level: Level = LogLevel.INFO,
+    log_format: LogStyle = LogFormat.TEXT,
 ) -> None:
     """Serve metadata to one machine's processes. It takes the place of ZooKeeper."""
-    _begin(log_level)
+    _begin(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import listening_host
     from server.parts import serve_metadata
@@ -202,9 +210,10 @@ def bookie(
     config: ConfigFile = None,
     changes: Changes = None,
     log_level: Level = LogLevel.INFO,
+    log_format: LogStyle = LogFormat.TEXT,
 ) -> None:
     """Run a storage node."""
-    _begin(log_level)
+    _begin(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import advertised_address, listening_host
     from server.parts import Bookie, serve_bookie
@@ -240,9 +249,10 @@ def broker(
     config: ConfigFile = None,
     changes: Changes = None,
     log_level: Level = LogLevel.INFO,
+    log_format: LogStyle = LogFormat.TEXT,
 ) -> None:
     """Run a broker. It keeps nothing on disk: start and stop as many as you need."""
-    _begin(log_level)
+    _begin(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import advertised_address, listening_host
     from server.parts import Broker, serve_broker

@@ -7,6 +7,7 @@ that no other module of the SDK needs to know them.
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import re
 from asyncio import _get_running_loop
@@ -16,7 +17,7 @@ from random import Random
 from threading import local
 from typing import Any
 
-from magnetar import __version__
+from magnetar import __version__, request_id
 from magnetar.authentication import Authentication
 from magnetar.concurrency.after_fork import grpc
 from magnetar.errors import (
@@ -48,6 +49,8 @@ CONSUME = SERVICE + "Consume"
 WATCH_TOPICS = SERVICE + "WatchTopics"
 _HELLO = pb.HelloRequest(
     protocol_version=PROTOCOL_VERSION, client_version=__version__).SerializeToString()
+
+_log = logging.getLogger(__name__)
 _HUNG_UP = re.compile("Socket closed|reset by peer|Broken pipe|End of TCP stream|_ALERT_")
 """A server that refuses a connection because of TLS cannot tell the client why."""
 _NO_TLS = "if the broker requires TLS, begin its URL with magnetar+tls://"
@@ -422,11 +425,14 @@ class Connections:
         attempt_s = self.settings.attempt_timeout_s
         return 0.9 * max(attempt_s / len(self._url.addresses), min(attempt_s, SEED_S))
 
-    async def _credentials(self) -> tuple[tuple[str, str], ...] | None:
+    async def _metadata(self, method: str) -> tuple[tuple[str, str], ...]:
         """What goes with a call that begins now."""
         authentication = self.settings.authentication
         header = "" if authentication is None else await authentication.header()
-        return (("authorization", header),) if header else None
+        request = request_id.given_or_new(request_id.current(), self.random)
+        _log.debug("calling %s as request %s", method, request, extra={"request_id": request})
+        named = (request_id.HEADER, request)
+        return (named, ("authorization", header)) if header else (named,)
 
     async def call_on(
         self, channel: grpc.aio.Channel, address: str, method: str, request: bytes,
@@ -437,7 +443,7 @@ class Connections:
             call: Any = channel.unary_unary(method)
             with self._channels.call(channel):
                 reply: bytes = await call(
-                    request, timeout=timeout_s, metadata=await self._credentials())
+                    request, timeout=timeout_s, metadata=await self._metadata(method))
             return reply
         except grpc.aio.AioRpcError as error:
             raise _translated(error, address) from error
@@ -453,7 +459,7 @@ class Connections:
         try:
             call: Any = channel.unary_stream(method)
             return Stream(
-                self._channels.stream(channel, call(frame, metadata=await self._credentials())),
+                self._channels.stream(channel, call(frame, metadata=await self._metadata(method))),
                 address, channel)
         except grpc.aio.UsageError as error:
             raise LinkLost(f"{address}: the channel was closed") from error
@@ -463,8 +469,8 @@ class Connections:
         try:
             call: Any = channel.stream_stream(method)
             stream = Stream(
-                self._channels.stream(channel, call(metadata=await self._credentials())), address,
-                channel)
+                self._channels.stream(channel, call(metadata=await self._metadata(method))),
+                address, channel)
         except grpc.aio.UsageError as error:
             raise LinkLost(f"{address}: the channel was closed") from error
         try:

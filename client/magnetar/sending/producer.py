@@ -9,6 +9,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any, NoReturn
 
+from magnetar import request_id
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.concurrency.closable import Closable, where_it_lives
 from magnetar.concurrency.waiters import Waiters
@@ -379,6 +380,8 @@ class Producer(KeptLink, Closable):
         while True:
             batches = core.next_batches()
             if batches:
+                if _log.isEnabledFor(logging.DEBUG):
+                    self._log_sent(batches)
                 await stream.write(encode_batches(batches))
                 continue
             if self._leaving:
@@ -389,6 +392,12 @@ class Producer(KeptLink, Closable):
                 await stream.write(b"")
                 continue
             await self._until_woken()
+
+    def _log_sent(self, batches: list[bytes]) -> None:
+        for request in map(request_id.of_batch, batches):
+            _log.debug(
+                "%s: sending a batch as request %s", self.topic, request,
+                extra={"request_id": request})
 
     async def _read(self, stream: Stream) -> NoReturn:
         while True:

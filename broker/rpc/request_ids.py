@@ -1,0 +1,38 @@
+"""Runs each gRPC call under the request id that its client sent, or a new one."""
+
+from __future__ import annotations
+
+import logging
+from random import Random
+from typing import Any, Final
+
+import grpc
+
+from broker.rpc.stream_writer import Context
+from magnetar import request_id
+
+_KINDS: Final = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
+
+_log = logging.getLogger(__name__)
+
+
+class WithRequestIds(grpc.GenericRpcHandler):
+    """Wraps handlers that are coroutine functions over raw frames."""
+
+    def __init__(self, handlers: grpc.GenericRpcHandler, random: Random) -> None:
+        self._handlers = handlers
+        self._random = random
+
+    def service(self, handler_call_details: grpc.HandlerCallDetails) -> Any:
+        handler = self._handlers.service(handler_call_details)
+        if handler is None:
+            return None
+        kind = next(one for one in _KINDS if getattr(handler, one))
+        given = dict(handler_call_details.invocation_metadata or ()).get(request_id.HEADER, "")
+
+        async def run(request: object, context: Context) -> object:
+            with request_id.using(request_id.given_or_new(str(given), self._random)):
+                _log.debug("%s from %s", handler_call_details.method, context.peer())
+                return await getattr(handler, kind)(request, context)
+
+        return getattr(grpc, f"{kind}_rpc_method_handler")(run)
