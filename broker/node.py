@@ -32,7 +32,7 @@ from broker.settings import BrokerSettings
 from ledger.bookie_client import FramedBookieClient
 from ledger.driver import LedgerStore
 from magnetar.authentication import Authentication
-from magnetar.errors import InvalidArgument, MagnetarError
+from magnetar.errors import MagnetarError
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network, announced
@@ -77,8 +77,6 @@ class BrokerNode:
         self._client: FramedBookieClient | None = None
         self._forwarder: SdkForwarder | None = None
         self._grpc = GrpcDoor(settings, self._open_channel, tls)
-        if settings.access.certificate_role and not (tls and tls.settings.client_ca):
-            raise InvalidArgument("--certificate-role needs --tls-client-ca to verify certificates")
         self._warning = exposure_warning(
             settings.access.mode, settings.listen, settings.admin_listen)
         self._doors = self._make_doors()

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable
 
 from magnetar.errors import InvalidArgument
-from magnetar.runtime.network import Address, bare_host
+from magnetar.runtime.network import Address, bare_host, is_loopback
 from server.interfaces import own_host
 
 _log = logging.getLogger(__name__)
@@ -49,17 +49,10 @@ def _is_every_interface(host: str) -> bool:
 
 def say_if_hidden(told: Address, metadata_url: str) -> None:
     """The default host is the loopback's, which is of no use to a cluster of several machines."""
-    if not _is_loopback(told.host):
+    if not is_loopback(told.host):
         return
     servers = metadata_url.partition("://")[2].partition("/")[0].split(",")
-    if not all(_is_loopback(Address.parse(server, default_port=0).host) for server in servers):
+    if not all(is_loopback(Address.parse(server, default_port=0).host) for server in servers):
         _log.warning(
             "others are told %s, which only this machine reaches; for a cluster of several machines"
             " listen on --host 0.0.0.0, or on one address", told)
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 from base64 import b64decode
+from ssl import SSLContext
 from typing import Any, Self
 from urllib.parse import unquote_plus
 
@@ -39,7 +40,8 @@ class SkippingClock(SystemClock):
 class IdentityProvider:
     """Signs with the newest of its `keys`."""
 
-    def __init__(self, method: str = "client_secret_post") -> None:
+    def __init__(self, method: str = "client_secret_post", tls: SSLContext | None = None) -> None:
+        self._tls = tls
         self._method = method
         self._server = RawTestServer(self._handle, host="127.0.0.1")
         self.keys: dict[str, ec.EllipticCurvePrivateKey] = {}
@@ -49,8 +51,8 @@ class IdentityProvider:
         self.add_key("first")
 
     async def __aenter__(self) -> Self:
-        await self._server.start_server()
-        self.url = f"http://127.0.0.1:{self._server.port}"
+        await self._server.start_server(ssl=self._tls)
+        self.url = f"{self._server.scheme}://127.0.0.1:{self._server.port}"
         return self
 
     async def __aexit__(self, *_: object) -> None:

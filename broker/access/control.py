@@ -133,7 +133,7 @@ class AccessControl:
         grants = await self._book.of_namespace(resource.tenant, resource.namespace)
         if any(one.role in roles and _allows(one, need, resource) for one in grants):
             return None
-        return NotPermitted(_missing(role, need, resource))
+        return NotPermitted(_missing(role, need, resource, grants))
 
 
 def _allows(grant: Grant, need: Need, resource: Resource) -> bool:
@@ -145,8 +145,14 @@ def _allows(grant: Grant, need: Need, resource: Resource) -> bool:
         need is Need.PRODUCE or resource.subscription.startswith(grant.subscription_prefix))
 
 
-def _missing(role: str, need: Need, resource: Resource) -> str:
-    action = "consume" if need is Need.USE else need.value
+def _missing(role: str, need: Need, resource: Resource, grants: Collection[Grant]) -> str:
+    """A grant replaces the role's earlier one at that place, so the command repeats that."""
+    held = next((one for one in grants if (one.role, one.topic) == (role, resource.topic)), None)
+    action = "ACTION" if need is Need.USE else need.value
+    if held is not None:
+        action = ",".join(sorted({*held.actions, action}))
+        if held.subscription_prefix and need is Need.PRODUCE:
+            action += f" --subscription-prefix {held.subscription_prefix}"
     where = f"--topic {resource}" if resource.topic else (
         f"--namespace {resource.tenant}/{resource.namespace}")
     subscription = f" with the subscription {resource.subscription!r}" * bool(resource.subscription)

@@ -6,6 +6,7 @@ import asyncio
 import base64
 import json
 import os
+import ssl
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from magnetar import AuthenticationBasic, AuthenticationOauth2, AuthenticationTo
 from magnetar.authentication import from_environment
 from magnetar.cli.app import app
 from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
+from tests.certificates import Authority
 from tests.identity_provider import CLIENT, IdentityProvider, SkippingClock
 
 SECRET = "eyJh.eyJz.c2ln"
@@ -130,3 +132,16 @@ def test_bad_oauth2_parameters_are_refused_at_once(parameters: str, says: str) -
     with pytest.raises(InvalidArgument, match=says) as refused:
         AuthenticationOauth2(parameters)
     assert CLIENT["client_secret"] not in str(refused.value)
+
+
+async def test_oauth2_verifies_the_provider(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files, context = Authority(tmp_path).issue("login"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.certificate, files.key)
+    async with IdentityProvider(tls=context) as provider:
+        made = AuthenticationOauth2(provider.parameters())
+        with pytest.raises(ConnectionFailed, match="CERTIFICATE_VERIFY_FAILED"):
+            await made.header()
+        monkeypatch.setenv("SSL_CERT_FILE", files.trust_certs)
+        assert await made.header() == f"Bearer {provider.issued[0]}"

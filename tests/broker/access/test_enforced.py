@@ -222,3 +222,30 @@ async def test_access_control_needs_a_key(made: Machine) -> None:
     with pytest.raises(InvalidArgument, match="--access-control log needs --token-key"):
         async with made.broker("b1", access=AccessSettings(AccessControlMode.LOG)):
             pass
+
+
+async def test_the_suggested_grant_takes_nothing_away(made: Machine) -> None:
+    async with made.broker("b1", access=access()) as node:
+        await prepare(node)
+        async with client(node, "boss") as boss, client(node, "bill") as bill:
+            await boss.admin.permissions.grant(
+                "bill", ["consume"], topic=ORDERS, subscription_prefix="b-")
+            with pytest.raises(Unauthorized, match="bill consume,produce --subscription-prefix b-"):
+                await bill.create_producer(ORDERS)
+
+
+async def test_a_grant_that_left_the_cache_is_still_watched(
+    made: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tenants.grants.MAX_KEPT", 1)
+    async with made.broker("b1", access=access()) as node:
+        await prepare(node)
+        async with client(node, "root") as root, client(node, "boss") as boss:
+            consumer = await boss.subscribe(ORDERS, "s")
+            while node.broker._admissions._new:
+                await asyncio.sleep(0.01)
+            with pytest.raises(Unauthorized):
+                await boss.admin.tenants.get("other")
+            await root.admin.permissions.revoke("boss", tenant="shop")
+            with pytest.raises(Unauthorized, match="lacks the grant"):
+                await consumer.receive(20_000)

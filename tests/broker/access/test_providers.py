@@ -181,9 +181,12 @@ async def test_a_certificate_that_nobody_verified_gives_no_role(
 ) -> None:
     authority = Authority(tmp_path)
     root, settings = authority.issue("root"), access(certificate_role="cn")
-    with pytest.raises(InvalidArgument, match="--certificate-role needs --tls-client-ca"):
-        async with made.broker("b1", access=settings, tls=root):
-            pass
+    async with (
+        made.broker("b1", access=settings, tls=root) as node, test_tls.client(node, root) as one,
+    ):
+        assert (await test_tls.get(node, TENANTS, root))[0] == 401
+        with pytest.raises(Unauthorized, match="asks who you are"):
+            await one.admin.tenants.list()
 
 
 async def test_the_plug_in_of_the_manual(
