@@ -16,11 +16,13 @@ FROM ${BASE} AS magnetar
 ENV PYTHONPATH=/opt/magnetar PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 COPY --from=installed /opt/magnetar /opt/magnetar
 COPY --from=installed --chown=1000:1000 /empty /data
+COPY --from=installed --chown=1000:1000 /empty /secrets
 USER 1000:1000
 ENTRYPOINT ["/usr/bin/python3", "-m", "magnetar"]
 
 FROM ${BASE} AS zookeeper
 COPY zoo.cfg /etc/magnetar-zookeeper/zoo.cfg
 COPY --from=installed --chown=1000:1000 /empty /data
+COPY --from=installed --chown=1000:1000 /empty /secrets
 USER 1000:1000
 ENTRYPOINT ["/usr/bin/java", "-Xmx256m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar", "org.apache.zookeeper.server.quorum.QuorumPeerMain", "/etc/magnetar-zookeeper/zoo.cfg"]

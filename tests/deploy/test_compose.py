@@ -70,7 +70,10 @@ def containers(images: None) -> Iterator[Containers]:
     cluster = Containers()
     try:
         cluster.compose("up", "--detach")
-        yield cluster
+        token = cluster.compose("exec", "-T", "broker", "cat", "/secrets/admin.token")
+        with pytest.MonkeyPatch.context() as patched:
+            patched.setenv("MAGNETAR_TOKEN", token)
+            yield cluster
     finally:
         cluster.compose("down", "--volumes", "--timeout", "5")
 

@@ -19,7 +19,7 @@ def test_all_are_stopped_before_zookeeper() -> None:
     untied = [name for name, service in SERVICES.items()
               if "zookeeper" not in service.get("depends_on", {})]
 
-    assert untied == ["zookeeper"]
+    assert untied == ["secrets", "zookeeper"]
 
 
 @pytest.mark.parametrize("name", SERVICES)
@@ -44,7 +44,8 @@ def test_data_is_in_named_volumes() -> None:
     mounted = [volume.partition(":")[0] for service in SERVICES.values()
                for volume in service.get("volumes", [])]
 
-    assert sorted(mounted) == sorted(FILE["volumes"])
+    assert set(mounted) == set(FILE["volumes"])
+    assert [name for name in FILE["volumes"] if mounted.count(name) > 1] == ["secrets"]
     assert "\nVOLUME" not in (DEPLOY / "Dockerfile").read_text()
 
 
