@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import re
+import shutil
+import subprocess
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import aiohttp
 import pytest
 
-from demo.cluster import ProcessCluster
+from demo.cluster import READY, ProcessCluster, magnetar
 from demo.ports import LOOPBACK, free_port
+from demo.processes import start, stop
 from magnetar.enums import TlsMode
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.tls import TlsSettings, client_context
@@ -186,6 +190,39 @@ async def test_the_http_ports_of_bookies_and_metadata_are_guarded(
         assert (await ask(port, "/v1/bookie", tls, "app"))[0] == 403
         log = cluster.children["bookie-1"].log.read_text()
         assert re.search(r"POST /v1/bookie/accept-loss by .*root.*: done", log)
+
+
+@pytest.mark.parametrize("guarded", [False, True])
+def test_processes_warn_when_they_listen_beyond_loopback_unguarded(
+    tmp_path: Path, secrets: Secrets, guarded: bool
+) -> None:
+    if not all(map(shutil.which, ("unshare", "nsenter", "ip", "curl"))) or subprocess.run(
+        ["unshare", "--net", "true"], capture_output=True
+    ).returncode:
+        pytest.skip("needs a network namespace, so that no other machine reaches the ports")
+    metadata = f"--metadata=served://{LOOPBACK}:2180"
+    common = ["--host=0.0.0.0", *secrets.accept_both, *(secrets.enforce if guarded else [])]
+    with ExitStack() as stack:
+        namespace = start("namespace", [
+            "unshare", "--net", "sh", "-ec", "ip link set lo up; echo entered; exec sleep 600",
+        ], tmp_path / "namespace.log")
+        stack.callback(namespace.kill)
+        namespace.wait_until_ready("entered")
+        inside = ["nsenter", f"--target={namespace.pid}", "--net"]
+        for name, port, own in (
+            ("metadata", 8001, []), ("bookie", 8002, [metadata, f"--advertised={LOOPBACK}"]),
+        ):
+            command = magnetar(name, f"--data={tmp_path / name}", f"--http-port={port}", *own)
+            child = start(name, [*inside, *command, *common], tmp_path / f"{name}.log")
+            stack.callback(stop, [child])
+            child.wait_until_ready(READY)
+            initialize = magnetar("cluster", "init", metadata, secrets.login, *secrets.certificate)
+            subprocess.run([*inside, *initialize], check=True)
+            readiness = subprocess.check_output(
+                [*inside, "curl", "-fsS", "--noproxy", "*", f"{LOOPBACK}:{port}/readyz"], text=True)
+
+            for text in (readiness, child.log.read_text()):
+                assert ("NO AUTHENTICATION" in text) != guarded
 
 
 def test_standalone_needs_only_a_certificate(tmp_path: Path, secrets: Secrets) -> None:
