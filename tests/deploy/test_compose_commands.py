@@ -17,7 +17,7 @@ from demo.cluster import READY, magnetar
 from demo.ports import LOOPBACK, free_port
 from demo.processes import Child, start, stop
 from tests.deploy.test_compose_file import SERVICES
-from tests.server.test_access import run
+from tests.server.commands import run
 from tests.zookeeper_server import running_zookeeper
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -90,7 +90,7 @@ def test_up_closes_an_open_cluster_and_keeps_its_token(tmp_path: Path) -> None:
 
     with project.up() as url:
         token.write_text((project.secrets / "admin.token").read_text())
-        assert run("produce", "greetings", "-m", "hello", url, token=token)[0] == 0
+        assert run(f"--token-file={token}", "produce", "greetings", "-m", "hello", url)[0] == 0
         assert "Unauthorized" in run("produce", "greetings", "-m", "hello", url)[2]
         metadata = f"--metadata=zk://{project.zookeeper}/magnetar"
         assert "Unauthorized" in run("cluster", "init", metadata)[2]
@@ -98,4 +98,4 @@ def test_up_closes_an_open_cluster_and_keeps_its_token(tmp_path: Path) -> None:
             assert status_of(project.ports[name][1], "/readyz") == 200
             assert status_of(project.ports[name][1], "/metrics") == 401
     with project.up() as url:
-        assert run("produce", "greetings", "-m", "again", url, token=token)[0] == 0
+        assert run(f"--token-file={token}", "produce", "greetings", "-m", "again", url)[0] == 0

@@ -26,7 +26,7 @@ from magnetar.tokens import Key
 from metadata.credentials import Login
 from tests.certificates import Authority, options
 from tests.chaos.traffic import Traffic, read_log
-from tests.server.test_access import run
+from tests.server.commands import run
 from tests.server.test_standalone import Standalone
 from tests.zookeeper_server import running_zookeeper
 

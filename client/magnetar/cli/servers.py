@@ -301,7 +301,7 @@ def rotate_key(
             parser=in_unit("timeout_s", 0.5, whole=False), metavar="SPAN",
             help="How long to wait for each process to confirm.")] = 30.0,
 ) -> None:
-    """Replace the key that brokers and bookies share, without a restart."""
+    """Replace the cluster key without a restart."""
     open_rooms()
     import asyncio
 
