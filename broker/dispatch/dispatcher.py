@@ -15,13 +15,13 @@ from broker.conversation import HeldUp
 from broker.dispatch.bodies import Bodies
 from broker.dispatch.choice import choice_of
 from broker.dispatch.consumer_session import ConsumerSession
-from broker.dispatch.desk import Desk, DeskHost
 from broker.dispatch.flights import Flight, Flights, Key, Part
 from broker.dispatch.key_order import KeyOrder
 from broker.dispatch.mode import Mode
 from broker.dispatch.ordered_turn import OrderedTurn
 from broker.dispatch.plain_turn import PlainTurn
 from broker.dispatch.returns import Order, Returns, ReturnsHost
+from broker.dispatch.sender import Sender, SenderHost
 from broker.dispatch.throttle import DispatchThrottle
 from broker.dispatch.waiting import Waiting
 from broker.log.filtered_log import FilteredLog, FilterHost
@@ -37,7 +37,7 @@ from magnetar.runtime.clock import Clock
 TURN_BYTES = 1 << 20
 
 
-class DispatchHost(DeskHost, ReturnsHost, FilterHost, Protocol):
+class DispatchHost(SenderHost, ReturnsHost, FilterHost, Protocol):
     """What a dispatcher and its parts need of their subscription."""
 
     def may_dispatch(self) -> bool: ...
@@ -72,7 +72,7 @@ class Dispatcher:
         self.returns = Returns(
             host, self.flights, self.waiting, self._bodies, clock, self.schedule)
         self.throttle = DispatchThrottle(topic_rate, host.policies, clock, self._pump)
-        self.desk = Desk(
+        self.sender = Sender(
             host, self.reader, self.flights, self.waiting, self._bodies, limits, self.traffic,
             self.throttle, clock, tracked=tracked,
         )
@@ -85,16 +85,16 @@ class Dispatcher:
         self._configure(mode)
 
     def _configure(self, mode: Mode) -> None:
-        self.mode = self.desk.mode = mode
-        self.desk.choice = choice_of(
+        self.mode = self.sender.mode = mode
+        self.sender.choice = choice_of(
             mode, self._limits.failover_drain_s, self.returns.take_back_late, self.schedule)
         self.order: Order | None = None
         if mode.ordered:
             self.order = KeyOrder(sticky=mode.sticky, hold=mode.hold)
         self.returns.order = self.order
-        self._plain = PlainTurn(self.desk, self.returns)
+        self._plain = PlainTurn(self.sender, self.returns)
         self._ordered = None if self.order is None else OrderedTurn(
-            self.desk, self.returns, self.order, self._wake_in)
+            self.sender, self.returns, self.order, self._wake_in)
 
     def change_mode(self, mode: Mode) -> None:
         """Nobody is attached, and `restart` comes next."""
@@ -106,7 +106,7 @@ class Dispatcher:
     @property
     def lost_track(self) -> bool:
         """Some of what is out is not known here: it comes again when the consumer leaves."""
-        return self.desk.lost_track
+        return self.sender.lost_track
 
     @property
     def waiting_entries(self) -> int:
@@ -121,7 +121,7 @@ class Dispatcher:
     @property
     def switching(self) -> bool:
         """Nobody is served until the former active consumer has settled what it has."""
-        return self.desk.choice.switching
+        return self.sender.choice.switching
 
     @property
     def throttled_by(self) -> Limit | None:
@@ -131,13 +131,13 @@ class Dispatcher:
 
     def is_active(self, consumer: ConsumerSession) -> bool:
         """Whether it takes part, or only stands by."""
-        return self.desk.choice.is_active(consumer)
+        return self.sender.choice.is_active(consumer)
 
     @property
     def delivered_everything(self) -> bool:
         """Nothing stored is still to be delivered, not even again."""
         return (
-            not self.waiting and not self.desk.again and not self.desk.spare
+            not self.waiting and not self.sender.again and not self.sender.spare
             and self.reader.at_end and (self._ordered is None or self._ordered.at_rest)
         )
 
@@ -146,7 +146,7 @@ class Dispatcher:
     def join(self, consumer: ConsumerSession) -> None:
         """A consumer more."""
         self.consumers.append(consumer)
-        self.desk.choice.join(consumer)
+        self.sender.choice.join(consumer)
         if self.order is not None:
             self.order.join(consumer)
         self.paused = False
@@ -163,7 +163,7 @@ class Dispatcher:
         if self.order is not None:
             self.order.leave(consumer)
         if not self.mode.waits_for_absent:
-            self.desk.leave(consumer)
+            self.sender.leave(consumer)
         self.paused = self.paused or not self.consumers
         self.schedule()
 
@@ -172,7 +172,7 @@ class Dispatcher:
     ) -> None:
         """It did not reconnect after `step_out`."""
         take_back(consumer)
-        self.desk.leave(consumer)
+        self.sender.leave(consumer)
         self.schedule()
 
     def come_back(
@@ -183,23 +183,23 @@ class Dispatcher:
         if self.order is not None:
             self.order.join(successor)
         self.returns.hand_over(consumer, successor, in_hand)
-        self.desk.leave(consumer, successor)
+        self.sender.leave(consumer, successor)
         self.paused = False
         self.schedule()
 
     def offer(self, consumer: ConsumerSession) -> None:
         """It may be able to take more than before."""
-        self.desk.choice.offer(consumer)
+        self.sender.choice.offer(consumer)
         self.schedule()
 
     def offer_all(self) -> None:
         """What they may take has changed."""
         for consumer in self.consumers:
-            self.desk.choice.offer(consumer)
+            self.sender.choice.offer(consumer)
         self.schedule()
 
     def _freed(self, consumer: ConsumerSession) -> None:
-        self.desk.choice.offer(consumer)
+        self.sender.choice.offer(consumer)
 
     # --- work
 
@@ -215,7 +215,7 @@ class Dispatcher:
         self.beginnings += 1
         self.reader.seek(after)
         for consumer in self.consumers:
-            self.desk.choice.offer(consumer)
+            self.sender.choice.offer(consumer)
 
     def close(self) -> None:
         """For good."""
@@ -224,14 +224,14 @@ class Dispatcher:
         self.reader.close()
         self.returns.close()
         self._clear()
-        self.desk.choice.close()
+        self.sender.choice.close()
 
     def _clear(self) -> None:
         self.returns.clear()
         self._bodies.close()
-        self.desk.again.clear()
-        self.desk.spare.clear()
-        self.desk.lost_track = False
+        self.sender.again.clear()
+        self.sender.spare.clear()
+        self.sender.lost_track = False
         if self._ordered is not None:
             self._ordered.clear()
         if self._timer is not None:
@@ -248,13 +248,13 @@ class Dispatcher:
         self.reader.begin_turn()
         self._host.expiry.begin_turn()
         self.returns.look_at_clock()
-        self.desk.begin_turn(TURN_BYTES)
+        self.sender.begin_turn(TURN_BYTES)
         if self._ordered is None:
             self._plain.run()
         else:
             self._ordered.run(self._clock.monotonic_s())
-        self.desk.end_turn()
-        if self.desk.budget <= 0:
+        self.sender.end_turn()
+        if self.sender.budget <= 0:
             self.schedule()
         else:
             self._host.turn_ended()

@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from broker.dispatch.consumer_session import ConsumerSession
-from broker.dispatch.desk import Desk, Piece
 from broker.dispatch.returns import Order, Returns, keyed_of
+from broker.dispatch.sender import Piece, Sender
 from broker.dispatch.waiting import Wait, WaitingEntry
 from broker.log.stored_entry import StoredEntry
 from broker.state.cursor import full_mask, lowest_bits
@@ -34,9 +34,9 @@ class OrderedTurn:
     """
 
     def __init__(
-        self, desk: Desk, returns: Returns, order: Order, later: Callable[[float], None]
+        self, sender: Sender, returns: Returns, order: Order, later: Callable[[float], None]
     ) -> None:
-        self._desk = desk
+        self._sender = sender
         self._returns = returns
         self._order = order
         self._later = later
@@ -56,16 +56,16 @@ class OrderedTurn:
 
     def run(self, now_s: float) -> None:
         """Until the budget is spent, nobody takes more, or there is nothing more."""
-        desk = self._desk
-        if desk.spare:
+        sender = self._sender
+        if sender.spare:
             self._sort_spare()
         self._serve_waiting()
-        while desk.budget > 0:
-            pieces = desk.source()
+        while sender.budget > 0:
+            pieces = sender.source()
             if pieces is not None:
-                if not desk.serve(pieces):
+                if not sender.serve(pieces):
                     break
-            elif desk.reading or not self._read():
+            elif sender.reading or not self._read():
                 break
             elif self._look_again:
                 self._look_again = False
@@ -76,116 +76,116 @@ class OrderedTurn:
     # --- what waits
 
     def _serve_waiting(self) -> None:
-        desk, order = self._desk, self._order
+        sender, order = self._sender, self._order
         for owner in order.owners_waited_for():
             if owner is not None:
                 self._serve_owner(owner)
                 continue
-            while desk.budget > 0 and order.first(None) is not None:
-                consumer = desk.choice.first(desk.able)
+            while sender.budget > 0 and order.first(None) is not None:
+                consumer = sender.choice.first(sender.able)
                 if consumer is None or not self._serve_entry(None, consumer):
                     return
-                desk.choice.served(consumer)
+                sender.choice.served(consumer)
 
     def _serve_owner(self, owner: ConsumerSession) -> None:
         """Hand a consumer what waits for it, as far as it takes it."""
-        while self._desk.budget > 0 and self._serve_entry(owner, owner):
+        while self._sender.budget > 0 and self._serve_entry(owner, owner):
             pass
 
     def _serve_entry(self, owner: ConsumerSession | None, consumer: ConsumerSession) -> bool:
         """Hand out a run of messages of one entry that have one history; False when nothing goes
         now."""
-        desk, order = self._desk, self._order
+        sender, order = self._sender, self._order
         state = order.first(owner)
-        room = desk.room(consumer) if state is not None else 0
+        room = sender.room(consumer) if state is not None else 0
         if state is None or room <= 0:
             return False
         entry = state.waiting[0][2]
-        body = desk.bodies.get(entry.key)
+        body = sender.bodies.get(entry.key)
         if body is None:
             return False
-        room = desk.throttle.affordable(body, room)
+        room = sender.throttle.affordable(body, room)
         run, withdrawn, history = 0, False, (-1, "", False)
         while state is not None and run.bit_count() < room:
             ordinal, fresh, holder = state.waiting[0]
             bit = 1 << (ordinal - holder.first_ordinal)
             if holder is not entry:
                 break
-            part = desk.waiting.part_of(entry, bit)
+            part = sender.waiting.part_of(entry, bit)
             assert part is not None, "what waits in the order of keys waits here as well"
             if run and (part.redelivered, part.reason, fresh) != history:
                 break
-            if fresh and desk.fresh_room() <= run.bit_count():
+            if fresh and sender.fresh_room() <= run.bit_count():
                 break
-            if desk.deliverable(body, bit):
+            if sender.deliverable(body, bit):
                 history = (part.redelivered, part.reason, fresh)
                 order.send(state, consumer)
-                desk.waiting.take(entry, part, bit)
+                sender.waiting.take(entry, part, bit)
                 run |= bit
             else:
                 self._returns.withdraw(entry.key, bit)
                 withdrawn = True
             state = order.first(owner)
         if run:
-            desk.hand_out(consumer, body, run, history[0], history[1], entry.keys)
-        if entry.key not in desk.waiting:
-            desk.bodies.drop(entry.key)
+            sender.hand_out(consumer, body, run, history[0], history[1], entry.keys)
+        if entry.key not in sender.waiting:
+            sender.bodies.drop(entry.key)
         return run > 0 or withdrawn
 
     def _look_for_idle_owners(self, now_s: float) -> None:
         """Nothing is out, somebody takes messages, and they wait for those who take none."""
-        desk, order = self._desk, self._order
-        if desk.flights.messages or order.first_of_all() is None:
+        sender, order = self._sender, self._order
+        if sender.flights.messages or order.first_of_all() is None:
             self._stalled_since_s = None
             return
-        consumer = desk.choice.first(desk.able)
+        consumer = sender.choice.first(sender.able)
         if consumer is None:
             return
         if self._stalled_since_s is None:
             self._stalled_since_s = now_s
-        left_s = self._stalled_since_s + desk.limits.idle_owner_s - now_s
+        left_s = self._stalled_since_s + sender.limits.idle_owner_s - now_s
         if left_s > 0:
             self._later(left_s)
             return
         while (
-            desk.budget > 0 and desk.room(consumer) > 0
+            sender.budget > 0 and sender.room(consumer) > 0
             and (state := order.first_of_all()) is not None
         ):
             ordinal, fresh, entry = state.waiting[0]
-            body = desk.bodies.get(entry.key)
-            if body is None or (fresh and desk.fresh_room() <= 0):
+            body = sender.bodies.get(entry.key)
+            if body is None or (fresh and sender.fresh_room() <= 0):
                 break
             bit = 1 << (ordinal - entry.first_ordinal)
-            part = desk.waiting.part_of(entry, bit)
+            part = sender.waiting.part_of(entry, bit)
             assert part is not None, "what waits in the order of keys waits here as well"
-            if not desk.deliverable(body, bit):
+            if not sender.deliverable(body, bit):
                 self._returns.withdraw(entry.key, bit)
                 continue
             order.send(state, consumer)
-            desk.waiting.take(entry, part, bit)
-            desk.hand_out(consumer, body, bit, part.redelivered, part.reason, entry.keys)
+            sender.waiting.take(entry, part, bit)
+            sender.hand_out(consumer, body, bit, part.redelivered, part.reason, entry.keys)
 
     # --- the log
 
     def _read(self) -> bool:
         """Sort the log's next messages; False when there are none, or not for anybody."""
-        desk = self._desk
-        if desk.choice.first(desk.able) is None:
+        sender = self._sender
+        if sender.choice.first(sender.able) is None:
             return False
-        if desk.at_look_ahead_bound():
+        if sender.at_look_ahead_bound():
             return False
-        room = desk.fresh_room()
+        room = sender.fresh_room()
         if room <= 0:
             return False
         unsorted, self._unsorted = self._unsorted, None
         if unsorted is not None:
             entry, mask = unsorted
         else:
-            read = desk.reader.next()
+            read = sender.reader.next()
             if read is None:
                 return False
             entry, mask = read, full_mask(read.count)
-        mask, room = desk.deliverable(entry, mask), desk.throttle.affordable(entry, room)
+        mask, room = sender.deliverable(entry, mask), sender.throttle.affordable(entry, room)
         if mask.bit_count() > room:
             now = lowest_bits(mask, room)
             self._unsorted = Unsorted(entry, mask ^ now)
@@ -195,21 +195,21 @@ class OrderedTurn:
         return True
 
     def _sort(self, entry: StoredEntry, mask: int) -> None:
-        desk, order = self._desk, self._order
+        sender, order = self._sender, self._order
         first, keys = entry.first_ordinal, self._keys_of(entry)
-        parts = desk.host.counts.split(first, mask)
+        parts = sender.host.counts.split(first, mask)
         if len(parts) > 1 or parts[0][1] is not NEVER_FAILED:
             pieces = [self._sort_redelivered(entry, keys, *part) for part in parts]
-            desk.spare.extend(desk.in_turn([piece for piece in pieces if piece is not None]))
+            sender.spare.extend(sender.in_turn([piece for piece in pieces if piece is not None]))
             return
         if keys is None:
-            desk.spare.append(Piece(entry, mask, 0, "", None, True))
+            sender.spare.append(Piece(entry, mask, 0, "", None, True))
             return
-        found = order.sort(keys, mask, desk.room)
+        found = order.sort(keys, mask, sender.room)
         for consumer, part in found.sent.items():
-            desk.hand_out(consumer, entry, part, 0, "", keys)
+            sender.hand_out(consumer, entry, part, 0, "", keys)
         if found.anybody:
-            desk.spare.append(Piece(entry, found.anybody, 0, "", keys, True))
+            sender.spare.append(Piece(entry, found.anybody, 0, "", keys, True))
         if found.aside:
             self._set_aside(entry, keys, found.aside, NEVER_FAILED)
 
@@ -217,7 +217,7 @@ class OrderedTurn:
         """The key of each message; None when none has one, or when they cannot be read: then
         whoever receives the entry is told."""
         try:
-            return self._desk.opened.view(entry).keys()
+            return self._sender.opened.view(entry).keys()
         except InvalidFrame:
             return None
 
@@ -237,32 +237,32 @@ class OrderedTurn:
         return Piece(entry, mask & ~keyed, history.count, history.reason, keys, True)
 
     def _set_aside(self, entry: StoredEntry, keys: Keys, mask: int, history: History) -> None:
-        desk, key = self._desk, (entry.ledger_id, entry.entry_id)
-        holder: WaitingEntry = desk.waiting.entry(key, entry.first_ordinal, entry.count, keys)
+        sender, key = self._sender, (entry.ledger_id, entry.entry_id)
+        holder: WaitingEntry = sender.waiting.entry(key, entry.first_ordinal, entry.count, keys)
         again = history.count > 0 or history.holds
-        desk.waiting.add(
+        sender.waiting.add(
             holder, mask, history.count, history.reason, Wait.TURN if again else Wait.PATH,
             ordered=True)
         if history.holds:
             self._order.kept(entry.first_ordinal, keys, mask, holder, failed=True, now=True)
         else:
             self._order.set_aside(entry.first_ordinal, keys, mask, holder, fresh=not again)
-        desk.bodies.keep(entry)
+        sender.bodies.keep(entry)
 
     def _sort_spare(self) -> None:
         """What was for anybody may be of a key that has failed since."""
         if self._order.sticky or not len(self._order):
             return
-        desk = self._desk
-        pieces, desk.spare = desk.spare, deque()
+        sender = self._sender
+        pieces, sender.spare = sender.spare, deque()
         for piece in pieces:
             if piece.keys is None:
-                desk.spare.append(piece)
+                sender.spare.append(piece)
                 continue
             entry = piece.entry
-            found = self._order.sort(piece.keys, piece.mask, desk.room)
+            found = self._order.sort(piece.keys, piece.mask, sender.room)
             if found.anybody:
-                desk.spare.append(piece._replace(mask=found.anybody))
+                sender.spare.append(piece._replace(mask=found.anybody))
             if found.aside:
                 self._set_aside(
                     entry, piece.keys, found.aside, History(piece.redelivered, reason=piece.reason))

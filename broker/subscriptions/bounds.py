@@ -27,14 +27,14 @@ _log = logging.getLogger(__name__)
 
 def bounds_met(subscription: Subscription) -> list[Block]:
     """Those reached now. The cost does not grow with the number of consumers or messages."""
-    desk = subscription.dispatcher.desk
-    met = desk.bounds_met()
-    if desk.consumer_bound_met():
+    sender = subscription.dispatcher.sender
+    met = sender.bounds_met()
+    if sender.consumer_bound_met():
         met.append(Block.CONSUMER_BOUND)
     waits_for = subscription.limit_waited_for()
     if waits_for is not None:
         met.append(waits_for)
-    if desk.lost_track:
+    if sender.lost_track:
         met.append(Block.TRACKING_BOUND)
     if subscription.counts.reasons_full:
         met.append(Block.REASONS_BOUND)

@@ -95,20 +95,20 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
 def _without_room(subscription: Subscription) -> Iterator[Blocked]:
     """Who has no room, and which bounds are met."""
     dispatcher = subscription.dispatcher
-    desk = dispatcher.desk
+    sender = dispatcher.sender
     names: dict[Block, list[str]] = {}
     for consumer in subscription.consumers:
         if not dispatcher.is_active(consumer):
             continue
-        if desk.at_consumer_bound(consumer):
+        if sender.at_consumer_bound(consumer):
             names.setdefault(Block.CONSUMER_BOUND, []).append(consumer.name)
         elif consumer.permits <= 0:
             names.setdefault(Block.NO_PERMITS, []).append(consumer.name)
-        elif not desk.has_way(consumer):
+        elif not sender.has_way(consumer):
             names.setdefault(Block.CONSUMER_CROWDED, []).append(consumer.name)
     for block, consumers in names.items():
         yield Blocked(block, f"{block.value}: {some_of(consumers)}")
-    for block in desk.bounds_met():
+    for block in sender.bounds_met():
         yield Blocked(block, block.value)
 
 

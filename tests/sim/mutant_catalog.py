@@ -374,7 +374,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "acknowledged_holes_ignored",
         "an entry is delivered whole though some of its messages are acknowledged",
-        ("broker/dispatch/desk.py",
+        ("broker/dispatch/sender.py",
          "        mask &= ~self.host.cursor.mask(entry.first_ordinal, entry.count)\n",
          ""),
         workload="cluster",

@@ -61,7 +61,7 @@ EXPIRED_COST_BYTES = 1_000
 """What passing over expired messages of an entry costs, as bytes that would cost as much."""
 
 
-class DeskHost(Protocol):
+class SenderHost(Protocol):
     """What is asked of the subscription."""
 
     cursor: Cursor
@@ -78,11 +78,11 @@ class DeskHost(Protocol):
         """Of a message, before it is given up; 0: any number."""
 
 
-class Desk:
+class Sender:
     """Of one subscription. `tracked` False: nothing is remembered of what went out."""
 
     def __init__(
-        self, host: DeskHost, reader: FilteredLog, flights: Flights, waiting: Waiting,
+        self, host: SenderHost, reader: FilteredLog, flights: Flights, waiting: Waiting,
         bodies: Bodies, limits: BrokerLimits, traffic: TrafficCounter, throttle: DispatchThrottle,
         clock: Clock, *, tracked: bool,
     ) -> None:
