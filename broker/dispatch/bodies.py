@@ -6,7 +6,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Container
 
-from broker.dispatch.flights import Key
+from broker.dispatch.in_flight import Key
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.settings import BrokerLimits

@@ -101,7 +101,7 @@ class ConsumerSession:
         """Gets no message beyond its permits: batches are cut for it."""
         self.delivered_messages = 0
         self.unacknowledged = 0
-        """Messages it has and nobody has acknowledged. Kept by `broker.dispatch.flights`, as is
+        """Messages it has and nobody has acknowledged. Kept by `broker.dispatch.in_flight`, as is
         `held`: the entries they are of."""
         self.held: dict[tuple[int, int], None] = {}
         self.tells_beginnings = False

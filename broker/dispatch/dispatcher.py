@@ -15,7 +15,7 @@ from broker.conversation import HeldUp
 from broker.dispatch.bodies import Bodies
 from broker.dispatch.choice import choice_of
 from broker.dispatch.consumer_session import ConsumerSession
-from broker.dispatch.flights import Flight, Flights, Key, Part
+from broker.dispatch.in_flight import InFlightEntries, InFlightEntry, Key, Part
 from broker.dispatch.key_order import KeyOrder
 from broker.dispatch.mode import Mode
 from broker.dispatch.ordered_turn import OrderedTurn
@@ -64,16 +64,16 @@ class Dispatcher:
             ),
             host, self.schedule,
         )
-        self.flights = Flights(self._freed)
+        self.in_flight = InFlightEntries(self._freed)
         self.waiting = Waiting()
         self._bodies = Bodies(
             log, limits, clock, self.waiting, self._bodies_came, self._body_is_gone)
         self.traffic = TrafficCounter(clock.monotonic_s())
         self.returns = Returns(
-            host, self.flights, self.waiting, self._bodies, clock, self.schedule)
+            host, self.in_flight, self.waiting, self._bodies, clock, self.schedule)
         self.throttle = DispatchThrottle(topic_rate, host.policies, clock, self._pump)
         self.sender = Sender(
-            host, self.reader, self.flights, self.waiting, self._bodies, limits, self.traffic,
+            host, self.reader, self.in_flight, self.waiting, self._bodies, limits, self.traffic,
             self.throttle, clock, tracked=tracked,
         )
         self.paused = True
@@ -279,4 +279,4 @@ class Dispatcher:
         self.returns.gone(key)
 
 
-__all__ = ["DispatchHost", "Dispatcher", "Flight", "Key", "Part"]
+__all__ = ["DispatchHost", "Dispatcher", "InFlightEntry", "Key", "Part"]

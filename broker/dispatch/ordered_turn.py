@@ -135,7 +135,7 @@ class OrderedTurn:
     def _look_for_idle_owners(self, now_s: float) -> None:
         """Nothing is out, somebody takes messages, and they wait for those who take none."""
         sender, order = self._sender, self._order
-        if sender.flights.messages or order.first_of_all() is None:
+        if sender.in_flight.messages or order.first_of_all() is None:
             self._stalled_since_s = None
             return
         consumer = sender.choice.first(sender.able)

@@ -11,7 +11,7 @@ from typing import Protocol
 from broker.dispatch.bodies import Bodies
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.dead_letter_port import DeadLetters
-from broker.dispatch.flights import Flights, Key
+from broker.dispatch.in_flight import InFlightEntries, Key
 from broker.dispatch.key_order import KeyOrder
 from broker.dispatch.waiting import Wait, Waiting, WaitingEntry, WaitingPart
 from broker.log.stored_entry import StoredEntry
@@ -66,11 +66,11 @@ class Returns:
     """Of one subscription. `wake` is called when messages have become ready to go out."""
 
     def __init__(
-        self, host: ReturnsHost, flights: Flights, waiting: Waiting, bodies: Bodies, clock: Clock,
-        wake: Callable[[], None],
+        self, host: ReturnsHost, in_flight: InFlightEntries, waiting: Waiting, bodies: Bodies,
+        clock: Clock, wake: Callable[[], None],
     ) -> None:
         self._host = host
-        self._flights = flights
+        self._in_flight = in_flight
         self._waiting = waiting
         self._bodies = bodies
         self._clock = clock
@@ -89,14 +89,14 @@ class Returns:
         self, consumer: ConsumerSession, key: Key, mask: int, failure: Failure
     ) -> bool:
         """These messages are with the consumer no more; False when none of the entry is out."""
-        flight = self._flights.get(key)
-        if flight is None:
+        sent = self._in_flight.get(key)
+        if sent is None:
             return False
         if key in consumer.begun:
             consumer.begun[key] &= ~mask
-        for hit, redelivered, reason in self._flights.take(key, consumer, mask):
+        for hit, redelivered, reason in self._in_flight.take(key, consumer, mask):
             self._again(
-                key, flight.first_ordinal, flight.count, flight.keys, hit, redelivered, reason,
+                key, sent.first_ordinal, sent.count, sent.keys, hit, redelivered, reason,
                 failure, was_out=True,
             )
         return True
@@ -119,7 +119,7 @@ class Returns:
         suspects = self._host.counts.suspects
         for key in list(consumer.held):
             begun = consumer.begun.get(key, 0)
-            if begun and (known := suspects.of(self._flights.entries[key].first_ordinal) & begun):
+            if begun and (known := suspects.of(self._in_flight.entries[key].first_ordinal) & begun):
                 self.take_back(consumer, key, known, LEFT)
             self.take_back(consumer, key, -1, LOST)
 
@@ -133,7 +133,7 @@ class Returns:
     ) -> None:
         """A consumer came back on another link: it keeps what its application has."""
         for key in list(giver.held):
-            self._flights.hand_over(key, in_hand.get(key, 0), giver, taker)
+            self._in_flight.hand_over(key, in_hand.get(key, 0), giver, taker)
             self.take_back(giver, key, -1, UNUSED)
 
     def lost(self, entry: StoredEntry, mask: int, before: History, failure: Failure) -> None:
@@ -279,13 +279,13 @@ class Returns:
 
     def span_of(self, key: Key) -> tuple[int, int] | None:
         """First ordinal and number of messages of an entry of which something is out or waits."""
-        known = self._flights.entries.get(key) or self._waiting.entries.get(key)
+        known = self._in_flight.entries.get(key) or self._waiting.entries.get(key)
         return None if known is None else (known.first_ordinal, known.count)
 
     def known_of(self, key: Key) -> int:
         """Which messages of an entry are out or wait."""
         known = 0
-        for holder in (self._flights.entries.get(key), self._waiting.entries.get(key)):
+        for holder in (self._in_flight.entries.get(key), self._waiting.entries.get(key)):
             for part in holder.parts if holder is not None else ():
                 known |= part.mask
         return known
@@ -293,19 +293,19 @@ class Returns:
     def settle(self, key: Key, mask: int) -> None:
         """These messages are acknowledged."""
         if self.order is None:
-            self._flights.settle(key, mask)
-        elif (flight := self._flights.get(key)) is not None:
-            hit = self._flights.settle(key, mask)
-            if hit and flight.keys is not None:
-                self.order.settled(flight.first_ordinal, flight.keys, hit)
+            self._in_flight.settle(key, mask)
+        elif (sent := self._in_flight.get(key)) is not None:
+            hit = self._in_flight.settle(key, mask)
+            if hit and sent.keys is not None:
+                self.order.settled(sent.first_ordinal, sent.keys, hit)
         if self._waiting.entries:
             self._withdraw(self._waiting.settle(key, mask))
 
     def settle_below(self, floor: int) -> None:
         """Everything below the ordinal is acknowledged."""
-        for flight, hit in self._flights.settle_below(floor):
-            if self.order is not None and flight.keys is not None:
-                self.order.settled(flight.first_ordinal, flight.keys, hit)
+        for sent, hit in self._in_flight.settle_below(floor):
+            if self.order is not None and sent.keys is not None:
+                self.order.settled(sent.first_ordinal, sent.keys, hit)
         if self._waiting.entries:
             self._withdraw(self._waiting.settle_below(floor))
 
@@ -334,7 +334,7 @@ class Returns:
 
     def clear(self) -> None:
         """Begin anew: nothing is out, nothing waits."""
-        self._flights.clear()
+        self._in_flight.clear()
         self._waiting.clear()
         self._burials.clear()
         if self.order is not None:

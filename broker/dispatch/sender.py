@@ -11,7 +11,7 @@ from broker.dispatch.bodies import Bodies
 from broker.dispatch.choice import Choice
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.expiry import Expiry
-from broker.dispatch.flights import Flights, Key
+from broker.dispatch.in_flight import InFlightEntries, Key
 from broker.dispatch.masks import in_order
 from broker.dispatch.mode import Mode
 from broker.dispatch.subscription_stats import Block
@@ -82,13 +82,13 @@ class Sender:
     """Of one subscription. `tracked` False: nothing is remembered of what went out."""
 
     def __init__(
-        self, host: SenderHost, reader: FilteredLog, flights: Flights, waiting: Waiting,
+        self, host: SenderHost, reader: FilteredLog, in_flight: InFlightEntries, waiting: Waiting,
         bodies: Bodies, limits: BrokerLimits, traffic: TrafficCounter, throttle: DispatchThrottle,
         clock: Clock, *, tracked: bool,
     ) -> None:
         self.host = host
         self.reader = reader
-        self.flights = flights
+        self.in_flight = in_flight
         self.waiting = waiting
         self.bodies = bodies
         self.limits = limits
@@ -195,12 +195,12 @@ class Sender:
             return NO_BOUND
         if self._at_flight_bound():
             return 0
-        room = self._subscription_bound - self.flights.messages
+        room = self._subscription_bound - self.in_flight.messages
         return room - self.waiting.delivered if self.waiting.entries else room
 
     def _at_flight_bound(self) -> bool:
         """As many entries are out, or wait, as are tracked."""
-        entries = len(self.flights.entries) + len(self.waiting.entries)
+        entries = len(self.in_flight.entries) + len(self.waiting.entries)
         return entries >= self.limits.in_flight_entries and not self._may_lose_track
 
     def at_look_ahead_bound(self) -> bool:
@@ -300,9 +300,9 @@ class Sender:
         consumer.permits -= messages
         consumer.delivered_messages += messages
         if self.tracked:
-            self.flights.add(entry, mask, keys, consumer, redelivered, reason)
-            if len(self.flights.entries) > self.limits.in_flight_entries and self._may_lose_track:
-                self.flights.forget_oldest()
+            self.in_flight.add(entry, mask, keys, consumer, redelivered, reason)
+            if len(self.in_flight.entries) > self.limits.in_flight_entries and self._may_lose_track:
+                self.in_flight.forget_oldest()
                 self.lost_track = True
         if messages == entry.count:
             body, skip, picked = entry.body, b"", b""

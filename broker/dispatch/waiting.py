@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from heapq import heappop, heappush
 
-from broker.dispatch.flights import Key
+from broker.dispatch.in_flight import Key
 from broker.state.cursor import full_mask
 
 SPARE = 64
@@ -45,7 +45,7 @@ class WaitingPart:
 
 
 class WaitingEntry:
-    """An entry of which something waits. `keys`: see Flight."""
+    """An entry of which something waits. `keys`: see InFlightEntry."""
 
     __slots__ = ("count", "first_ordinal", "key", "keys", "parts")
 

@@ -21,8 +21,8 @@ def dispatch_metrics(subscriptions: Sequence[Subscription]) -> dict[str, Value]:
     orders = [one.order for one in dispatchers if one.order is not None]
     met = Counter(block for one in subscriptions for block in bounds_met(one))
     return {
-        "unacknowledged_messages": sum(one.flights.messages for one in dispatchers),
-        "in_flight_entries": sum(len(one.flights) for one in dispatchers),
+        "unacknowledged_messages": sum(one.in_flight.messages for one in dispatchers),
+        "in_flight_entries": sum(len(one.in_flight) for one in dispatchers),
         "waiting_entries": sum(one.waiting_entries for one in dispatchers),
         "shortened_reasons": sum(one.counts.shortened_reasons for one in subscriptions),
         "held_keys": sum(one.held_keys for one in orders),

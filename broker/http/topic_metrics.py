@@ -87,7 +87,7 @@ _SUBSCRIPTION: Final[Mapping[str, _Line[Subscription]]] = {
         "Messages not acknowledged yet.", lambda one: one.backlog_messages),
     "subscription_unacknowledged_messages": _Line(
         "Messages delivered and not acknowledged yet.",
-        lambda one: one.dispatcher.flights.messages),
+        lambda one: one.dispatcher.in_flight.messages),
     "subscription_delivered_messages_total": _Line(
         "Messages sent to consumers.", lambda one: one.dispatcher.traffic.messages),
     "subscription_consumers": _Line("Connected consumers.", lambda one: len(one.consumers)),

@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Protocol
 
 from broker.conversation import MessagePosition
-from broker.dispatch.flights import Key
+from broker.dispatch.in_flight import Key
 from broker.dispatch.returns import Returns
 from broker.log.topic_log import TopicLog
 from broker.on_done import OnDone, done

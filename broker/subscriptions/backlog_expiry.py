@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Protocol
 
 from broker.dispatch.expiry import Expiry, ExpiryHost
-from broker.dispatch.flights import Flights
+from broker.dispatch.in_flight import InFlightEntries
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.state.cursor import full_mask
@@ -39,12 +39,13 @@ class BacklogExpiry:
     """Of one subscription."""
 
     def __init__(
-        self, host: BacklogHost, log: TopicLog, expiry: Expiry, flights: Flights, clock: Clock
+        self, host: BacklogHost, log: TopicLog, expiry: Expiry, in_flight: InFlightEntries,
+        clock: Clock,
     ) -> None:
         self._host = host
         self._log = log
         self._expiry = expiry
-        self._flights = flights
+        self._in_flight = in_flight
         self._clock = clock
         self._seen_floor = -1
         self._quiet_until_ms: int | None = 0
@@ -53,7 +54,7 @@ class BacklogExpiry:
         """One round. Raises what reading raises; the next round tries again."""
         host = self._host
         # What is at consumers cannot expire, so a backlog that is with them whole is not read.
-        waiting = host.backlog_messages - self._flights.messages
+        waiting = host.backlog_messages - self._in_flight.messages
         if not host.durable or waiting <= 0 or self._expiry.full:
             return
         floor = host.cursor.floor
@@ -110,7 +111,7 @@ class BacklogExpiry:
         self._expiry.expired_messages += before - self._host.backlog_messages
 
     def _kept_masks(self, *, owed: bool) -> dict[int, int]:
-        kept = dict(self._flights.masks())
+        kept = dict(self._in_flight.masks())
         others = self._expiry.given_masks()
         for first, mask in chain(others, self._expiry.owed_masks() if owed else ()):
             kept[first] = kept.get(first, 0) | mask
@@ -128,7 +129,7 @@ class BacklogExpiry:
             if not entries:
                 self._quiet_until_ms = 0  # more may come behind what is at consumers
                 break
-            in_flight = self._flights.masks()
+            in_flight = self._in_flight.masks()
             for entry in entries:
                 if not self._judge(entry, in_flight.get(entry.first_ordinal, 0)):
                     self._seen_floor = self._host.cursor.floor

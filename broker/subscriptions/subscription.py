@@ -132,7 +132,7 @@ class Subscription:
         self.dispatcher = Dispatcher(
             self, log, limits, clock, self._mode(kind), host.dispatch_rate, tracked=bool(name))
         self.backlog_expiry = BacklogExpiry(
-            self, log, self.expiry, self.dispatcher.flights, clock)
+            self, log, self.expiry, self.dispatcher.in_flight, clock)
         self._acknowledging = Acknowledging(
             self, self.dispatcher.returns, log, limits, clock, floor)
         self._notice = BoundNotice(self, clock)
@@ -531,11 +531,11 @@ class Subscription:
         lost = []
         for position in positions:
             key = (position.ledger_id, position.entry_id)
-            flight = self.dispatcher.flights.get(key)
-            if flight is not None:
+            sent = self.dispatcher.in_flight.get(key)
+            if sent is not None:
                 with suppress(InvalidArgument):  # there is nobody to answer
                     self.dispatcher.returns.take_back(
-                        session, key, position.mask_of(flight.count), failure)
+                        session, key, position.mask_of(sent.count), failure)
             elif self.dispatcher.lost_track:
                 lost.append(position)
         if lost:

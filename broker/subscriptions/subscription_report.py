@@ -20,7 +20,7 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
     held, draining = _waiting_keys(subscription)
     return SubscriptionStats(
         name=subscription.name, kind=subscription.kind, durable=subscription.durable,
-        backlog=subscription.backlog_messages, unacknowledged=dispatcher.flights.messages,
+        backlog=subscription.backlog_messages, unacknowledged=dispatcher.in_flight.messages,
         waiting=dispatcher.waiting.delivered, delayed=waiting[Wait.TIME],
         dead_lettering=waiting[Wait.BURIAL] + subscription.expiry.given_messages,
         set_aside=waiting[Wait.PATH],

@@ -218,4 +218,4 @@ async def test_nothing_is_lost_early_overtaken_or_doubled(
         subscription = (await scene.node.topic()).state.subscriptions["s"]
         assert subscription.backlog_messages == 0
         assert len(subscription.counts) == len(subscription.dispatcher.waiting) == 0
-        assert len(subscription.dispatcher.flights) == 0
+        assert len(subscription.dispatcher.in_flight) == 0

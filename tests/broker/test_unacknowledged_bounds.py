@@ -72,11 +72,11 @@ async def test_a_subscription_holds_no_more_than_it_may() -> None:
         assert Block.SUBSCRIPTION_BOUND in reasons_of(subscription)
         one.session.redeliver(positions_of(one.deliveries))
         await settle()
-        assert subscription.dispatcher.flights.messages == 5
+        assert subscription.dispatcher.in_flight.messages == 5
 
         await two.acknowledge(*positions_of(two.deliveries))
         await settle()
-        assert subscription.dispatcher.flights.messages == 5
+        assert subscription.dispatcher.in_flight.messages == 5
         assert subscription.backlog_messages == 16
 
 
@@ -158,7 +158,7 @@ async def test_counts_stay_exact_whatever_settles_messages() -> None:
         assert one.session.unacknowledged == 0
         await until(lambda: one.session.unacknowledged == 60)
         one.session.close()
-        assert subscription.dispatcher.flights.messages == 0
+        assert subscription.dispatcher.in_flight.messages == 0
         assert subscription.dispatcher.waiting.delivered == 60
 
 

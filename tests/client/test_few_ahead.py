@@ -32,7 +32,7 @@ async def out(made: Place) -> int:
     for number in range(PARTITIONS):
         name = f"persistent://public/default/jobs-partition-{number}"
         topic = await made.broker.node.topic(name)
-        found += topic.state.subscriptions["s"].dispatcher.flights.messages
+        found += topic.state.subscriptions["s"].dispatcher.in_flight.messages
     return found
 
 

@@ -18,7 +18,7 @@ Key = tuple[int, int]
 """Of an entry: its ledger and its place there."""
 
 LATE_SPARE = 64
-"""The heap of late flights is rebuilt when it is so much larger than twice what is in flight."""
+"""The heap of late entries is rebuilt when it is so much larger than twice what is in flight."""
 
 
 class Part:
@@ -36,7 +36,7 @@ class Part:
         """Why they failed the last time."""
 
 
-class Flight:
+class InFlightEntry:
     """An entry of which something is out. `keys`: of all its messages, where keys have order."""
 
     __slots__ = ("count", "first_ordinal", "keys", "parts")
@@ -50,12 +50,12 @@ class Flight:
         self.parts = parts
 
 
-class Flights:
+class InFlightEntries:
     """Of one subscription. `freed` is told of a parked consumer that holds less than before."""
 
     def __init__(self, freed: Callable[[ConsumerSession], None]) -> None:
         self._freed = freed
-        self.entries: OrderedDict[Key, Flight] = OrderedDict()
+        self.entries: OrderedDict[Key, InFlightEntry] = OrderedDict()
         self._newest: Key = (-1, -1)
         self._late: list[Key] = []
         """Those that went out after a later entry had: they stand out of order."""
@@ -67,18 +67,18 @@ class Flights:
     def __contains__(self, key: Key) -> bool:
         return key in self.entries
 
-    def get(self, key: Key) -> Flight | None:
+    def get(self, key: Key) -> InFlightEntry | None:
         return self.entries.get(key)
 
-    def values(self) -> ValuesView[Flight]:
+    def values(self) -> ValuesView[InFlightEntry]:
         return self.entries.values()
 
     def masks(self) -> dict[int, int]:
         """The messages that are out: of entries, by the entry's first ordinal."""
         found: dict[int, int] = {}
-        for flight in self.entries.values():
-            for part in flight.parts:
-                found[flight.first_ordinal] = found.get(flight.first_ordinal, 0) | part.mask
+        for sent in self.entries.values():
+            for part in sent.parts:
+                found[sent.first_ordinal] = found.get(sent.first_ordinal, 0) | part.mask
         return found
 
     def add(
@@ -92,11 +92,11 @@ class Flights:
         key = (entry.ledger_id, entry.entry_id)
         consumer.held[key] = None
         part = Part(consumer, mask, redelivered, reason)
-        flight = self.entries.get(key)
-        if flight is not None:
-            flight.parts.append(part)
+        sent = self.entries.get(key)
+        if sent is not None:
+            sent.parts.append(part)
             return
-        self.entries[key] = Flight(entry.first_ordinal, entry.count, keys, [part])
+        self.entries[key] = InFlightEntry(entry.first_ordinal, entry.count, keys, [part])
         if key >= self._newest:
             self._newest = key
             return
@@ -107,12 +107,12 @@ class Flights:
 
     def settle(self, key: Key, mask: int) -> int:
         """These messages are acknowledged; answers which of them were out."""
-        flight = self.entries.get(key)
-        return 0 if flight is None else self._cut(key, flight, mask)
+        sent = self.entries.get(key)
+        return 0 if sent is None else self._cut(key, sent, mask)
 
-    def settle_below(self, floor: int) -> list[tuple[Flight, int]]:
+    def settle_below(self, floor: int) -> list[tuple[InFlightEntry, int]]:
         """Everything below the ordinal is acknowledged; answers what of it was out."""
-        settled: list[tuple[Flight, int]] = []
+        settled: list[tuple[InFlightEntry, int]] = []
         # Of those that went out in order none is below the floor once one is not.
         while self.entries and self._settle_below(next(iter(self.entries)), floor, settled):
             pass
@@ -123,13 +123,13 @@ class Flights:
             heappop(self._late)
         return settled
 
-    def _settle_below(self, key: Key, floor: int, settled: list[tuple[Flight, int]]) -> bool:
-        flight = self.entries[key]
-        below = min(floor - flight.first_ordinal, flight.count)
+    def _settle_below(self, key: Key, floor: int, settled: list[tuple[InFlightEntry, int]]) -> bool:
+        sent = self.entries[key]
+        below = min(floor - sent.first_ordinal, sent.count)
         if below > 0:
-            hit = self._cut(key, flight, full_mask(below))
+            hit = self._cut(key, sent, full_mask(below))
             if hit:
-                settled.append((flight, hit))
+                settled.append((sent, hit))
         return key not in self.entries
 
     def take(
@@ -137,38 +137,38 @@ class Flights:
     ) -> list[tuple[int, int, str]]:
         """Those of these messages that this consumer has are with it no more: (mask, how often
         they were delivered again, why they failed the last time)."""
-        flight = self.entries.get(key)
+        sent = self.entries.get(key)
         taken: list[tuple[int, int, str]] = []
-        if flight is not None:
-            self._cut(key, flight, mask, consumer, taken)
+        if sent is not None:
+            self._cut(key, sent, mask, consumer, taken)
         return taken
 
     def hand_over(
         self, key: Key, mask: int, giver: ConsumerSession, taker: ConsumerSession
     ) -> None:
         """Those of these messages that one consumer has are with another from now on."""
-        flight = self.entries[key]
-        for part in list(flight.parts):
+        sent = self.entries[key]
+        for part in list(sent.parts):
             hit = part.mask & mask
             if part.consumer is not giver or not hit:
                 continue
             part.mask ^= hit
-            flight.parts.append(Part(taker, hit, part.redelivered, part.reason))
+            sent.parts.append(Part(taker, hit, part.redelivered, part.reason))
             giver.unacknowledged -= hit.bit_count()
             taker.unacknowledged += hit.bit_count()
             taker.held[key] = None
-        flight.parts = [part for part in flight.parts if part.mask]
-        if not any(part.consumer is giver for part in flight.parts):
+        sent.parts = [part for part in sent.parts if part.mask]
+        if not any(part.consumer is giver for part in sent.parts):
             giver.held.pop(key, None)
 
     def _cut(
-        self, key: Key, flight: Flight, mask: int, whose: ConsumerSession | None = None,
+        self, key: Key, sent: InFlightEntry, mask: int, whose: ConsumerSession | None = None,
         taken: list[tuple[int, int, str]] | None = None,
     ) -> int:
-        if whose is None and len(flight.parts) == 1:
-            return self._cut_only(key, flight.parts[0], mask)
+        if whose is None and len(sent.parts) == 1:
+            return self._cut_only(key, sent.parts[0], mask)
         cut, kept = 0, []
-        for part in flight.parts:
+        for part in sent.parts:
             hit = part.mask & mask
             consumer = part.consumer
             if hit and (whose is None or consumer is whose):
@@ -185,8 +185,8 @@ class Flights:
                     self._freed(consumer)
             if part.mask:
                 kept.append(part)
-        if len(kept) != len(flight.parts):
-            flight.parts = kept
+        if len(kept) != len(sent.parts):
+            sent.parts = kept
             for part in kept:
                 part.consumer.held[key] = None  # another part of the same consumer was cut away
         if not kept:
@@ -215,8 +215,8 @@ class Flights:
 
     def clear(self) -> None:
         """Nothing is out any more."""
-        for flight in self.entries.values():
-            for part in flight.parts:
+        for sent in self.entries.values():
+            for part in sent.parts:
                 part.consumer.unacknowledged = 0
                 part.consumer.held.clear()
         self.entries.clear()
