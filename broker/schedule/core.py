@@ -9,7 +9,7 @@ the records, with `handed` as far as the log has it.
 What came in waits in a table in memory. When that grows, it is frozen and written to a run, a
 sorted file of messages on the bookies; meanwhile a second table takes what comes. Once the run is
 there it takes the frozen table's place as a source. A message in a run that is cancelled or moved
-gets a tomb, which is a mark: in the table at first, then in a run as well.
+gets a tombstone, which is a mark: in the table at first, then in a run as well.
 
 A message:
     admitted ── stored ──▶ WAITING ── take ──▶ HANDED (is in the log, or on its way)
@@ -44,7 +44,7 @@ from broker.schedule.records import (
 )
 from broker.schedule.runs.due import Due
 from broker.schedule.runs.run import Run
-from broker.schedule.tombs import TombStream
+from broker.schedule.tombstones import TombstoneStream
 from magnetar.entry import Codec, ScheduleMark, SchedulePlace
 from magnetar.runtime.network import Buffer
 
@@ -138,7 +138,7 @@ class ScheduleCore:
         self._frozen: Memtable | None = None
         self._frozen_sequence = 0
         self._held_back_ms = 0
-        self._tombs = TombStream()
+        self._tombstones = TombstoneStream()
         self._in_flight: InFlight[_Admitted | _Cancelling | _Moving] = InFlight()
         self._changing: set[SchedulePlace] = set()
         self.history = History()
@@ -412,7 +412,7 @@ class ScheduleCore:
 
     def _buried(self, mark: tuple[int, int]) -> bool | None:
         """Whether the message under this mark, in a run, is not to fire; None: not loaded."""
-        return self.is_buried(mark) or self._tombs.holds(mark)
+        return self.is_buried(mark) or self._tombstones.holds(mark)
 
     # -- from memory to runs -------------------------------------------------------------------
 
@@ -436,7 +436,7 @@ class ScheduleCore:
         assert self._frozen is None, "one run at a time is made of the table"
         self._frozen, self._active = self._active, Memtable()
         self._frozen.keep()
-        self._frozen.pass_tombs(self.logged)
+        self._frozen.pass_tombstones(self.logged)
         self._frozen_sequence = self.stored_sequence
         return self._frozen
 
@@ -451,15 +451,15 @@ class ScheduleCore:
         self.replace_runs((), run)
         self._sweep()
 
-    def pass_tombs(self, fired: ScheduleMark) -> None:
+    def pass_tombstones(self, fired: ScheduleMark) -> None:
         """The log durably has all up to here; without runs there is nothing to bury."""
         unneeded = fired if self.runs or self._frozen is not None else self.handed
-        self._active.pass_tombs(unneeded)
+        self._active.pass_tombstones(unneeded)
 
     def buries_behind(self, fired: ScheduleMark) -> bool:
         """Memory knows of a message behind this mark, in a run, that is not to fire. A new owner
         would hear of it from a record, or the run that is being written, and look for it."""
-        return any(mark > fired for table in self._tables for mark in table.tombs)
+        return any(mark > fired for table in self._tables for mark in table.tombstones)
 
     def is_needed(self, place: SchedulePlace, oldest_ledger: int) -> bool:
         """Whether somebody who asks for a message that was cancelled or moved could be misled, if
@@ -479,15 +479,15 @@ class ScheduleCore:
         if run is not None:
             self.runs[run.ledger_id] = run
             self._follow(run)
-        self._tombs.follow(self.runs.values())
+        self._tombstones.follow(self.runs.values())
 
     def wanted(self, until_ms: int) -> Iterator[tuple[Run, bool, int]]:
-        """Blocks that are needed for what is due until then: the run, whether it is one of tombs,
-        and its number."""
+        """Blocks that are needed for what is due until then: the run, whether it is one of
+        tombstones, and its number."""
         for run in self.runs.values():
             for number in run.messages.wanted(until_ms):
                 yield run, False, number
-            for number in run.tombs.wanted(until_ms):
+            for number in run.tombstones.wanted(until_ms):
                 yield run, True, number
 
     # -- after a change of owner ---------------------------------------------------------------
@@ -504,7 +504,7 @@ class ScheduleCore:
 
     def resume_run(self, run: Run) -> None:
         """A run of an earlier owner, its cursors `ready`; before any `replay`."""
-        self.count += run.messages.left - run.tombs.left
+        self.count += run.messages.left - run.tombstones.left
         self.replace_runs((), run)
 
     def replay(
@@ -557,4 +557,4 @@ class ScheduleCore:
     def is_buried(self, mark: tuple[int, int]) -> bool:
         """Memory knows that the message under this mark, in a run, is not to fire."""
         frozen = self._frozen  # asked for each message that fires from a run
-        return mark in self._active.tombs or (frozen is not None and mark in frozen.tombs)
+        return mark in self._active.tombstones or (frozen is not None and mark in frozen.tombstones)

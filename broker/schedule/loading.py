@@ -19,7 +19,7 @@ _log = logging.getLogger(__name__)
 
 
 class BlockLoader:
-    """A task a block; at most two of messages and two of tombs for each run."""
+    """A task a block; at most two of messages and two of tombstones for each run."""
 
     def __init__(
         self, core: ScheduleCore, reader: RunReader, clock: Clock, on_loaded: Callable[[], None]
@@ -39,20 +39,20 @@ class BlockLoader:
 
     def load(self, until_ms: int) -> None:
         """Have what is needed for all that is due until then."""
-        for run, tombs, number in self._core.wanted(until_ms):
-            key = run.ledger_id, tombs, number
+        for run, tombstones, number in self._core.wanted(until_ms):
+            key = run.ledger_id, tombstones, number
             if key not in self._tasks:
                 self._tasks[key] = asyncio.get_running_loop().create_task(
                     self._load(key, run), name=f"block {number} of run {run.ledger_id}"
                 )
 
     async def _load(self, key: tuple[int, bool, int], run: Run) -> None:
-        _, tombs, number = key
+        _, tombstones, number = key
         try:
             while self._core.runs.get(run.ledger_id) is run:
                 try:
-                    if tombs:
-                        run.tombs.loaded(number, await self._reader.tombs(run, number))
+                    if tombstones:
+                        run.tombstones.loaded(number, await self._reader.tombstones(run, number))
                     else:
                         run.messages.loaded(number, await self._reader.messages(run, number))
                 except MagnetarError as error:

@@ -1,4 +1,4 @@
-"""What came into a schedule and is not in a run yet: batches that wait, and tombs for runs."""
+"""What came into a schedule and is not in a run yet: batches that wait, and tombstones for runs."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Final
 from broker.schedule.pending_batch import PendingBatch, Waiting
 from magnetar.entry import ScheduleMark, SchedulePlace
 
-TOMB_BYTES: Final = 300
-"""Of one tomb in memory."""
+TOMBSTONE_BYTES: Final = 300
+"""Of one tombstone in memory."""
 
 
 class Memtable:
@@ -19,18 +19,18 @@ class Memtable:
     def __init__(self) -> None:
         self.batches: dict[tuple[int, int], PendingBatch] = {}
         self.moved: dict[SchedulePlace, PendingBatch] = {}
-        self.tombs: dict[ScheduleMark, tuple[int, int]] = {}
+        self.tombstones: dict[ScheduleMark, tuple[int, int]] = {}
         """Marks of messages in runs that do not fire there, and the records that say so."""
         self.size_bytes = 0
 
     @property
     def is_empty(self) -> bool:
-        return not (self.batches or self.tombs)
+        return not (self.batches or self.tombstones)
 
     @property
     def oldest(self) -> tuple[int, int] | None:
         """The oldest record that is needed; None: none."""
-        firsts = [next(iter(self.batches), None), next(iter(self.tombs.values()), None)]
+        firsts = [next(iter(self.batches), None), next(iter(self.tombstones.values()), None)]
         return min((first for first in firsts if first is not None), default=None)
 
     def insert(self, batch: PendingBatch) -> None:
@@ -58,21 +58,21 @@ class Memtable:
 
     def bury(self, mark: ScheduleMark, record: tuple[int, int]) -> bool:
         """The message under this mark, in a run, does not fire; False: that was known."""
-        if mark in self.tombs:
+        if mark in self.tombstones:
             return False
-        self.tombs[mark] = record
-        self.size_bytes += TOMB_BYTES
+        self.tombstones[mark] = record
+        self.size_bytes += TOMBSTONE_BYTES
         return True
 
-    def pass_tomb(self, mark: ScheduleMark) -> None:
+    def pass_tombstone(self, mark: ScheduleMark) -> None:
         """Firing has passed the mark."""
-        if self.tombs.pop(mark, None) is not None:
-            self.size_bytes -= TOMB_BYTES
+        if self.tombstones.pop(mark, None) is not None:
+            self.size_bytes -= TOMBSTONE_BYTES
 
-    def pass_tombs(self, handed: ScheduleMark) -> None:
+    def pass_tombstones(self, handed: ScheduleMark) -> None:
         """Firing has passed all up to here."""
-        for mark in [mark for mark in self.tombs if mark <= handed]:
-            self.pass_tomb(mark)
+        for mark in [mark for mark in self.tombstones if mark <= handed]:
+            self.pass_tombstone(mark)
 
     def keep(self) -> None:
         """See PendingBatch.keep, of all."""

@@ -96,7 +96,7 @@ class Upkeep:
         while spent := self._spent():
             self._core.replace_runs(spent, None)
             await self._store.drop(spent)
-        self._core.pass_tombs(self._fired())
+        self._core.pass_tombstones(self._fired())
         if self._merging is None:
             chosen = self._worth_merging()
             if chosen:
@@ -108,7 +108,7 @@ class Upkeep:
         if fired == core.logged:
             every = self._needless(core.handed)
             if len(every) == len(core.runs) and not core.buries_behind(fired):
-                return every  # what is behind `fired` is buried, and goes with its tombs
+                return every  # what is behind `fired` is buried, and goes with its tombstones
         return self._needless(fired)
 
     def _needless(self, passed: ScheduleMark) -> list[LedgerId]:
@@ -145,11 +145,11 @@ class Upkeep:
         if len(runs) > limits.schedule_runs:
             runs.sort(key=lambda run: live[run.ledger_id])
             return runs[:limits.schedule_runs_merged]
-        buried = sum(run.tombs.left for run in runs)
+        buried = sum(run.tombstones.left for run in runs)
         messages = sum(run.messages.left for run in runs)
         all_live = sum(live.values())
         if buried * 2 > messages and all_live > limits.schedule_garbage_bytes:
-            return runs  # tombs and what they bury meet only where all are
+            return runs  # tombstones and what they bury meet only where all are
         if sum(run.size_bytes for run in runs) < 2 * all_live + limits.schedule_garbage_bytes:
             return []
         runs.sort(key=lambda run: live[run.ledger_id] / max(run.foot.message_bytes, 1))
@@ -198,9 +198,9 @@ class Upkeep:
             for mark, due in frozen.table.kept():
                 await _put(writer, builder.add(mark, due))
             await _put(writer, builder.end_messages())
-            for mark in sorted(frozen.table.tombs):
-                await _put(writer, builder.add_tomb(mark))
-            await _put(writer, builder.end_tombs())
+            for mark in sorted(frozen.table.tombstones):
+                await _put(writer, builder.add_tombstone(mark))
+            await _put(writer, builder.end_tombstones())
             for name in self._names(frozen):
                 await _put(writer, builder.add_name(name))
             await _put(writer, builder.end_names())
@@ -290,8 +290,8 @@ class Upkeep:
         builder = RunBuilder(self._limits.schedule_blocks)
         writer = await self._store.begin()
         try:
-            dues_ms, sequences = array("q"), array("q")  # of tombs, which come behind
-            async for mark, due in scan.messages_and_tombs(self._reader, runs, fired):
+            dues_ms, sequences = array("q"), array("q")  # of tombstones, which come behind
+            async for mark, due in scan.messages_and_tombstones(self._reader, runs, fired):
                 if due is None:
                     dues_ms.append(mark.due_ms)
                     sequences.append(mark.sequence)
@@ -299,8 +299,8 @@ class Upkeep:
                     await _put(writer, builder.add(mark, due))
             await _put(writer, builder.end_messages())
             for mark in map(ScheduleMark, dues_ms, sequences):
-                await _put(writer, builder.add_tomb(mark))
-            await _put(writer, builder.end_tombs())
+                await _put(writer, builder.add_tombstone(mark))
+            await _put(writer, builder.end_tombstones())
             async for name in self._kept_names(runs, fired):
                 await _put(writer, builder.add_name(name))
             await _put(writer, builder.end_names())

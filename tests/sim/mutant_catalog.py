@@ -485,15 +485,15 @@ CATALOG: tuple[Mutant, ...] = (
         workload="cluster",
     ),
     _mutant(
-        "tombs_lost_in_a_merge",
-        "a merge drops tombs of messages that are in other runs",
+        "tombstones_lost_in_a_merge",
+        "a merge drops tombstones of messages that are in other runs",
         ("broker/schedule/upkeep.py",
          "            for mark in map(ScheduleMark, dues_ms, sequences):\n",
          "            for mark in map(ScheduleMark, dues_ms[:0], sequences):\n"),
         workload="cluster",
     ),
     _mutant(
-        "tombs_not_replayed",
+        "tombstones_not_replayed",
         "a new owner forgets which messages in runs were cancelled or moved since",
         ("broker/schedule/core.py",
          "            case Cancelled(_, targets):\n",
@@ -555,7 +555,7 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "cancelled_message_listed",
-        "a list of what waits does not see that a flush took tombs away while it read runs",
+        "a list of what waits does not see that a flush took tombstones away while it read runs",
         ("broker/schedule/schedule.py",
          "            if runs != list(core.runs.values()):\n                bound = after",
          "            if len(runs) > len(core.runs):\n                bound = after"),

@@ -5,7 +5,7 @@
     kind 1, messages: as many i64 numbers in the schedule, then an entry's client part with the
         messages in the order of (due time, number); its delivery times are the due times, its
         provenance says what names them
-    kind 2, tombs: due times, then numbers: marks of messages in other runs that do not fire
+    kind 2, tombstones: due times, then numbers: marks of messages in other runs that do not fire
         there any more, being cancelled or moved; in order
     kind 3, names: packed by zlib: i64 ledgers, i64 entries, u32 indexes, i64 due times, i64
         numbers, u8 fates: what names a message, its mark here, and what it is known for; in the
@@ -42,7 +42,7 @@ class Kind(IntEnum):
     """Of a block."""
 
     MESSAGES = 1
-    TOMBS = 2
+    TOMBSTONES = 2
     NAMES = 3
     FOOT = 4
 
@@ -138,10 +138,10 @@ class NameIndex:
 @dataclass(frozen=True, slots=True)
 class Foot:
     """What is known of a run without reading the rest. `last`: the highest mark in it. Message
-    blocks are the ledger's first entries, then come tombs, then names."""
+    blocks are the ledger's first entries, then come tombstones, then names."""
 
     messages: Index
-    tombs: Index
+    tombstones: Index
     names: NameIndex
     last: ScheduleMark
     message_bytes: int
@@ -183,22 +183,22 @@ def decode_messages(data: Buffer) -> MarkBlock:
     return MarkBlock(dues_ms, sequences, view)
 
 
-def encode_tombs(marks: list[ScheduleMark]) -> bytes:
-    """A block of tombs."""
+def encode_tombstones(marks: list[ScheduleMark]) -> bytes:
+    """A block of tombstones."""
     dues_ms = array("q", [mark.due_ms for mark in marks])
     sequences = array("q", [mark.sequence for mark in marks])
-    return _sealed(Kind.TOMBS, len(marks), column_bytes(dues_ms), column_bytes(sequences))
+    return _sealed(Kind.TOMBSTONES, len(marks), column_bytes(dues_ms), column_bytes(sequences))
 
 
-def decode_tombs(data: Buffer) -> MarkBlock:
+def decode_tombstones(data: Buffer) -> MarkBlock:
     """Raises CorruptRecord."""
-    count, rest = _opened(data, Kind.TOMBS)
+    count, rest = _opened(data, Kind.TOMBSTONES)
     try:
         return MarkBlock(
             read_column(rest, 0, "q", count), read_column(rest, 8 * count, "q", count), None
         )
     except InvalidFrame as error:
-        raise CorruptRecord(f"a block of tombs does not read: {error}") from error
+        raise CorruptRecord(f"a block of tombstones does not read: {error}") from error
 
 
 def encode_names(names: list[Name]) -> bytes:
@@ -240,15 +240,15 @@ def decode_names(data: Buffer) -> list[Name]:
 
 def encode_foot(foot: Foot) -> bytes:
     """The last entry of a run."""
-    blocks = [len(foot.messages), len(foot.tombs), len(foot.names)]
+    blocks = [len(foot.messages), len(foot.tombstones), len(foot.names)]
     fixed = _FOOT.pack(
-        foot.messages.count, foot.tombs.count, foot.last.due_ms, foot.last.sequence,
+        foot.messages.count, foot.tombstones.count, foot.last.due_ms, foot.last.sequence,
         foot.message_bytes, *blocks[1:],
     )
     for place in (*foot.names.every, *foot.names.changed):
         fixed += _PLACE.pack(*place)
     columns = [
-        column_bytes(column) for index in (foot.messages, foot.tombs)
+        column_bytes(column) for index in (foot.messages, foot.tombstones)
         for column in (index.dues_ms, index.sequences, index.before)
     ]
     names = foot.names
@@ -263,7 +263,7 @@ def decode_foot(data: Buffer) -> Foot:
     """Raises CorruptRecord."""
     message_blocks, rest = _opened(data, Kind.FOOT)
     try:
-        (messages, tombs, due_ms, sequence, message_bytes, tomb_blocks, name_blocks) = (
+        (messages, tombstones, due_ms, sequence, message_bytes, tombstone_blocks, name_blocks) = (
             _FOOT.unpack_from(rest)
         )
         at = _FOOT.size
@@ -273,7 +273,7 @@ def decode_foot(data: Buffer) -> Foot:
             at += _PLACE.size
         columns: list[array[int]] = []
         for count, typecodes in (
-            (message_blocks, "qqq"), (tomb_blocks, "qqq"), (name_blocks, "qqI")
+            (message_blocks, "qqq"), (tombstone_blocks, "qqq"), (name_blocks, "qqI")
         ):
             for typecode in typecodes:
                 columns.append(read_column(rest, at, typecode, count))
@@ -282,11 +282,11 @@ def decode_foot(data: Buffer) -> Foot:
         raise CorruptRecord(f"the foot of a run does not read: {error}") from error
     if at != len(rest):
         raise CorruptRecord("the foot of a run has bytes after its end")
-    (dues, sequences, before, tomb_dues, tomb_sequences, tombs_before, ledger_ids, entry_ids,
-     indexes) = columns
+    (dues, sequences, before, tombstone_dues, tombstone_sequences, tombstones_before,
+     ledger_ids, entry_ids, indexes) = columns
     return Foot(
         Index(dues, sequences, before, messages),
-        Index(tomb_dues, tomb_sequences, tombs_before, tombs),
+        Index(tombstone_dues, tombstone_sequences, tombstones_before, tombstones),
         NameIndex(
             ledger_ids, entry_ids, indexes, NameRange(*places[:2]), NameRange(*places[2:])
         ),

@@ -1,4 +1,4 @@
-"""Makes the blocks of a run of what comes in order: messages, then tombs, then names."""
+"""Makes the blocks of a run of what comes in order: messages, then tombstones, then names."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from broker.schedule.runs.blocks import (
     encode_foot,
     encode_messages,
     encode_names,
-    encode_tombs,
+    encode_tombstones,
 )
 from broker.schedule.runs.due import Due
 from broker.settings import BlockLimits
@@ -52,8 +52,8 @@ class RunBuilder:
         self._codec = Codec.NONE
         self._message_index = _Marks()
         self._stored_bytes = 0
-        self._tombs: list[ScheduleMark] = []
-        self._tomb_index = _Marks()
+        self._tombstones: list[ScheduleMark] = []
+        self._tombstone_index = _Marks()
         self._names: list[Name] = []
         self._name_index = NameIndex(array("q"), array("q"), array("I"), NO_NAMES, NO_NAMES)
         self._last = ScheduleMark(-1, -1)
@@ -89,20 +89,20 @@ class RunBuilder:
         self._stored_bytes += len(block)
         return block
 
-    def add_tomb(self, mark: ScheduleMark) -> bytes | None:
+    def add_tombstone(self, mark: ScheduleMark) -> bytes | None:
         """A mark behind all others, under which a message in another run does not fire."""
-        block = self.end_tombs() if len(self._tombs) >= self._limits.tombs else None
-        self._tombs.append(mark)
+        block = self.end_tombstones() if len(self._tombstones) >= self._limits.tombs else None
+        self._tombstones.append(mark)
         return block
 
-    def end_tombs(self) -> bytes | None:
-        """No more tombs come."""
-        if not self._tombs:
+    def end_tombstones(self) -> bytes | None:
+        """No more tombstones come."""
+        if not self._tombstones:
             return None
-        marks, self._tombs = self._tombs, []
-        self._tomb_index.block(marks[0], len(marks))
+        marks, self._tombstones = self._tombstones, []
+        self._tombstone_index.block(marks[0], len(marks))
         self._last = max(self._last, marks[-1])
-        return encode_tombs(marks)
+        return encode_tombstones(marks)
 
     def add_name(self, name: Name) -> bytes | None:
         """A name behind all others."""
@@ -129,8 +129,8 @@ class RunBuilder:
     def foot(self) -> tuple[Foot, bytes]:
         """Everything was added."""
         foot = Foot(
-            self._message_index.index(), self._tomb_index.index(), self._name_index, self._last,
-            self._stored_bytes,
+            self._message_index.index(), self._tombstone_index.index(), self._name_index,
+            self._last, self._stored_bytes,
         )
         return foot, encode_foot(foot)
 

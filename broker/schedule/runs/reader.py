@@ -18,7 +18,7 @@ from broker.schedule.runs.blocks import (
     decode_foot,
     decode_messages,
     decode_names,
-    decode_tombs,
+    decode_tombstones,
 )
 from broker.schedule.runs.due import Due
 from broker.schedule.runs.run import Run, block_of, place_behind
@@ -44,20 +44,20 @@ class RunReader:
         """A finished run, its cursors behind `after` and `ready`."""
         (foot,) = await self._store.read(run.ledger_id, run.entries - 1, 1, 1)
         opened = Run(run.ledger_id, run.size_bytes, decode_foot(foot), after)
-        while not (opened.messages.ready and opened.tombs.ready):
+        while not (opened.messages.ready and opened.tombstones.ready):
             for number in opened.messages.wanted(_ALWAYS):
                 opened.messages.loaded(number, await self.messages(opened, number))
-            for number in opened.tombs.wanted(_ALWAYS):
-                opened.tombs.loaded(number, await self.tombs(opened, number))
+            for number in opened.tombstones.wanted(_ALWAYS):
+                opened.tombstones.loaded(number, await self.tombstones(opened, number))
         return opened
 
     async def messages(self, run: Run, number: int) -> MarkBlock:
         """A block of messages."""
         return decode_messages(await self._entry(run, number))
 
-    async def tombs(self, run: Run, number: int) -> MarkBlock:
-        """A block of tombs."""
-        return decode_tombs(await self._entry(run, run.first_tombs + number))
+    async def tombstones(self, run: Run, number: int) -> MarkBlock:
+        """A block of tombstones."""
+        return decode_tombstones(await self._entry(run, run.first_tombstones + number))
 
     async def names(self, run: Run, number: int) -> list[Name]:
         """A block of names."""
@@ -118,13 +118,13 @@ class RunReader:
     async def buried(
         self, run: Run, after: ScheduleMark, last: ScheduleMark
     ) -> set[ScheduleMark]:
-        """Marks behind `after`, up to `last`, for which the run has tombs."""
+        """Marks behind `after`, up to `last`, for which the run has tombstones."""
         found: set[ScheduleMark] = set()
-        index = run.foot.tombs
+        index = run.foot.tombstones
         for number in range(block_of(index, after), len(index)):
             if _first(index, number) > last:
                 break
-            block = await self.tombs(run, number)
+            block = await self.tombstones(run, number)
             found.update(map(ScheduleMark, block.dues_ms, block.sequences))
         return found
 
@@ -132,7 +132,8 @@ class RunReader:
         self, runs: Sequence[Run], after: ScheduleMark, limit: int,
         tell: Callable[[ScheduleMark, Due], Told],
     ) -> tuple[list[tuple[ScheduleMark, Told]], ScheduleMark | None]:
-        """What `tell` says of messages of all runs behind `after` that no tomb in a run buries,
+        """What `tell` says of messages of all runs behind `after` that no tombstone in a run
+        buries,
         in order; complete up to the mark, behind which there are more; None: there are no
         more."""
         pages = [await self.page(run, after, limit, tell) for run in runs]

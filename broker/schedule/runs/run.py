@@ -122,7 +122,7 @@ def place_behind(block: MarkBlock, mark: ScheduleMark) -> int:
 class Run:
     """A finished run and its two cursors, behind what has fired."""
 
-    __slots__ = ("_retired", "foot", "ledger_id", "messages", "size_bytes", "tombs")
+    __slots__ = ("_retired", "foot", "ledger_id", "messages", "size_bytes", "tombstones")
 
     def __init__(
         self, ledger_id: LedgerId, size_bytes: int, foot: Foot, after: ScheduleMark
@@ -131,7 +131,7 @@ class Run:
         self.size_bytes = size_bytes
         self.foot = foot
         self.messages = MarkCursor(foot.messages, after)
-        self.tombs = MarkCursor(foot.tombs, after)
+        self.tombstones = MarkCursor(foot.tombstones, after)
         self._retired = False
 
     def retire(self) -> None:
@@ -163,14 +163,14 @@ class Run:
     # Where things are in the ledger.
 
     @property
-    def first_tombs(self) -> int:
-        """The entry of the first block of tombs."""
+    def first_tombstones(self) -> int:
+        """The entry of the first block of tombstones."""
         return len(self.foot.messages)
 
     @property
     def first_names(self) -> int:
         """The entry of the first block of names."""
-        return len(self.foot.messages) + len(self.foot.tombs)
+        return len(self.foot.messages) + len(self.foot.tombstones)
 
     def names_block_of(self, place: SchedulePlace) -> int | None:
         """Which block of names may hold this one; None: none does."""

@@ -15,12 +15,12 @@ from magnetar.entry import ScheduleMark
 class _Scan:
     """One run's marks of one kind behind some mark."""
 
-    def __init__(self, reader: RunReader, run: Run, after: ScheduleMark, tombs: bool) -> None:
+    def __init__(self, reader: RunReader, run: Run, after: ScheduleMark, tombstones: bool) -> None:
         self._reader = reader
         self._run = run
         self._after = after
-        self._tombs = tombs
-        index = run.foot.tombs if tombs else run.foot.messages
+        self._tombstones = tombstones
+        index = run.foot.tombstones if tombstones else run.foot.messages
         self._blocks = iter(range(block_of(index, after), len(index)))
         self._at = 0
         self.block: MarkBlock | None = None
@@ -32,7 +32,7 @@ class _Scan:
             number = next(self._blocks, None)
             if number is None:
                 return None
-            read = self._reader.tombs if self._tombs else self._reader.messages
+            read = self._reader.tombstones if self._tombstones else self._reader.messages
             self.block = await read(self._run, number)
             self._at = place_behind(self.block, self._after)
         return self.block.dues_ms[self._at], self.block.sequences[self._at]
@@ -44,11 +44,11 @@ class _Scan:
 
 
 async def _merged(
-    reader: RunReader, runs: Sequence[Run], after: ScheduleMark, tombs: bool
+    reader: RunReader, runs: Sequence[Run], after: ScheduleMark, tombstones: bool
 ) -> AsyncIterator[tuple[ScheduleMark, _Scan]]:
     heap: list[tuple[int, int, int, _Scan]] = []
     for number, run in enumerate(runs):
-        scan = _Scan(reader, run, after, tombs)
+        scan = _Scan(reader, run, after, tombstones)
         if (mark := await scan.next()) is not None:
             heap.append((*mark, number, scan))
     heapq.heapify(heap)
@@ -61,33 +61,34 @@ async def _merged(
             heapq.heappop(heap)
 
 
-async def messages_and_tombs(
+async def messages_and_tombstones(
     reader: RunReader, runs: Sequence[Run], after: ScheduleMark
 ) -> AsyncIterator[tuple[ScheduleMark, Due | None]]:
-    """All behind `after`, in order: messages, and tombs (None) of messages in other runs. Where
+    """All behind `after`, in order: messages, and tombstones (None) of messages in other runs.
+    Where
     both are here they are gone."""
-    tombs = _merged(reader, runs, after, tombs=True)
-    tomb = await anext(tombs, None)
-    async for mark, scan in _merged(reader, runs, after, tombs=False):
-        while tomb is not None and tomb[0] < mark:
-            yield tomb[0], None
-            tomb = await _beyond(tombs, tomb[0])
-        if tomb is not None and tomb[0] == mark:
-            tomb = await _beyond(tombs, mark)
+    tombstones = _merged(reader, runs, after, tombstones=True)
+    tombstone = await anext(tombstones, None)
+    async for mark, scan in _merged(reader, runs, after, tombstones=False):
+        while tombstone is not None and tombstone[0] < mark:
+            yield tombstone[0], None
+            tombstone = await _beyond(tombstones, tombstone[0])
+        if tombstone is not None and tombstone[0] == mark:
+            tombstone = await _beyond(tombstones, mark)
         else:
             yield mark, scan.due
-    while tomb is not None:
-        yield tomb[0], None
-        tomb = await _beyond(tombs, tomb[0])
+    while tombstone is not None:
+        yield tombstone[0], None
+        tombstone = await _beyond(tombstones, tombstone[0])
 
 
 async def _beyond(
-    tombs: AsyncIterator[tuple[ScheduleMark, _Scan]], mark: ScheduleMark
+    tombstones: AsyncIterator[tuple[ScheduleMark, _Scan]], mark: ScheduleMark
 ) -> tuple[ScheduleMark, _Scan] | None:
-    """The next tomb; two runs may have one for the same mark."""
-    async for tomb in tombs:
-        if tomb[0] > mark:
-            return tomb
+    """The next tombstone; two runs may have one for the same mark."""
+    async for tombstone in tombstones:
+        if tombstone[0] > mark:
+            return tombstone
     return None
 
 

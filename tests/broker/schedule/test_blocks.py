@@ -14,10 +14,10 @@ from broker.schedule.runs.blocks import (
     decode_foot,
     decode_messages,
     decode_names,
-    decode_tombs,
+    decode_tombstones,
     encode_messages,
     encode_names,
-    encode_tombs,
+    encode_tombstones,
 )
 from broker.schedule.runs.builder import RunBuilder
 from broker.schedule.runs.due import Due
@@ -54,8 +54,8 @@ def build() -> tuple[list[bytes], Foot]:
     for mark, index in zip(MARKS, (1, 0, 2), strict=True):
         blocks.append(builder.add(mark, Due(VIEW, index, SchedulePlace(3, 4, index))))
     blocks.append(builder.end_messages())
-    blocks += [builder.add_tomb(ScheduleMark(20 + n, n)) for n in range(3)]
-    blocks.append(builder.end_tombs())
+    blocks += [builder.add_tombstone(ScheduleMark(20 + n, n)) for n in range(3)]
+    blocks.append(builder.end_tombstones())
     blocks += [builder.add_name(name) for name in NAMES]
     blocks.append(builder.end_names())
     foot, body = builder.foot()
@@ -64,7 +64,7 @@ def build() -> tuple[list[bytes], Foot]:
 
 BLOCKS = {
     "run_messages": messages,
-    "run_tombs": lambda: encode_tombs(MARKS),
+    "run_tombs": lambda: encode_tombstones(MARKS),
     "run_foot": lambda: build()[0][-1],
 }
 
@@ -79,12 +79,12 @@ def test_golden_blocks_are_read_as_ever() -> None:
         return bytes.fromhex((GOLDEN / f"{name}.v1.hex").read_text())
 
     block = decode_messages(stored("run_messages"))
-    tombs = decode_tombs(stored("run_tombs"))
+    tombstones = decode_tombstones(stored("run_tombs"))
 
     assert block.view is not None and block.view.payloads() == [b"bc", b"a"]
     assert ([*block.dues_ms], [*block.sequences]) == ([8, 9], [6, 5])
     assert block.view.origin(0).scheduled == SchedulePlace(3, 4, 1)
-    assert [*map(ScheduleMark, tombs.dues_ms, tombs.sequences)] == MARKS
+    assert [*map(ScheduleMark, tombstones.dues_ms, tombstones.sequences)] == MARKS
     assert decode_names(stored("run_names")) == NAMES
     assert decode_foot(stored("run_foot")) == build()[1]
 
@@ -97,7 +97,7 @@ def test_names_come_back() -> None:
 def test_damaged_blocks_are_refused(name: str) -> None:
     stored = BLOCKS[name]()
     decode = {
-        "run_messages": decode_messages, "run_tombs": decode_tombs, "run_foot": decode_foot
+        "run_messages": decode_messages, "run_tombs": decode_tombstones, "run_foot": decode_foot
     }[name]
     damaged = [b"", stored[:7], stored[:-1], stored + b"\0", BLOCKS["run_tombs"]()[:5] + b"\4"]
     damaged += [stored[:at] + bytes([stored[at] ^ 1]) + stored[at + 1:] for at in (0, 4, 5, 20)]
@@ -111,9 +111,9 @@ def test_a_foot_tells_where_everything_is() -> None:
 
     run = Run(LedgerId(1), 0, foot, ScheduleMark(-1, -1))
 
-    assert (len(foot.messages), len(foot.tombs), len(foot.names)) == (2, 2, 2)
-    assert (foot.messages.count, foot.tombs.count, foot.last) == (3, 3, ScheduleMark(22, 2))
-    assert decode_tombs(bodies[run.first_tombs]).dues_ms[0] == 20
+    assert (len(foot.messages), len(foot.tombstones), len(foot.names)) == (2, 2, 2)
+    assert (foot.messages.count, foot.tombstones.count, foot.last) == (3, 3, ScheduleMark(22, 2))
+    assert decode_tombstones(bodies[run.first_tombstones]).dues_ms[0] == 20
     assert decode_names(bodies[run.first_names])[0] == NAMES[0]
     assert run.names_block_of(SchedulePlace(3, 4, 2)) == 1
     assert run.names_block_of(SchedulePlace(3, 3, 9)) is None

@@ -241,9 +241,9 @@ class Model:
         self.log.append(taken)
 
     def load(self, until_ms: int) -> None:
-        for run, tombs, number in list(self.core.wanted(until_ms)):
-            if tombs:
-                run.tombs.loaded(number, self.run(self.reader.tombs(run, number)))
+        for run, tombstones, number in list(self.core.wanted(until_ms)):
+            if tombstones:
+                run.tombstones.loaded(number, self.run(self.reader.tombstones(run, number)))
             else:
                 run.messages.loaded(number, self.run(self.reader.messages(run, number)))
 
