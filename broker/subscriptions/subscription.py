@@ -54,10 +54,10 @@ from broker.subscriptions.absences import Absences
 from broker.subscriptions.acknowledging import Acknowledging
 from broker.subscriptions.backlog_expiry import BacklogExpiry
 from broker.subscriptions.bounds import BoundNotice
+from broker.subscriptions.dead_letter_recovery import DeadLetterRecovery
 from broker.subscriptions.subscription_filter import SubscriptionFilter
 from broker.subscriptions.subscription_options import SubscriptionOptions
 from broker.subscriptions.subscription_report import snapshot_of
-from broker.subscriptions.unburied import Unburied
 from magnetar.dead_letter import default_dead_letter_topic
 from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError, SubscriptionNotFound
 from magnetar.runtime.clock import Clock
@@ -136,7 +136,8 @@ class Subscription:
         self._acknowledging = Acknowledging(
             self, self.dispatcher.returns, log, limits, clock, floor)
         self._notice = BoundNotice(self, clock)
-        self.unburied = Unburied(self, self.dispatcher.returns, log, limits, clock)
+        self.dead_letter_recovery = DeadLetterRecovery(
+            self, self.dispatcher.returns, log, limits, clock)
         self._absences = Absences(self)
         self._start = asyncio.Lock()
         self._started = False
@@ -213,7 +214,7 @@ class Subscription:
     def is_forwarding(self) -> bool:
         """See Topic.is_forwarding."""
         return bool(
-            self.forward_plans or self.unburied.looking
+            self.forward_plans or self.dead_letter_recovery.running
             or self.dispatcher.waiting.messages[Wait.BURIAL]
         )
 
@@ -387,7 +388,7 @@ class Subscription:
         """Stop all work; the topic goes away or the subscription is deleted."""
         self._closed = True
         self._absences.clear()
-        self.unburied.close()
+        self.dead_letter_recovery.close()
         self.dispatcher.close()
         self._acknowledging.close()
 
@@ -473,7 +474,7 @@ class Subscription:
     def loaded(self) -> None:
         """All records are restored."""
         self.counts.forget_acknowledged(self.cursor)
-        self.unburied.look()
+        self.dead_letter_recovery.start()
 
     def snapshot(self) -> list[StateRecord]:
         """The records that make the subscription as it is."""

@@ -20,7 +20,7 @@ from magnetar.runtime.clock import Clock
 READ_ENTRIES = 100
 
 
-class UnburiedHost(Protocol):
+class RecoveryHost(Protocol):
     """What is asked of the subscription."""
 
     cursor: Cursor
@@ -30,11 +30,11 @@ class UnburiedHost(Protocol):
     def max_deliveries(self) -> int: ...
 
 
-class Unburied:
+class DeadLetterRecovery:
     """Of one subscription."""
 
     def __init__(
-        self, host: UnburiedHost, returns: Returns, log: TopicLog, limits: BrokerLimits,
+        self, host: RecoveryHost, returns: Returns, log: TopicLog, limits: BrokerLimits,
         clock: Clock,
     ) -> None:
         self._host = host
@@ -45,11 +45,11 @@ class Unburied:
         self._task: asyncio.Task[None] | None = None
 
     @property
-    def looking(self) -> bool:
+    def running(self) -> bool:
         """There may be more than was found yet."""
         return self._task is not None and not self._task.done()
 
-    def look(self) -> None:
+    def start(self) -> None:
         """The topic was loaded."""
         if self._host.max_deliveries:
             ordinals = self._host.counts.delivered_at_least(self._host.max_deliveries)
