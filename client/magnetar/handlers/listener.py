@@ -77,7 +77,7 @@ class Listener:
     async def start(self) -> None:
         """Subscribe, and handle messages from then on; raises what `subscribe` raises."""
         self._consumer = await self._subscribe()
-        self._consumer.care.singly = True
+        self._consumer.poison_guard.singly = True
         self._fetching = asyncio.get_running_loop().create_task(
             self._fetch(self._consumer), name=f"magnetar listener {self.name}")
         self._fetching.add_done_callback(self._fetched)
@@ -141,7 +141,7 @@ class Listener:
     async def _fetch(self, consumer: Consumer) -> None:
         while True:
             room = self._concurrency - len(self._running) + self._most_waiting - self._lanes.count
-            if consumer.care.needed:
+            if consumer.poison_guard.needed:
                 # What waits in a lane would count as handed out if this process ended now.
                 room = 1 if len(self._running) + self._lanes.count < self._concurrency else 0
             if room <= 0:

@@ -16,8 +16,8 @@ from typing import Final, Generic, TypeVar
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import EndOfTopic, MagnetarError, OperationTimeout
 from magnetar.message import Message
-from magnetar.receiving.care import Care
 from magnetar.receiving.consumer_link import ConsumerLink, check_bounds
+from magnetar.receiving.poison_guard import PoisonGuard
 
 TURN_MESSAGES: Final = 32
 UNTOLD_ERRORS: Final = 100
@@ -42,8 +42,8 @@ class MergedReceive(Generic[Link]):
         self._trouble = trouble
         self._enter = enter
         """Raises WrongEventLoop outside the event loop of the links."""
-        self.care: Care | None = None
-        """The `Care` of a consumer; None for readers, which receive no suspects."""
+        self.poison_guard: PoisonGuard | None = None
+        """The `PoisonGuard` of a consumer; None for readers, which receive no suspects."""
         self.on_arrival: Callable[[Link], None] = _ignore
         self.on_taken: Callable[[], None] = _ignore
         self._links: dict[Link, None] = {}
@@ -96,7 +96,7 @@ class MergedReceive(Generic[Link]):
         self, most: int, timeout_millis: int | None, most_bytes: int | None
     ) -> list[Message]:
         """Receive all available messages; waits for at least one. Returns none if there are
-        suspects, which must be received through `care`. Raises what `receive` raises."""
+        suspects, which must be received through `poison_guard`. Raises what `receive` raises."""
         check_bounds(most, most_bytes)
         return self._take(most, most_bytes) or await self._wait(timeout_millis, most, most_bytes)
 
@@ -114,7 +114,7 @@ class MergedReceive(Generic[Link]):
 
     @property
     def on_last_chance(self) -> bool:
-        """Whether the next message is on its last chance; see `Care`."""
+        """Whether the next message is on its last chance; see `PoisonGuard`."""
         first = self._first_with_messages()
         return first is not None and first.on_last_chance
 
@@ -169,7 +169,7 @@ class MergedReceive(Generic[Link]):
                 while not (found := self._take(most, most_bytes)):
                     self._tell()
                     await self._receivers.wait()
-                    if self.care is not None and self.care.needed:
+                    if self.poison_guard is not None and self.poison_guard.needed:
                         return []
                 return found
         except TimeoutError as error:

@@ -21,11 +21,11 @@ from magnetar.many_topics.topic_members import TopicMembers
 from magnetar.message import Message
 from magnetar.message_id import MessageId, stored_id
 from magnetar.receiving.acknowledgements import Acknowledgement, Acknowledgements
-from magnetar.receiving.care import Care
 from magnetar.receiving.consumer import TopicConsumer
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.consuming import Consumer
 from magnetar.receiving.intercepted_consumer import topic_consumer
+from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.redelivery_backoff import Delay
 from magnetar.topic import TopicName
 
@@ -55,7 +55,7 @@ class MultiTopicConsumer(Consumer):
         self._members: TopicMembers[TopicConsumer] = TopicMembers(
             connections, watches, choice, self._make, TopicConsumer.close, self._joined)
         self._merged = self._members.merged
-        self.care = self._merged.care = Care(connections.clock)
+        self.poison_guard = self._merged.poison_guard = PoisonGuard(connections.clock)
         if options.shares_out and options.window is not None:
             few = FewAhead(options.window, self._members.links)
             self._merged.on_arrival, self._merged.on_taken = few.arrived, few.taken
@@ -70,7 +70,7 @@ class MultiTopicConsumer(Consumer):
             # All of its messages came after this subscription began.
             options = replace(options, initial_position=InitialPosition.Earliest)
         one = topic_consumer(self._connections, name, options)
-        one.share_care(self.care)
+        one.share_poison_guard(self.poison_guard)
         return one
 
     def _joined(self, one: TopicConsumer) -> None:
@@ -145,9 +145,9 @@ class MultiTopicConsumer(Consumer):
         self, most: int, timeout_millis: int | None, most_bytes: int | None
     ) -> list[Message]:
         messages: list[Message] = []
-        if not self.care.needed:
+        if not self.poison_guard.needed:
             messages = await self._merged.receive_many(most, timeout_millis, most_bytes)
-        return messages or await self.care.receive(
+        return messages or await self.poison_guard.receive(
             _Topics(self._members), most, timeout_millis, most_bytes)
 
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
@@ -157,8 +157,8 @@ class MultiTopicConsumer(Consumer):
         with suppress(OperationTimeout):
             await self._merged.until_enough(
                 policy.timeout_ms or None, most or BATCH_MESSAGES, most_bytes)
-        if self.care.needed and self._merged.any_ready:
-            messages = await self.care.receive(
+        if self.poison_guard.needed and self._merged.any_ready:
+            messages = await self.poison_guard.receive(
                 _Topics(self._members), most or BATCH_MESSAGES, None, most_bytes)
         else:
             messages = self._merged.take(most or BATCH_MESSAGES, most_bytes)
@@ -320,7 +320,7 @@ class MultiTopicConsumer(Consumer):
 
 
 class _Topics:
-    """The messages of all topics as a source of `Care`."""
+    """The messages of all topics as a source of `PoisonGuard`."""
 
     def __init__(self, members: TopicMembers[TopicConsumer]) -> None:
         self._members = members

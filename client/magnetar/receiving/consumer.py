@@ -27,13 +27,13 @@ from magnetar.receiving.acknowledgements import (
     Acknowledger,
     position_of,
 )
-from magnetar.receiving.care import Care
 from magnetar.receiving.collecting import Collecting
 from magnetar.receiving.consumer_link import SHARED_LEAST, ConsumerLink, check_bounds
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.consuming import Consumer
 from magnetar.receiving.keyed_queue import KeyedQueue
 from magnetar.receiving.negative_acknowledgements import UNTRIED, Terms
+from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
 from magnetar.receiving.returns import Returns
 from magnetar.receiving.seeking import message_id_of, put_seek, seek_request
@@ -70,12 +70,12 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._timeouts = AcknowledgementTimer(
             timeout_ms / 1000, connections.clock, self._give_up_waiting) if timeout_ms else None
         self._active = False
-        self.share_care(Care(connections.clock))
+        self.share_poison_guard(PoisonGuard(connections.clock))
 
-    def share_care(self, care: Care) -> None:
-        """Share one `Care` with the consumers of other topics."""
-        self.care = care
-        self._queue.on_suspects = care.look
+    def share_poison_guard(self, poison_guard: PoisonGuard) -> None:
+        """Share one `PoisonGuard` with the consumers of other topics."""
+        self.poison_guard = poison_guard
+        self._queue.on_suspects = poison_guard.look
 
     @property
     def subscription_name(self) -> str:
@@ -101,8 +101,8 @@ class TopicConsumer(ConsumerLink, Consumer):
     async def _receive(self, timeout_millis: int | None) -> Message:
         if not self._queue.count:
             await self._wait_for_message(timeout_millis)
-        if self.care.needed:
-            return (await self.care.receive(_Topic(self), 1, timeout_millis))[0]
+        if self.poison_guard.needed:
+            return (await self.poison_guard.receive(_Topic(self), 1, timeout_millis))[0]
         return await super()._receive(timeout_millis)
 
     async def _receive_many(
@@ -111,8 +111,8 @@ class TopicConsumer(ConsumerLink, Consumer):
         check_bounds(most, most_bytes)
         if not self._queue.count:
             await self._wait_for_message(timeout_millis)
-        if self.care.needed:
-            return await self.care.receive(_Topic(self), most, timeout_millis, most_bytes)
+        if self.poison_guard.needed:
+            return await self.poison_guard.receive(_Topic(self), most, timeout_millis, most_bytes)
         return await super()._receive_many(most, timeout_millis, most_bytes)
 
     async def begin(self, messages: Iterable[Message]) -> None:
@@ -177,8 +177,8 @@ class TopicConsumer(ConsumerLink, Consumer):
         except OperationTimeout:
             if not self._queue.count:
                 return []
-        if self.care.needed:
-            messages = await self.care.receive(
+        if self.poison_guard.needed:
+            messages = await self.poison_guard.receive(
                 _Topic(self), most, None, policy.max_num_bytes or None)
         else:
             messages = self._pop_many(most, policy.max_num_bytes or None)
@@ -340,7 +340,7 @@ class TopicConsumer(ConsumerLink, Consumer):
 
     def _collects(self) -> bool:
         """Whether acknowledgements wait for more of them."""
-        at_once = self._acknowledger.urgent or self.care.needed
+        at_once = self._acknowledger.urgent or self.poison_guard.needed
         return self._acknowledgements_may_wait and not at_once and self._collecting.hold()
 
     async def _acknowledged(self) -> None:
@@ -404,8 +404,8 @@ class TopicConsumer(ConsumerLink, Consumer):
         error = to_exception(done.error) if done.HasField("error") else None
         if self._acknowledger.settled(done.request_id, error):
             self._send_acknowledgements()
-            if self.care.needed:
-                self.care.settled.wake()
+            if self.poison_guard.needed:
+                self.poison_guard.settled.wake()
 
     def _active_changed(self, active: bool) -> None:
         if not active:
@@ -422,8 +422,8 @@ class TopicConsumer(ConsumerLink, Consumer):
 
     def _return(self, position: Position, bits: int | None) -> None:
         """Called when messages are given back, which may come again."""
-        if self.care.needed:
-            self.care.settled.wake()
+        if self.poison_guard.needed:
+            self.poison_guard.settled.wake()
         self._at_end_of_topic = False
         if self._timeouts is not None:
             self._timeouts.settled(position, bits)
@@ -448,7 +448,7 @@ class TopicConsumer(ConsumerLink, Consumer):
 
 
 class _Topic:
-    """A consumer's messages as a source of `Care`."""
+    """A consumer's messages as a source of `PoisonGuard`."""
 
     def __init__(self, consumer: TopicConsumer) -> None:
         self._consumer = consumer

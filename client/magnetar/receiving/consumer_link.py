@@ -159,12 +159,12 @@ class ConsumerLink(KeptLink):
 
     @property
     def on_last_chance(self) -> bool:
-        """Whether the next message is on its last chance; see `Care`."""
+        """Whether the next message is on its last chance; see `PoisonGuard`."""
         return self._queue.on_last_chance
 
     @property
     def has_suspects(self) -> bool:
-        """Whether any suspects are queued; see `Care`."""
+        """Whether any suspects are queued; see `PoisonGuard`."""
         return self._queue.has_suspects
 
     @property

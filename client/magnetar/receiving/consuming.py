@@ -12,7 +12,7 @@ from magnetar.enums import InitialPosition
 from magnetar.errors import EndOfTopic
 from magnetar.message import Message
 from magnetar.message_id import MessageId
-from magnetar.receiving.care import Care
+from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.redelivery_backoff import Delay
 
 
@@ -24,7 +24,7 @@ class Consumer(Closable):
     that you have received and not given back are not delivered again.
     """
 
-    care: Care
+    poison_guard: PoisonGuard
     """Decides how to hand out messages that may have crashed a worker."""
 
     # What it is.

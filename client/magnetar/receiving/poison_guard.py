@@ -49,7 +49,7 @@ class Source(Protocol):
     def give_back(self, messages: Iterable[Message]) -> None: ...
 
 
-class Care:
+class PoisonGuard:
     """Belongs to one consumer, of one topic or several."""
 
     def __init__(self, clock: Clock) -> None:

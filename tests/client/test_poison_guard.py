@@ -10,8 +10,8 @@ import pytest
 from magnetar.entry import EntryView, encode_batch
 from magnetar.errors import OperationTimeout
 from magnetar.message import Message, ReceivedEntry
-from magnetar.receiving import care
-from magnetar.receiving.care import Care
+from magnetar.receiving import poison_guard
+from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.runtime.clock import SystemClock
 
 VIEW = EntryView(encode_batch("p", 0, [b"x"], publish_time_ms=1))
@@ -68,7 +68,7 @@ async def test_the_broker_knows_before_the_application_gets_them() -> None:
     plain, suspect = message(1, suspect=False), message(2)
     queue = Queue(plain, suspect)
 
-    assert await Care(SystemClock()).receive(queue, 10, None) == [plain, suspect]
+    assert await PoisonGuard(SystemClock()).receive(queue, 10, None) == [plain, suspect]
     assert queue.begun == [[suspect]]
 
 
@@ -77,13 +77,13 @@ async def test_who_asks_without_patience_gets_suspects_all_the_same() -> None:
     queue.broker_answers.clear()
     asyncio.get_running_loop().call_later(0.02, queue.broker_answers.set)
 
-    assert len(await Care(SystemClock()).receive(queue, 1, 0)) == 1
+    assert len(await PoisonGuard(SystemClock()).receive(queue, 1, 0)) == 1
 
 
 async def test_what_was_not_begun_when_the_caller_gave_up_is_given_back() -> None:
     queue = Queue(message(1))
     queue.broker_answers.clear()
-    receiving = asyncio.ensure_future(Care(SystemClock()).receive(queue, 1, None))
+    receiving = asyncio.ensure_future(PoisonGuard(SystemClock()).receive(queue, 1, None))
     await asyncio.sleep(0.01)
     receiving.cancel()
     await asyncio.gather(receiving, return_exceptions=True)
@@ -93,33 +93,33 @@ async def test_what_was_not_begun_when_the_caller_gave_up_is_given_back() -> Non
 
 async def test_one_on_its_last_chance_is_alone_in_hand() -> None:
     queue = Queue(message(1), message(2, last_chance=True), message(3, suspect=False))
-    careful = Care(SystemClock())
-    [first] = await careful.receive(queue, 1, None)
+    guard = PoisonGuard(SystemClock())
+    [first] = await guard.receive(queue, 1, None)
     with pytest.raises(OperationTimeout):
-        await careful.receive(queue, 10, 20)
+        await guard.receive(queue, 10, 20)
     queue.in_hand.remove(first)
-    careful.settled.wake()
+    guard.settled.wake()
 
-    [second] = await careful.receive(queue, 10, 1_000)
+    [second] = await guard.receive(queue, 10, 1_000)
 
     with pytest.raises(OperationTimeout):
-        await careful.receive(queue, 10, 20)
+        await guard.receive(queue, 10, 20)
     queue.in_hand.remove(second)
-    assert len(await careful.receive(queue, 10, 1_000)) == 1
-    assert not careful.needed
+    assert len(await guard.receive(queue, 10, 1_000)) == 1
+    assert not guard.needed
 
 
 async def test_an_application_that_gathers_messages_gets_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(care, "ALONE_S", 0.05)
+    monkeypatch.setattr(poison_guard, "ALONE_S", 0.05)
     queue = Queue(*(message(number, last_chance=True) for number in range(5)))
-    careful = Care(SystemClock())
+    guard = PoisonGuard(SystemClock())
     gathered = 0
     async with asyncio.timeout(5):
         while gathered < 5:
             try:
-                gathered += len(await careful.receive(queue, 10, 10))
+                gathered += len(await guard.receive(queue, 10, 10))
             except OperationTimeout:
                 continue  # it polls, and settles nothing before it has all
     assert len(queue.in_hand) == 5
