@@ -15,7 +15,7 @@ from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument, OperationTimeout, TopicNotFound
 from magnetar.links.connection import Connections
 from magnetar.links.topic_watch import TopicWatches
-from magnetar.many_topics.few_ahead import FewAhead
+from magnetar.many_topics.prefetch_limiter import PrefetchLimiter
 from magnetar.many_topics.topic_choice import TopicPattern
 from magnetar.many_topics.topic_members import TopicMembers
 from magnetar.message import Message
@@ -57,8 +57,8 @@ class MultiTopicConsumer(Consumer):
         self._merged = self._members.merged
         self.poison_guard = self._merged.poison_guard = PoisonGuard(connections.clock)
         if options.shares_out and options.window is not None:
-            few = FewAhead(options.window, self._members.links)
-            self._merged.on_arrival, self._merged.on_taken = few.arrived, few.taken
+            limiter = PrefetchLimiter(options.window, self._members.links)
+            self._merged.on_arrival, self._merged.on_taken = limiter.arrived, limiter.taken
         self._ledgers: dict[int, str] = {}
         self._last_ledger_id = -1
 

@@ -158,7 +158,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._queue.share_window(links, 1 if chosen else SHARED_LEAST)
 
     def hold_back(self, held_back: bool) -> None:
-        """Stop or resume requesting messages; see `FewAhead`."""
+        """Stop or resume requesting messages; see `PrefetchLimiter`."""
         if held_back is not self._queue.held_back:
             self._queue.held_back = held_back
             self._wake()

@@ -18,7 +18,7 @@ PATIENCE_S: Final = 0.02
 """After this time all topics are asked again, not only those that had more messages."""
 
 
-class FewAhead:
+class PrefetchLimiter:
     """For one consumer: at most `most` messages wait here at a time, over all `links`."""
 
     def __init__(self, most: int, links: Mapping[str, TopicConsumer]) -> None:
