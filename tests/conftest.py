@@ -24,3 +24,9 @@ def _children_import_this_tree() -> None:
     """Processes that a test starts find the rooms as the test itself does."""
     found = [str(REPOSITORY), str(REPOSITORY / "client"), os.environ.get("PYTHONPATH", "")]
     os.environ["PYTHONPATH"] = os.pathsep.join(part for part in found if part)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _no_saved_contexts(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Commands must not reach the cluster that the developer works with."""
+    os.environ["MAGNETAR_CONTEXTS_FILE"] = str(tmp_path_factory.mktemp("contexts") / "none.json")

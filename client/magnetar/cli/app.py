@@ -14,8 +14,10 @@ from typer.core import TyperGroup
 
 from magnetar import __version__, errors
 from magnetar.cli import (
+    completion,
     config,
     consume,
+    contexts,
     credentials,
     dlq,
     perf,
@@ -27,6 +29,7 @@ from magnetar.cli import (
     users,
 )
 from magnetar.cli.admin import group as admin
+from magnetar.cli.bash_words import whole_words
 from magnetar.cli.plugins import add_plugins
 from magnetar.cli.servers import add_servers
 from magnetar.cli.settings_file import use_file
@@ -48,7 +51,12 @@ class Commands(TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """As any group does."""
         name = spelt_here(args[0])
-        if name not in self.commands and self.commands["admin"].get_command(ctx, name):  # type: ignore[attr-defined]
+        if ctx.resilient_parsing:  # completion, which does not run `settings` by itself
+            try:
+                ctx.invoke(self.callback, **ctx.params)
+            except (MagnetarError, typer.BadParameter):
+                sys.exit(1)
+        elif name not in self.commands and self.commands["admin"].get_command(ctx, name):  # type: ignore[attr-defined]
             ctx.fail(f"No such command {args[0]!r}. Did you mean 'admin {name}'?")
         return super().resolve_command(ctx, args)
 
@@ -80,6 +88,11 @@ def settings(
         Path | None, typer.Option(
             envvar="MAGNETAR_CONFIG", help="TOML file with a table of options for each command.")
     ] = None,
+    context_name: Annotated[
+        str, typer.Option(
+            "--context", metavar="NAME", envvar="MAGNETAR_CONTEXT",
+            autocompletion=completion.contexts, help="Saved context instead of the current one.")
+    ] = "",
     tls_trust_certs: Annotated[
         str, typer.Option(
             metavar="FILE", envvar=TRUST_VARIABLE,
@@ -113,6 +126,7 @@ app.add_typer(dlq.app, name="dlq")
 app.add_typer(perf.app, name="perf")
 app.add_typer(admin.app, name="admin")
 app.add_typer(config.app, name="config")
+app.add_typer(contexts.app, name="context")
 app.add_typer(token.app, name="token")
 app.add_typer(users.app, name="users")
 add_servers(app)
@@ -152,7 +166,8 @@ def main() -> None:
     _forget_service_links()
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # else a line for each handshake that fails
     try:
-        app()
+        with whole_words():
+            app()
     except MagnetarError as error:
         typer.echo(f"magnetar: {_told(error)}", err=True)
         sys.exit(1)

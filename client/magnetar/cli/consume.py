@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from magnetar.cli import completion
 from magnetar.cli.connected import connected, now_ms, tell_of_new
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, TOPIC_HELP, Count, Filter, ServiceUrl, Tags
@@ -33,7 +34,7 @@ def consume(
     subscription: Subscription,
     topics: Annotated[
         list[str] | None,
-        typer.Argument(metavar="TOPIC...", help=TOPIC_HELP),
+        typer.Argument(metavar="TOPIC...", help=TOPIC_HELP, autocompletion=completion.topics),
     ] = None,
     pattern: Annotated[
         str, typer.Option(

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from magnetar.cli import completion
 from magnetar.cli.connected import connected
 from magnetar.cli.filters import checked_filter
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
@@ -25,11 +26,13 @@ app = typer.Typer(
 
 NONE = "no dead letters"
 
-Topic = Annotated[str, typer.Argument(help="The dead-letter topic: TOPIC-SUBSCRIPTION-dead.")]
+Topic = Annotated[str, typer.Argument(
+    help="The dead-letter topic: TOPIC-SUBSCRIPTION-dead.", autocompletion=completion.topics)]
 Subscription = Annotated[
     str, typer.Option(
         "-s", "--subscription",
-        help="Subscription that keeps dead letters until they are redriven.")
+        help="Subscription that keeps dead letters until they are redriven.",
+        autocompletion=completion.subscriptions)
 ]
 Count = Annotated[int, typer.Option("-n", "--count", min=1, help="Maximum number.")]
 
@@ -86,7 +89,8 @@ def peek(
 def redrive(
     topic: Topic,
     to: Annotated[str, typer.Option(
-        help="Topic to move them to, instead of their original topics.")] = "",
+        help="Topic to move them to, instead of their original topics.",
+        autocompletion=completion.topics)] = "",
     count: Annotated[
         int, typer.Option("-n", "--count", min=0, help="Maximum number; 0 means all.")
     ] = 0,

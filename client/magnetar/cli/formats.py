@@ -11,6 +11,8 @@ from typing import Annotated, Any
 
 import typer
 
+from magnetar.cli.option_sources import source_of
+
 
 class Format(StrEnum):
     """How a command prints its result."""
@@ -51,7 +53,7 @@ def with_json_switch(command: Callable[..., None]) -> Callable[..., None]:
     @wraps(command)
     def run(*, json: bool, **given: Any) -> None:
         context = given["context"] if "context" in own else given.pop("context")
-        if json and context.get_parameter_source("output").name != "COMMANDLINE":
+        if json and source_of(context, "output") != "COMMANDLINE":
             given["output"] = Format.JSON
         command(**given)
 

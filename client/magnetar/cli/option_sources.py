@@ -28,6 +28,11 @@ def tell_where(context: Any, error: typer.BadParameter, option: Any) -> None:
         error.message = f"{error.message} ({place})"
 
 
+def source_of(context: Any, name: str) -> str:
+    """COMMANDLINE, ENVIRONMENT, DEFAULT_MAP (the file) or DEFAULT; empty for an unknown option."""
+    return getattr(context.get_parameter_source(name), "name", "")
+
+
 def place_of(context: Any, option: Any, source: Any) -> str:
     """Where an option's value was set: the variable, or the file and line; empty for others."""
     kind = getattr(source, "name", "")

@@ -8,17 +8,21 @@ from typing import Annotated
 
 import typer
 
+from magnetar.cli import completion
 from magnetar.cli.filters import checked_filter, checked_tags
+from magnetar.cli.saved_contexts import URL_VARIABLE, apply_context
 from magnetar.errors import InvalidArgument
 
 ServiceUrl = Annotated[
     str,
     typer.Option(
-        "--url", envvar="MAGNETAR_SERVICE_URL", help="magnetar://host:port[,host:port…]"
+        "--url", envvar=URL_VARIABLE, callback=apply_context,
+        help="magnetar://host:port[,host:port…]; without it, that of the current context."
     ),
 ]
 TOPIC_HELP = "Name, or persistent://tenant/namespace/topic."
-Topic = Annotated[str, typer.Argument(metavar="TOPIC", help=TOPIC_HELP)]
+Topic = Annotated[str, typer.Argument(
+    metavar="TOPIC", help=TOPIC_HELP, autocompletion=completion.topics)]
 Properties = Annotated[
     list[str] | None,
     typer.Option("-p", "--property", metavar="KEY=VALUE", help="Property; can be repeated."),

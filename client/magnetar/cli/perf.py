@@ -11,12 +11,13 @@ from typing import Annotated
 
 import typer
 
+from magnetar.cli import completion
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.units import in_unit
 
 app = typer.Typer(help="Measure publishing, consuming, or both.", no_args_is_help=True)
 
-Topic = Annotated[str, typer.Argument(help="Topic to use.")]
+Topic = Annotated[str, typer.Argument(help="Topic to use.", autocompletion=completion.topics)]
 Rate = Annotated[int, typer.Option(min=0, help="Messages per second; 0 means as fast as possible.")]
 Size = Annotated[
     int,

@@ -19,7 +19,8 @@ _HEADER: Final = re.compile(r"\s*\[\s*([^\[\]]+?)\s*\]\s*(?:#.*)?$")
 _PART: Final = re.compile(r"""[\w-]+|"[^"]*"|'[^']*'""")
 _KEY: Final = re.compile(rf"\s*((?:{_PART.pattern})(?:\s*\.\s*(?:{_PART.pattern}))*)\s*=")
 _OF_COMMAND_LINE: Final = (
-    "--config", "--set", "--help", "--version", "--install-completion", "--show-completion",
+    "--config", "--context", "--set", "--help", "--version", "--install-completion",
+    "--show-completion",
 )
 """Options that a file cannot give."""
 

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from magnetar.cli import completion
+
 if TYPE_CHECKING:
     from magnetar import ConsumerType, DeadLetterPolicy
 
@@ -29,7 +31,8 @@ class SubscriptionType(StrEnum):
 
 Subscription = Annotated[
     str, typer.Option(
-        "-s", "--subscription", help="Name of the subscription, which keeps its position.")
+        "-s", "--subscription", help="Name of the subscription, which keeps its position.",
+        autocompletion=completion.subscriptions)
 ]
 Latest = Annotated[bool, typer.Option(help="Start a new subscription at the end of the topic.")]
 Name = Annotated[
@@ -45,7 +48,9 @@ MaxDeliveries = Annotated[
     help="Move messages to the dead-letter topic after this many deliveries; 0 means never.")
 ]
 DeadLetterTopic = Annotated[
-    str, typer.Option(help="Dead-letter topic. Default: TOPIC-SUBSCRIPTION-dead.")
+    str, typer.Option(
+        help="Dead-letter topic. Default: TOPIC-SUBSCRIPTION-dead.",
+        autocompletion=completion.topics)
 ]
 
 

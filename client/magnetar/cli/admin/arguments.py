@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from magnetar.cli import completion
 from magnetar.cli.connected import connected
 from magnetar.errors import InvalidArgument
 
@@ -17,14 +18,19 @@ if TYPE_CHECKING:
 
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 Subscription = Annotated[
-    str, typer.Argument(metavar="SUBSCRIPTION", help="Name of the subscription.")
+    str, typer.Argument(
+        metavar="SUBSCRIPTION", help="Name of the subscription.",
+        autocompletion=completion.subscriptions)
 ]
 Member = Annotated[
     str, typer.Option("--member", help="Member of a broadcast group. Default: all members.")
 ]
-Namespace = Annotated[str, typer.Argument(metavar="NAMESPACE", help="tenant/namespace.")]
-OfNamespace = Annotated[str, typer.Option("--namespace", help="tenant/namespace.")]
-OfTopic = Annotated[str, typer.Option("--topic", help="Topic, including all its partitions.")]
+Namespace = Annotated[str, typer.Argument(
+    metavar="NAMESPACE", help="tenant/namespace.", autocompletion=completion.namespaces)]
+OfNamespace = Annotated[str, typer.Option(
+    "--namespace", help="tenant/namespace.", autocompletion=completion.namespaces)]
+OfTopic = Annotated[str, typer.Option(
+    "--topic", help="Topic, including all its partitions.", autocompletion=completion.topics)]
 
 
 @contextmanager

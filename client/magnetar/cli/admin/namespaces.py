@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from magnetar.admin.policy_text import policy_changes
+from magnetar.cli import completion
 from magnetar.cli.admin.arguments import (
     Namespace,
     Yes,
@@ -49,7 +50,8 @@ def create(
 @app.command("list")
 @with_json_switch
 def list_namespaces(
-    tenant: Annotated[str, typer.Argument(metavar="TENANT", help="Tenant.")],
+    tenant: Annotated[str, typer.Argument(
+        metavar="TENANT", help="Tenant.", autocompletion=completion.tenants)],
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:

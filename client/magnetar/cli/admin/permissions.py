@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from magnetar.cli import completion
 from magnetar.cli.admin.arguments import OfNamespace, OfTopic, administration
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
@@ -16,7 +17,8 @@ app = typer.Typer(
     rich_markup_mode=None,
 )
 Role = Annotated[str, typer.Argument(metavar="ROLE", help="Whom a token names.")]
-OfTenant = Annotated[str, typer.Option("--tenant", help="Name of a tenant.")]
+OfTenant = Annotated[str, typer.Option(
+    "--tenant", help="Name of a tenant.", autocompletion=completion.tenants)]
 
 
 @app.command()

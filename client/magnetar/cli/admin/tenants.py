@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from magnetar.cli import completion
 from magnetar.cli.admin.arguments import Yes, administration, confirm
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, pairs
@@ -15,7 +16,8 @@ app = typer.Typer(
     help="Tenants: teams or customers that share the"
          " cluster.", no_args_is_help=True, rich_markup_mode=None
 )
-Tenant = Annotated[str, typer.Argument(metavar="TENANT", help="Name of the tenant.")]
+Tenant = Annotated[str, typer.Argument(
+    metavar="TENANT", help="Name of the tenant.", autocompletion=completion.tenants)]
 
 
 @app.command()

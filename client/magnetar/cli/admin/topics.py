@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from magnetar.cli import completion
 from magnetar.cli.admin.arguments import Yes, administration, confirm
 from magnetar.cli.admin.topic_report import report, report_space
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
@@ -74,7 +75,8 @@ def grow(
 @with_json_switch
 def list_topics(
     namespace: Annotated[
-        str, typer.Argument(metavar="[NAMESPACE]", help="tenant/namespace.")
+        str, typer.Argument(
+            metavar="[NAMESPACE]", help="tenant/namespace.", autocompletion=completion.namespaces)
     ] = "public/default",
     pattern: Annotated[
         str, typer.Option(help="Only matching names, for example 'orders-*'.")

@@ -1,0 +1,36 @@
+"""Undoes how bash splits words for completion: it makes five of `magnetar://host:6650`."""
+
+from __future__ import annotations
+
+import io
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stdout
+from typing import Final
+
+_BREAKS: Final = (":", "=")
+
+
+@contextmanager
+def whole_words() -> Iterator[None]:
+    """While bash asks for completions: join the words, and cut from the answers what bash keeps."""
+    if os.environ.get("_MAGNETAR_COMPLETE") != "complete_bash":
+        yield
+        return
+    pieces = os.environ["COMP_WORDS"].split("\n")[:int(os.environ["COMP_CWORD"]) + 1]
+    words: list[str] = []
+    for before, piece in zip(["", *pieces], pieces, strict=False):
+        if words and (piece in _BREAKS or before in _BREAKS):
+            words[-1] += piece
+        else:
+            words.append(piece)
+    os.environ.update(COMP_WORDS="\n".join(words), COMP_CWORD=str(len(words) - 1))
+    value = words[-1].partition("=")[2] if words[-1].startswith("-") else words[-1]
+    kept = value if pieces[-1] in _BREAKS else value.removesuffix(pieces[-1])
+    answers = io.StringIO()
+    try:
+        with redirect_stdout(answers):
+            yield
+    finally:
+        for answer in answers.getvalue().splitlines():
+            print(answer.removeprefix(kept))

@@ -1,0 +1,102 @@
+"""Shell completion of names, from the cluster that the command would connect to.
+
+Whatever goes wrong, a completion prints no error: it offers fewer names.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import typer
+
+from magnetar.cli.saved_contexts import SavedContexts
+from magnetar.errors import MagnetarError, ResourceNotFound, Unauthorized
+from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName
+
+if TYPE_CHECKING:
+    from magnetar.admin.sync import Admin
+
+TIMEOUT_S: Final = 2.0
+TOPICS_MAX: Final = 1_000
+_PLAIN: Final = re.compile(r"[\w./:=@+-]*")
+"""Shells insert completions unquoted, and other people choose the names."""
+
+
+def _from_cluster(
+    find: Callable[[Admin, str, typer.Context], Iterable[str]],
+) -> Callable[[typer.Context, str], list[str]]:
+    """`find` gets what is typed of the word, and the command so far."""
+
+    def complete(context: typer.Context, incomplete: str) -> list[str]:
+        from magnetar.sync import Client
+
+        url, found = context.params.get("url"), []
+        if url and _PLAIN.fullmatch(incomplete):
+            logging.disable()
+            with suppress(MagnetarError), Client(url, operation_timeout_seconds=TIMEOUT_S) as one:
+                found = [*find(one.admin, incomplete, context)]
+        return [name for name in found if name.startswith(incomplete) and _PLAIN.fullmatch(name)]
+
+    return complete
+
+
+def _children(admin: Admin, typed: str, persistent: bool) -> list[str]:
+    """Completes the last part of tenant/namespace/topic; what has children ends with a slash."""
+    parent, _, start = typed.rpartition("/")
+    names: list[str] = []
+    with suppress(Unauthorized, ResourceNotFound):
+        if "/" in parent:
+            page = admin.topics.list(parent, f"{start}*", page_size=TOPICS_MAX)
+            found = (TopicName.parse(one.name) for one in page.topics)
+            names = [f"{parent}/{one.local}" for one in found if one.persistent == persistent]
+        else:
+            listed = admin.namespaces.list(parent) if parent else admin.tenants.list()
+            names = [f"{name}/" for name in listed]
+    return [name for name in names if name.startswith(typed)]
+
+
+def _descend(admin: Admin, typed: str, parts: int, persistent: bool = True) -> list[str]:
+    """A shell ends the word at a single match, so go on to names with all `parts`."""
+    found = _children(admin, typed, persistent)
+    if len(found) == 1 and typed.count("/") + 1 < parts:
+        return _descend(admin, found[0], parts, persistent) or found
+    return found
+
+
+@_from_cluster
+def tenants(admin: Admin, _typed: str, _command: typer.Context) -> Iterable[str]:
+    return admin.tenants.list()
+
+
+@_from_cluster
+def namespaces(admin: Admin, typed: str, _command: typer.Context) -> Iterator[str]:
+    for name in _descend(admin, typed, 2):
+        yield "/".join(name.split("/")[:2])
+
+
+@_from_cluster
+def topics(admin: Admin, typed: str, _command: typer.Context) -> Iterator[str]:
+    domain, separator, path = typed.rpartition("://")
+    if "/" not in typed:
+        for name in _children(admin, f"{DEFAULT_TENANT}/{DEFAULT_NAMESPACE}/{typed}", True):
+            yield name.rpartition("/")[2]
+    for name in _descend(admin, path, 3, domain != "non-persistent"):
+        yield f"{domain}{separator}{name}"
+
+
+@_from_cluster
+def subscriptions(admin: Admin, _typed: str, command: typer.Context) -> Iterable[str]:
+    # While an option lacks its value, the parser leaves the arguments unassigned.
+    topic = command.params.get("topic") or next(iter(command.args), "")
+    return admin.subscriptions.list(topic) if topic else ()
+
+
+def contexts() -> list[str]:
+    """The saved ones."""
+    with suppress(MagnetarError):
+        return sorted(SavedContexts.read().contexts)
+    return []

@@ -1,0 +1,112 @@
+"""The file of contexts, and which context a command connects with.
+
+A context is a named set of the environment variables that clients read: URL, credentials, trust.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import tempfile
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Final, Self
+
+import typer
+
+from magnetar.authentication import PASSWORD_FILE_VARIABLE, PASSWORD_VARIABLE, VARIABLES
+from magnetar.cli.option_sources import source_of
+from magnetar.errors import InvalidArgument
+from magnetar.runtime.small_files import text_of
+
+FILE_VARIABLE: Final = "MAGNETAR_CONTEXTS_FILE"
+URL_VARIABLE: Final = "MAGNETAR_SERVICE_URL"
+PASSWORDS: Final = (PASSWORD_FILE_VARIABLE, PASSWORD_VARIABLE)
+VERSION: Final = 1
+
+
+def contexts_path() -> Path:
+    """In the user's folder for settings, unless the environment names another file."""
+    named = os.environ.get(FILE_VARIABLE)
+    return Path(named) if named else Path(typer.get_app_dir("magnetar"), "contexts.json")
+
+
+@dataclass(slots=True)
+class SavedContexts:
+    """The content of the file. Its methods raise InvalidArgument, which never quotes a secret."""
+
+    current: str = ""
+    contexts: dict[str, dict[str, str]] = field(default_factory=dict, repr=False)
+
+    @classmethod
+    def read(cls) -> Self:
+        """Empty if there is no file."""
+        path = contexts_path()
+        if not os.path.exists(path):
+            return cls()
+        try:
+            stored = json.loads(text_of(path))
+        except json.JSONDecodeError as error:
+            raise InvalidArgument(f"cannot read {path}: {error}; correct or delete it") from None
+        match stored:
+            case {"version": version, "current": str(current), "contexts": dict(contexts)} if (
+                version == VERSION and all(map(_is_context, contexts.values()))
+            ):
+                return cls(current, contexts)
+        raise InvalidArgument(
+            f"{path} is not a file of contexts of version {VERSION}; correct or delete it")
+
+    def write(self) -> None:
+        """Replace the file atomically by one that only its owner can read."""
+        path = contexts_path().resolve()
+        try:
+            path.parent.mkdir(0o700, parents=True, exist_ok=True)
+            with tempfile.TemporaryDirectory(dir=path.parent) as folder:
+                new = Path(folder, path.name)
+                new.touch(0o600)
+                new.write_text(json.dumps({"version": VERSION, **asdict(self)}, indent=2) + "\n")
+                new.replace(path)
+        except OSError as error:
+            raise InvalidArgument(f"cannot write {path}: {error.strerror}") from error
+
+    def named(self, name: str) -> dict[str, str]:
+        """The variables of a context."""
+        if name not in self.contexts:
+            raise InvalidArgument(
+                f"there is no context {name!r}; saved are: {', '.join(self.contexts) or 'none'}."
+                " `magnetar context add` saves one")
+        return self.contexts[name]
+
+
+def _is_context(value: object) -> bool:
+    return isinstance(value, dict) and URL_VARIABLE in value and all(
+        name.startswith("MAGNETAR_") and isinstance(text, str) for name, text in value.items())
+
+
+def apply_context(command: typer.Context, url: str) -> str:
+    """The callback of `--url`: returns the URL to use, and exports the context's other variables.
+
+    A context's credentials go to another URL only if both were typed."""
+    root, source = command.find_root(), source_of(command, "url")
+    name = root.params.get("context_name")
+    if source == "COMMANDLINE":
+        applies = name and source_of(root, "context_name") == "COMMANDLINE"
+    else:
+        applies = name or source == "DEFAULT"
+    saved = SavedContexts.read() if applies else SavedContexts()
+    if not applies or not (name or saved.current):
+        return url
+    variables = {**saved.named(name or saved.current)}
+    saved_url = variables.pop(URL_VARIABLE)
+    _export(variables)
+    return url if source == "COMMANDLINE" else saved_url
+
+
+def _export(variables: dict[str, str]) -> None:
+    """Options and the environment come first; another identity replaces the whole saved one."""
+    overridden = {name for name, value in os.environ.items() if value}
+    if overridden.intersection(VARIABLES):
+        overridden.update(VARIABLES, PASSWORDS)
+    if overridden.intersection(PASSWORDS):
+        overridden.update(PASSWORDS)
+    os.environ.update({name: variables[name] for name in variables.keys() - overridden})
