@@ -24,7 +24,6 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from bookie.index import IndexBatch
-from bookie.ledger_state import NO_LEDGERS
 from bookie.log import LogRecord, files_record, place_records
 from bookie.log_files import file_name, is_run
 from bookie.record import (
@@ -139,7 +138,7 @@ class Compactor:
         return share < self._live_ratio or (share < _WORTH_RATIO and self.excess_bytes > 0)
 
     def _in_limbo(self) -> bool:
-        return self._storage.states.node_state.limbo_ceiling != NO_LEDGERS
+        return self._storage.states.node_state.in_limbo
 
     def _known_damage(self) -> frozenset[FileId]:
         return frozenset(place.file_id for place in self._storage.states.node_state.known_damage)

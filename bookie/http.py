@@ -109,7 +109,7 @@ class BookieHttp:
                 "ledgers": len(await storage.ledger_ids()),
                 "pending_bytes": storage.pending_bytes,
                 "limbo": {
-                    "active": node_state.limbo_ceiling >= 0,
+                    "active": node_state.in_limbo,
                     "epoch": node_state.limbo_epoch,
                     "ceiling": node_state.limbo_ceiling,
                     "fence_ceiling": node_state.fence_ceiling,

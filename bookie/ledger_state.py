@@ -77,6 +77,11 @@ class NodeState:
     """Damaged places for which a limbo was already declared, so that a rebuild does not start
     another."""
 
+    @property
+    def in_limbo(self) -> bool:
+        """Whether data was lost that is neither restored nor given up."""
+        return self.limbo_ceiling != NO_LEDGERS
+
     def merged(self, other: NodeState) -> NodeState:
         """The newer of both. The fence ceiling never decreases."""
         return self if self.version >= other.version else other
@@ -96,7 +101,7 @@ class NodeState:
         )
 
     def accepted(self) -> NodeState:
-        """The state after the operator accepted the loss."""
+        """The state after the loss was repaired, or accepted by the operator."""
         return replace(self, limbo_ceiling=NO_LEDGERS, version=self.version + 1)
 
     def encode(self) -> bytes:

@@ -50,8 +50,8 @@ def _tell_set_back(outcome: ReplayOutcome, *, only_copy: bool) -> None:
         return
     _log.error(
         "%s. It serves what it has and denies nothing (limbo), so recovery may wait for other"
-        " bookies. Bring the newest disk back; or, if that is lost, start the others and accept the"
-        " loss by POST /v1/bookie/accept-loss", found,
+        " bookies. Keep them running: it copies what it lacks from them, and then leaves limbo by"
+        " itself", found,
     )
 
 

@@ -16,7 +16,8 @@ from metadata.metric_table import MetricTable
 BOOKIE_METRICS: Final = MetricTable("magnetar_bookie_", {
     "State": {
         "read_only": "1 while this bookie takes no new messages, usually because its disk is full.",
-        "limbo": "1 after this bookie has lost data, until the loss is accepted.",
+        "limbo": "1 after this bookie has lost data, until it is repaired or the loss is"
+        " accepted.",
         "links": "Open connections from brokers.",
     },
     "Disk": {
@@ -46,6 +47,14 @@ BOOKIE_METRICS: Final = MetricTable("magnetar_bookie_", {
         "fences_total": "Ledgers fenced: another broker took over the topic,"
         " and the former owner can no longer write.",
     },
+    "Repair": {
+        "under_replicated_ledgers": "Ledgers with fewer copies than their policy asks for, among"
+        " those that this bookie audits. The sum over all bookies counts each ledger once.",
+        "repair_copied_bytes_total": "Bytes of entries copied to restore missing copies.",
+        "repair_checked_bytes_total": "Bytes of entries that repair and scrubs found intact.",
+        "scrubs_total": "Completed checks of all entries on this disk.",
+        "scrub_failures_total": "Ledgers that a scrub could not check or repair.",
+    },
     "Reading": {
         "entries_read_total": "Entries read.",
         "read_bytes_total": "Bytes of the entries read.",
@@ -64,12 +73,17 @@ class BookieMetrics(Collector):
         self._node = node
 
     def collect(self) -> Iterator[Metric]:
-        storage = self._node.storage
+        storage, repair = self._node.storage, self._node.repair_status
         if not storage.serving:
             return
         log, files, indexer = storage.log, storage.files, storage.indexer
         yield from BOOKIE_METRICS.families({
             **{f"{name}_total": value for name, value in asdict(storage.counters).items()},
+            "under_replicated_ledgers": repair.under_replicated_ledgers,
+            "repair_copied_bytes_total": repair.copied_bytes,
+            "repair_checked_bytes_total": repair.checked_bytes,
+            "scrubs_total": repair.scrubs,
+            "scrub_failures_total": repair.scrub_failures,
             "commits_total": log.commits,
             "commit_seconds_total": log.commit_seconds.sum,
             "fsync_seconds": log.commit_seconds,
@@ -82,7 +96,7 @@ class BookieMetrics(Collector):
             "compaction_short_of_bytes": self._node.garbage.last.compaction.short_of_bytes,
             "free_bytes": storage.disk.free_bytes(),
             "read_only": storage.space.read_only,
-            "limbo": storage.states.node_state.limbo_ceiling >= 0,
+            "limbo": storage.states.node_state.in_limbo,
             "links": self._node.server.link_count if self._node.server else 0,
         })
         if (server := self._node.server) is not None:

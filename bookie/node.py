@@ -1,4 +1,4 @@
-"""A whole bookie: identity, storage, server, registration, garbage collection.
+"""A whole bookie: identity, storage, server, registration, garbage collection, repair.
 
     identity -> storage (replay) -> metadata checked -> limbo bound -> port open -> registered
 """
@@ -9,6 +9,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Final, Protocol
 
@@ -17,10 +18,14 @@ from bookie.garbage import GarbageCollector
 from bookie.identity import adopt, establish_identity
 from bookie.index import Index
 from bookie.ledger_state import ALL_LEDGERS
+from bookie.repair.service import RepairService
+from bookie.repair.status import RepairStatus
 from bookie.server import BookieServer
 from bookie.settings import BookieSettings
 from bookie.storage import BookieStorage
 from bookie.witness import Witness
+from ledger.bookie_client import FramedBookieClient
+from ledger.repair.assembly import RepairParts
 from magnetar.errors import MetadataError
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
@@ -79,6 +84,7 @@ class BookieNode:
             disk, index, clock, random_, settings.limits,
             on_fatal=on_fatal, on_read_only=lambda _: self._announce_soon(),
         )
+        self.storage.states.on_node_state = self._announce_soon
         compactor = Compactor(
             self.storage, random_, live_ratio=settings.compact_below_live_ratio,
             disk_ratio=settings.compact_above_disk_ratio,
@@ -92,6 +98,8 @@ class BookieNode:
         )
         self._restorations = Restorations(store)
         self._unclaimed = UnclaimedLedgers(store)
+        self.repair_status = RepairStatus()
+        self._repair_links = AsyncExitStack()
         self._cookie = b""
         self._make_admin = admin
         self._admin: AdminServer | None = None
@@ -162,13 +170,29 @@ class BookieNode:
             self._random, settings.server_limits,
         )
         await self.server.start(settings.listen)
+        if settings.runs_repair:
+            await self._start_repair()
         await self._announce()
         self._cancel_watch = self._store.on_session(self._session_changed)
-        self._tasks = [
+        self._tasks += [
             asyncio.create_task(self._announce_forever(), name="bookie announce"),
             asyncio.create_task(self.garbage.run(), name="bookie garbage"),
             asyncio.create_task(self._witness.run(), name="bookie witness"),
         ]
+
+    async def _start_repair(self) -> None:
+        directory = self._bookies.directory()
+        await directory.start()
+        self._repair_links.push_async_callback(directory.stop)
+        client = FramedBookieClient(
+            self._network, directory.address, self.keys, self._clock, self._random)
+        self._repair_links.push_async_callback(client.close)
+        parts = RepairParts(
+            self._store, directory, client, self._clock, self._random, self.settings.repair,
+            self.repair_status)
+        service = RepairService(self.settings.bookie_id, self.storage, parts, self.repair_status)
+        await service.follow_roster()  # a leaving bookie must not register as writable
+        self._tasks.append(asyncio.create_task(service.run(), name="bookie repair"))
 
     async def stop(self) -> None:
         """Remove the registration, close the port, finish accepted work, and release all
@@ -177,6 +201,7 @@ class BookieNode:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._repair_links.aclose()
         if self.registered:
             await withdrawn(self._store, self._bookies.unregister(self.settings.bookie_id))
         self.registered = False
@@ -240,6 +265,7 @@ class BookieNode:
             self.settings.bookie_id, self.address, self._admin_address, self.settings.rack,
             read_only=room.read_only, incarnation=self._incarnation,
             read_only_because=room.because, takes_state=room.read_only and room.takes_state,
+            limbo=self.storage.states.node_state.in_limbo,
         )
         if self._admin_address is not None and self.settings.advertised is not None:
             admin = Address(self.settings.advertised.host, self._admin_address.port)

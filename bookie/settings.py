@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from bookie.garbage import ABSENT_FOR_S
 from bookie.limits import BookieLimits, ServerLimits
+from ledger.repair.limits import RepairLimits
 from magnetar.ids import BookieId
 from magnetar.runtime.network import Address
 from magnetar.setting import group, setting
@@ -26,6 +27,8 @@ class BookieSettings:
     """Start in limbo although the disk was lost; the operator sets it for one start."""
     only_copy: bool = False
     """No other bookie has what is here: it never waits for one after its disk was set back."""
+    runs_repair: bool = False
+    """Take part in restoring missing copies, which needs other bookies."""
     mark_interval_s: float = setting(
         1.0, 0.1, 60, "Pause between two reports to the metadata of what is synced.",
         section="Deleting and compacting")
@@ -42,3 +45,4 @@ class BookieSettings:
         " data.")
     limits: BookieLimits = group(BookieLimits)
     server_limits: ServerLimits = group(ServerLimits, "connections")
+    repair: RepairLimits = group(RepairLimits, "repair")

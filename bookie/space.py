@@ -54,7 +54,7 @@ class SpaceGuard:
         self._full_at_bytes: int | None = None
         self._checks_since_full = 0
         self._no_reserve = False
-        self._forced = False
+        self._forced = self._leaving = False
         self._index_fails = False
         self._left_bytes = 0
         """Bytes that may be accepted before the disk must be checked again."""
@@ -68,7 +68,7 @@ class SpaceGuard:
     @property
     def is_short(self) -> bool:
         """Whether entries are refused for lack of space."""
-        return self.read_only and not (self._forced or self._index_fails)
+        return self.read_only and not (self._forced or self._leaving or self._index_fails)
 
     def disk_was_full(self) -> None:
         """A write failed because the disk was full, whatever its free bytes say."""
@@ -86,6 +86,12 @@ class SpaceGuard:
         """Set by an operator, for example before maintenance."""
         self._forced = forced
         self.check()
+
+    def set_leaving(self, leaving: bool) -> None:
+        """Set whether the bookie is being decommissioned."""
+        if leaving != self._leaving:
+            self._leaving = leaving
+            self.check()
 
     def refuses(self, size_bytes: int, *, recovery: bool = False, state: bool = False) -> bool:
         """Whether an add is answered READ_ONLY. Much can be accepted between two checks, so the
@@ -113,7 +119,9 @@ class SpaceGuard:
         # Accept messages again only with some spare space, so that the state does not alternate.
         wanted = entries * 11 // 10 if self.read_only else entries
         because = ""
-        if self._forced:
+        if self._leaving:
+            because = "it is being decommissioned"
+        elif self._forced:
             because = "an operator made it read-only"
         elif self._index_fails:
             because = "its index cannot be written"
@@ -122,14 +130,14 @@ class SpaceGuard:
                 f"its disk is full: {max(free, 0)} of {total} bytes are free, and it takes messages"
                 f" again once {entries * 11 // 10} are"
             )
-        self._become(Room(because, not self._forced and free >= state))
+        self._become(Room(because, not (self._forced or self._leaving) and free >= state))
 
     def _become(self, room: Room) -> None:
         before, self.room = self.room, room
         if (before.read_only, before.takes_state) == (room.read_only, room.takes_state):
             return
         if room.read_only:
-            rest = "" if room.takes_state else "; not even acknowledgements have room"
+            rest = "" if room.takes_state else "; it stores no acknowledgements either"
             _log.warning("read-only: %s%s", room.because, rest)
         else:
             _log.warning("writable, %d bytes free", self._disk.free_bytes())

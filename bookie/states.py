@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from dataclasses import replace
 
 from bookie.counters import StorageCounters
@@ -33,6 +34,8 @@ class StoredStates:
     ) -> None:
         self._table, self._index, self._pending = table, index, pending
         self._clock, self._counters = clock, counters
+        self.on_node_state: Callable[[], None] = lambda: None
+        """Called when a change of the limbo is durable."""
 
     async def fence(self, ledger: Ledger) -> bool:
         """Fence the ledger. Once this is durable, so is the outcome of every earlier add."""
@@ -106,6 +109,10 @@ class StoredStates:
             return False
         return await self.clear_limbo(ledger_id)
 
+    async def end_limbo(self) -> bool:
+        """Repair has restored everything that was lost."""
+        return await self._change_node(self.node_state.accepted(), "limbo ended: repaired")
+
     async def clear_limbo(self, ledger_id: LedgerId) -> bool:
         """All entries that this ledger should have here were checked against the other copies."""
         ledger = self._table.get(ledger_id)
@@ -119,6 +126,7 @@ class StoredStates:
         if not await self._pending.write(records):
             return False
         self._table.set_node_state(state)
+        self.on_node_state()
         return True
 
     async def carry_states(self, ledger_ids: list[LedgerId]) -> bool:

@@ -417,6 +417,7 @@ class LedgerChain:
         self._opened_s = self._ledgers.clock.monotonic_s()
         writer.on_stopped = self._writer_stopped
         writer.on_stuck = self._writer_stuck
+        self._roll_wanted |= writer.metadata.close_requested
         self._move(ChainState.WRITING)
         # Entries after the requested snapshot must not go into a ledger that it replaces.
         count = len(self._pending) if self._snapshot is None else self._snapshot.covers
@@ -431,7 +432,7 @@ class LedgerChain:
             self.fence(error)
 
     def _writer_stuck(self) -> None:
-        """Whether its bookies cannot be replaced, while a new ledger would find others."""
+        """End the open ledger without waiting for pending entries; they go to the next."""
         self._stuck = True
         self._wake.set()
         self._kick()

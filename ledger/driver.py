@@ -128,7 +128,7 @@ class LedgerStore:
         self._placement = Placement(random)
         self._health = BookieHealth(bookies, clock, self.limits)
         self._records = LedgerRecords(ledgers, clock, self.limits)
-        self._reading = RangeReading(client, self._health)
+        self.reading = RangeReading(client, self._health)
         self._fresh_ids = FreshIds(ledgers, client, clock)
         self._restorations = Restorations(ledgers.store)
         self._unclaimed = UnclaimedLedgers(ledgers.store)
@@ -142,7 +142,7 @@ class LedgerStore:
         version = await self._records.repository.create(metadata)
         core = LedgerWriter(metadata, version, self._placement, self.limits.slow_bookie_bytes)
         return LedgerWriterHandle(
-            core, self._client, self._records, self._reading, self._health, self.bookies,
+            core, self._client, self._records, self.reading, self._health, self.bookies,
             self.clock, self.limits,
         )
 
@@ -225,7 +225,7 @@ class LedgerStore:
         last_entry = metadata.last_entry
         if metadata.state is not LedgerState.CLOSED:
             last_entry = await self._confirmed(metadata)
-        return ReadHandle(self._records, self._reading, metadata, version, last_entry)
+        return ReadHandle(self._records, self.reading, metadata, version, last_entry)
 
     async def _confirmed(self, metadata: LedgerMetadata) -> EntryId:
         """The highest LAC, from so many bookies of the last ensemble that one which never had the
@@ -268,7 +268,7 @@ class LedgerStore:
                 await self.clock.sleep(pause_s)
             else:
                 return ReadHandle(
-                    self._records, self._reading, metadata, version, metadata.last_entry
+                    self._records, self.reading, metadata, version, metadata.last_entry
                 )
         raise RecoveryAborted(f"ledger {ledger_id}: no attempts are allowed")
 

@@ -85,8 +85,8 @@ class LedgerWriterHandle:
         self.on_stopped: Callable[[LedgerError], None] | None = None
         """Called once when the ledger takes no more entries, after their callbacks."""
         self.on_stuck: Callable[[], None] | None = None
-        """Called when a new ledger should replace this one: its bookies cannot be replaced, or it
-        has too many fragments."""
+        """Called when a new ledger should replace this one: its bookies cannot be replaced, it has
+        too many fragments, or repair asks for it."""
         self._cancels = [
             directory.on_change(self._bookies_changed),
             records.repository.watch(self.ledger_id, self._record_may_have_changed),
@@ -297,6 +297,7 @@ class LedgerWriterHandle:
             self._schedule_retry()
         if self._stopped is None and self.on_stuck is not None and (
             self.beyond_repair or len(self.metadata.fragments) > self._max_fragments
+            or self.metadata.close_requested
         ):
             self.on_stuck()
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from magnetar.errors import InvalidFrame
+from magnetar.errors import AlreadyExists, InvalidFrame, NotFound
 from magnetar.ids import BookieId
 from magnetar.runtime.network import Address
 from metadata import paths
@@ -36,6 +37,8 @@ class BookieRegistration:
     read_only_because: str = ""
     takes_state: bool = False
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    limbo: bool = False
+    """It has lost data, which is not restored yet."""
 
 
 def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
@@ -51,6 +54,7 @@ def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
             "session": f"{session_id:x}",
             **level_field(registration.level),
             **_read_only_fields(registration),
+            **({"limbo": True} if registration.limbo else {}),
         },
         registration.unknown_fields,
     )
@@ -70,7 +74,8 @@ def decode_bookie(value: bytes) -> BookieRegistration:
         reader.number("level", FIRST_LEVEL),
         reader.text("read_only_because", ""),
         reader.flag("takes_state"),
-        reader.rest(),
+        limbo=reader.flag("limbo"),
+        unknown_fields=reader.rest(),
     )
 
 
@@ -156,7 +161,30 @@ class BookieRepository:
 
     async def known(self) -> tuple[BookieId, ...]:
         """All bookies that ever joined, alive or not, sorted."""
-        names = await child_names(self._store, paths.BOOKIE_COOKIES)
+        return await self._ids_in(paths.BOOKIE_COOKIES)
+
+    async def leaving(self) -> tuple[BookieId, ...]:
+        """The bookies that are being decommissioned, sorted."""
+        return await self._ids_in(paths.LEAVING_BOOKIES)
+
+    async def begin_leaving(self, bookie_id: BookieId) -> None:
+        """Have the bookie take no more entries, and its copies moved to others."""
+        with suppress(AlreadyExists):
+            await create_settled(self._store, paths.leaving_bookie(bookie_id), encode_record({}))
+
+    async def cancel_leaving(self, bookie_id: BookieId) -> None:
+        """Undo `begin_leaving`; copies that were moved stay where they are."""
+        with suppress(NotFound):
+            await delete_settled(self._store, paths.leaving_bookie(bookie_id))
+
+    async def forget(self, bookie_id: BookieId) -> None:
+        """Delete all records of a stopped bookie that no ledger names."""
+        for path in (paths.bookie_cookie, paths.bookie_mark, paths.leaving_bookie):
+            with suppress(NotFound):
+                await delete_settled(self._store, path(bookie_id))
+
+    async def _ids_in(self, folder: str) -> tuple[BookieId, ...]:
+        names = await child_names(self._store, folder)
         return tuple(sorted(BookieId(paths.decode_name(name)) for name in names))
 
     def directory(self) -> BookieDirectory:

@@ -68,6 +68,13 @@ class LedgerMetadata:
     created_ms: int = 0
     properties: tuple[tuple[str, str], ...] = ()
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    close_requested: bool = False
+    """Repair asks the writer to continue in a new ledger (R18)."""
+
+    @property
+    def bookies(self) -> frozenset[BookieId]:
+        """The bookies of all fragments."""
+        return frozenset(bookie for fragment in self.fragments for bookie in fragment.ensemble)
 
     @property
     def is_state(self) -> bool:
@@ -128,6 +135,7 @@ def encode_ledger(metadata: LedgerMetadata) -> bytes:
             "wanted_write_quorum": metadata.wanted_write_quorum,
             "created_ms": metadata.created_ms,
             "properties": dict(metadata.properties),
+            **({"close_requested": True} if metadata.close_requested else {}),
         },
         metadata.unknown_fields,
     )
@@ -161,6 +169,7 @@ def decode_ledger(value: bytes) -> LedgerMetadata:
         wanted_write_quorum=reader.number("wanted_write_quorum"),
         created_ms=reader.number("created_ms"),
         properties=reader.properties(),
+        close_requested=reader.flag("close_requested"),
         unknown_fields=reader.rest(),
     )
     try:
@@ -280,6 +289,15 @@ class LedgerRepository:
             for middle in await child_names(self.store, f"{paths.LEDGERS}/{high}"):
                 for low in await child_names(self.store, f"{paths.LEDGERS}/{high}/{middle}"):
                     yield paths.ledger_id_of(high, middle, low)
+
+    async def read_all(self) -> AsyncIterator[LedgerMetadata]:
+        """The records of `list`, without those that are deleted meanwhile."""
+        async for ledger_id in self.list():
+            try:
+                metadata, _ = await self.get(ledger_id)
+            except LedgerNotFound:
+                continue
+            yield metadata
 
     async def listed_beside(self, ledger_id: LedgerId) -> frozenset[LedgerId]:
         """The ledgers whose ids differ from this one in the lowest 12 bits only, including itself,

@@ -19,7 +19,9 @@ LEDGER_PAGES: Final = 3
 """Adds topic records with the oldest ledgers in separate pages."""
 STORED_ROLES: Final = 4
 """Adds to a subscription's options the roles of whoever named its dead-letter topic."""
-LEVEL: Final = STORED_ROLES
+REPAIR: Final = 5
+"""Adds bookies that repair ledgers, and that can be decommissioned while they run."""
+LEVEL: Final = REPAIR
 """The newest formats that this release reads."""
 
 NO_BOUND: Final = 1 << 30

@@ -19,6 +19,7 @@
     /bookies/registered/BOOKIE  (ephemeral)     a live bookie
     /bookies/cookies/BOOKIE                     the identity of a bookie's disks
     /bookies/marks/BOOKIE                       how far a bookie's log is synced
+    /bookies/leaving/BOOKIE                     a bookie that is being decommissioned
     /brokers/BROKER             (ephemeral)     a live broker
 
 Names that people choose are percent-encoded. BB is a hash of the topic's name (256 buckets),
@@ -48,6 +49,7 @@ LEDGERS: Final = "/ledgers/by-id"
 BOOKIES: Final = "/bookies/registered"
 BOOKIE_COOKIES: Final = "/bookies/cookies"
 BOOKIE_MARKS: Final = "/bookies/marks"
+LEAVING_BOOKIES: Final = "/bookies/leaving"
 BROKERS: Final = "/brokers"
 
 PERSISTENT: Final = "persistent://"
@@ -196,6 +198,10 @@ def bookie_cookie(bookie_id: BookieId) -> str:
 
 def bookie_mark(bookie_id: BookieId) -> str:
     return f"{BOOKIE_MARKS}/{encode_name(bookie_id)}"
+
+
+def leaving_bookie(bookie_id: BookieId) -> str:
+    return f"{LEAVING_BOOKIES}/{encode_name(bookie_id)}"
 
 
 def broker(broker_id: BrokerId) -> str:

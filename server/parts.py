@@ -144,6 +144,7 @@ async def _running_bookie(
             rack=settings.rack,
             accept_loss=settings.accept_loss,
             only_copy=settings.only_copy,
+            runs_repair=not settings.only_copy,
         ),
         settings.settings, settings.prefix,
     )
@@ -226,7 +227,7 @@ async def serve_metadata(
 async def serve_bookie(settings: Bookie) -> AsyncIterator[str]:
     """A storage node."""
     security, clock = settings.security, SystemClock()
-    tls = security.load_tls(settings.advertised or settings.listen)
+    tls = security.load_tls(settings.advertised or settings.listen, calls_peers=True)
     async with security.session(settings.metadata_url, tls, settings.session_timeout_s) as store:
         with security.guard(store, tls, settings.listen) as guard:
             async with (

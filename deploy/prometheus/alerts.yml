@@ -49,6 +49,14 @@ groups:
           summary: "Bookie {{ $labels.instance }} has lost data"
           page: docs/operating/troubleshooting.md#a-bookie-has-lost-data
 
+      - alert: MagnetarCopiesMissing
+        expr: sum(magnetar_bookie_under_replicated_ledgers) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} ledgers have too few copies"
+          page: docs/operating/repair.md#check-a-cluster
+
       - alert: MagnetarDamagedEntries
         expr: increase(magnetar_bookie_corrupt_reads_total[1h]) > 0
         labels: { severity: warning }

@@ -19,6 +19,20 @@ def _bare(fragments: tuple[Fragment, ...]) -> tuple[tuple[int, tuple[str, ...]],
     return tuple((fragment.first_entry, fragment.ensemble) for fragment in fragments)
 
 
+def _is_repair(before: LedgerMetadata, after: LedgerMetadata) -> bool:
+    """Whether only the bookies of sealed fragments changed, or an unstriped ledger got more."""
+    old, new = _bare(before.fragments), _bare(after.fragments)
+    if old == new or [first for first, _ in old] != [first for first, _ in new]:
+        return False
+    same = replace(before, fragments=after.fragments)
+    if before.state is not LedgerState.CLOSED:
+        return before.state is LedgerState.OPEN and old[-1] == new[-1] and after == same
+    size = after.ensemble_size
+    if before.write_quorum == before.ensemble_size < size <= before.wanted_write_quorum:
+        same = replace(same, ensemble_size=size, write_quorum=size)
+    return after == same
+
+
 class MetadataAudit:
     """Observer of a `MetadataTree`; `violations` must stay empty."""
 
@@ -43,6 +57,8 @@ class MetadataAudit:
         self.schedule_trims = 0
         self.on_closed: Callable[[], None] | None = None
         self.on_ensemble: Callable[[set[str]], None] | None = None
+        self.on_repair: Callable[[LedgerMetadata, LedgerMetadata], None] = lambda *_: None
+        self.repairs = 0
         tree.observers.append(self.observe)
 
     def observe(self, path: str, before: bytes | None, after: bytes | None) -> None:
@@ -113,6 +129,10 @@ class MetadataAudit:
     def _ledger_changed(self, before: LedgerMetadata, after: LedgerMetadata) -> None:
         name = f"ledger {before.ledger_id}"
         sizes = ("ensemble_size", "write_quorum", "ack_quorum")
+        if _is_repair(before, after):
+            self.repairs += 1
+            self.on_repair(before, after)
+            return
         if any(getattr(before, size) != getattr(after, size) for size in sizes):
             self._fail(f"R1 {name} changed its quorums")
         if _ORDER[after.state] < _ORDER[before.state]:

@@ -6,6 +6,7 @@ import random
 from dataclasses import dataclass, field, replace
 
 from ledger.quorum import Quorums
+from ledger.repair.limits import RepairLimits
 from tests.sim.disk import DiskTimes
 from tests.sim.network import LinkTimes
 from tests.sim.store import StoreTimes
@@ -28,6 +29,7 @@ COMBINATIONS = (
 SCENARIO_SHARE = 0.65
 SET_BACK_SHARE = 0.2
 LAGGING_SHARE = 0.05
+REPAIR_SHARE = 0.2
 REPLACING = ("slow_beside_dead", "replace_and_takeover", "lost_ensemble_write")
 """These teach something only where a bookie is left to replace another with."""
 COPIES_MATTER = ("slow_beside_dead", "rot_and_restart")
@@ -96,6 +98,8 @@ class Config:
     schedule_memory_bytes: int = 1 << 20
     schedule_runs: int = 32
     clock_moves: list[ClockMove] = field(default_factory=list)
+    repair: RepairLimits | None = None
+    """None: bookies do not repair, so that no lost copy is hidden from the checks."""
 
 
 def draw(seed: int, workload: str) -> Config:
@@ -150,8 +154,24 @@ def draw(seed: int, workload: str) -> Config:
     _draw_schedule(config)
     _draw_set_back(config)
     _draw_lagging(config)
+    _draw_repair(config)
     config.page_ledgers = random.Random(f"{seed}/pages").choice((1, 1, 2, 500))
     return config
+
+
+def _draw_repair(config: Config) -> None:
+    """Bookies repair in some seeds, with so little patience that they meet all other faults."""
+    chance = random.Random(f"{config.seed}/repair")
+    if chance.random() >= REPAIR_SHARE:
+        return
+    config.repair = RepairLimits(
+        lost_after_s=chance.choice((0.1, 0.5)), check_interval_s=0.2, audit_interval_s=2.0,
+        close_timeout_s=chance.choice((0.3, 2.0)), scrub_interval_s=6.0)
+    if config.faults[0].kind not in ("set_back_metadata", "set_back_disk", "lagging_replica"):
+        config.faults += [
+            PlannedFault(chance.uniform(1.0, config.fault_phase_s), kind, chance.uniform(0.0, 1.0))
+            for kind in ("wipe_disk", "decommission") if chance.random() < 0.5
+        ]
 
 
 def _draw_lagging(config: Config) -> None:

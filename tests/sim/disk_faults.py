@@ -1,16 +1,21 @@
-"""Faults of disks: slow, full, failing, rotten, or set back to an earlier moment.
+"""Faults of disks: slow, full, failing, rotten, wiped, retired, or set back.
 
 Only one bookie of a run rots or is set back, so the copies lost stay below the ack quorum.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from bookie.identity import COOKIE_NAME
+from bookie.index import MemoryIndex
+from magnetar.errors import MetadataError
 from metadata.bookie_marks import decode_mark
+from metadata.bookies import BookieRepository
 from metadata.paths import bookie_mark
 from tests.sim.disk import Snapshot
 
@@ -71,6 +76,36 @@ class DiskFaults:
         bookie = self._world.bookies[self._rotting]
         if bookie.running and self._chance.random() < 0.5:
             return self._stop(bookie, power_cut=self._chance.random() < 0.5)
+        return nothing
+
+    def _wipe_disk(self) -> Undo | None:
+        """The rotting bookie comes back with a new, empty disk."""
+        world = self._world
+        bookie = world.bookies[self._rotting]
+        if world.config.quorums.ack_quorum < 2 or bookie.node is None:
+            return None
+        bookie.stop()
+        bookie.set_back(Snapshot({}), MemoryIndex())
+        world.repair.disk_wiped()
+        return bookie.start
+
+    def _decommission(self) -> Undo | None:
+        """An operator retires a bookie that the ensembles can do without."""
+        world = self._world
+        if len(world.bookies) <= world.config.quorums.ensemble_size:
+            return None
+        name = self._chance.choice(world.bookies).name
+        host = world.fabric.boot("retiring operator")
+
+        async def ask() -> None:
+            while not world.repair.leaving:
+                with contextlib.suppress(MetadataError):
+                    await bookies.begin_leaving(name)
+                    world.repair.leaving = name
+                await asyncio.sleep(LOOK_AGAIN_S)
+
+        bookies = BookieRepository(world.service.connect(host))
+        world.loop.spawn(host.lane, ask())
         return nothing
 
     def _set_back_disk(self) -> Undo | None:

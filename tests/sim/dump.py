@@ -17,13 +17,17 @@ if TYPE_CHECKING:
 
 async def check_all_copies(world: World) -> list[str]:
     """I3 and I8 over all bookies, sparing what injected rot took."""
+    # Restored metadata name ledgers that were deleted since, which nothing can bring back.
+    if world.config.repair and not world.injector.counts["set_back_metadata"]:
+        await world.repair.finished()
     violations: list[str] = []
+    ledgers = list(world.audit.ledgers.values())
     copies: dict[tuple[str, int], set[int]] = {}
     for bookie in world.bookies:
         if bookie.storage is None or not bookie.running:
             violations.append(f"{bookie.name} does not run at the end")
             continue
-        for ledger in list(world.audit.ledgers.values()):
+        for ledger in ledgers:
             if ledger.state is not LedgerState.CLOSED or ledger.last_entry < 0:
                 continue
             named = any(bookie.name in fragment.ensemble for fragment in ledger.fragments)
@@ -31,7 +35,7 @@ async def check_all_copies(world: World) -> list[str]:
                 copies[bookie.name, ledger.ledger_id] = await _entries(
                     world, bookie, ledger.ledger_id, ledger.last_entry
                 )
-    for ledger in world.audit.ledgers.values():
+    for ledger in ledgers:
         violations += check_copies(ledger, copies)
     for bookie in world.bookies:
         storage = bookie.storage

@@ -110,7 +110,7 @@ class MortalWorker(SimConsumer):
             await self._answered(stream, all_but=len(self._requests) - 1)
         self._in_hand[job.name] = job.position
         if world.is_poison(job.name):
-            if world.healed:
+            if world.healed and not world.repair.refilling:
                 world.losses.deaths_in_peace[job.name] += 1
             raise Died(f"{job.name} ended it")
         await self.clock.sleep(self.random.uniform(0.0, 0.004))

@@ -569,4 +569,31 @@ CATALOG: tuple[Mutant, ...] = (
          "\n"),
         workload="cluster",
     ),
+    _mutant(
+        "repair_records_before_copying",
+        "R18: the record names the new bookie before that has the entries",
+        ("ledger/repair/repairer.py",
+         "                await self._copy(metadata, change)\n",
+         "                version = await self._records.update(change.metadata, version)\n"
+         "                await self._copy(metadata, change)\n"),
+        workload="log",
+    ),
+    _mutant(
+        "repair_passes_over_unreadable_entries",
+        "R18: a copy counts as complete although no bookie served some of its entries",
+        ("ledger/repair/copying.py", "        if unreadable is not None:\n", "        if False:\n"),
+        workload="log",
+    ),
+    _mutant(
+        "repair_changes_open_fragment",
+        "R18: a bookie is replaced in the fragment that is still being written",
+        ("ledger/repair/plan.py", " - (metadata.state is LedgerState.OPEN))", ")"),
+        workload="log",
+    ),
+    _mutant(
+        "limbo_ends_with_open_ledgers",
+        "R17: a refilled bookie denies entries of ledgers that may still be recovered",
+        ("bookie/repair/limbo.py", "        if written_here and ", "        if False and "),
+        workload="log",
+    ),
 )

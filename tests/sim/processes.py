@@ -5,11 +5,13 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING
 
+from bookie.identity import COOKIE_NAME
 from bookie.index import IndexBatch, MemoryIndex
 from bookie.limits import BookieLimits
 from bookie.node import BookieNode
 from bookie.settings import BookieSettings
 from bookie.storage import BookieStorage
+from ledger.repair.limits import RepairLimits
 from magnetar.errors import MagnetarError, StorageError
 from magnetar.ids import BookieId
 from magnetar.runtime.network import Address
@@ -164,11 +166,20 @@ class BookieProcess(Process):
         settings = BookieSettings(
             BookieId(self.name), Address(self.name, BOOKIE_PORT), limits=limits,
             gc_interval_s=world.config.garbage_interval_s, mark_interval_s=0.1,
-            absent_for_s=1.0,
+            absent_for_s=1.0, runs_repair=world.config.repair is not None,
+            repair=world.config.repair or RepairLimits(),
+            accept_loss=bool(self.machine.rotten) and COOKIE_NAME not in self.machine.files,
         )
         node = BookieNode(
             settings, self.store, SimNetwork(world.fabric, self.host), self.disk, self.index,
             self.clock, self.chance(), on_fatal=lambda error: self.exit(f"fatal: {error}"),
         )
+        end_limbo = node.storage.states.end_limbo
+
+        async def end_limbo_watched() -> bool:
+            world.repair.limbo_ends(self)
+            return await end_limbo()
+
+        node.storage.states.end_limbo = end_limbo_watched
         await node.start()
         self.node = node

@@ -39,6 +39,7 @@ LOST_INDEX = "index lost a suffix"
 FENCED_WRITER = "writer told that it is fenced"
 ABORTED_OWNERSHIP = "takeover"
 TRIM = "trim"
+REPAIR = "copies moved by repair"
 PAGE = "page of ledgers written"
 RUN_FLUSHED = "run of a schedule written"
 RUNS_MERGED = "runs of a schedule merged"
@@ -145,6 +146,7 @@ class RareStates:
         counts[LOST_INDEX] = sum(bookie.index_losses for bookie in world.bookies)
         counts[ABORTED_OWNERSHIP] = world.audit.owner_changes
         counts[TRIM] = world.audit.trims
+        counts[REPAIR] = world.audit.repairs
         counts[PAGE] = world.audit.pages
         counts[RUN_FLUSHED] = world.audit.run_flushes
         counts[RUNS_MERGED] = world.audit.run_merges

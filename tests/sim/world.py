@@ -23,6 +23,7 @@ from tests.sim.loop import SimLoop, SimulationError
 from tests.sim.network import Fabric
 from tests.sim.processes import BookieProcess, Process
 from tests.sim.rare_states import RareStates
+from tests.sim.repair_watch import RepairWatch
 from tests.sim.store import MetadataService, SimStore
 from tests.sim.trace import Trace
 from tests.sim.values import Values
@@ -74,6 +75,7 @@ class World:
         self.bookies: list[BookieProcess] = [
             BookieProcess(self, f"k{n}", n) for n in range(config.bookie_count)
         ]
+        self.repair = RepairWatch(self)
         self.brokers: list[Process] = []
         self.clients: list[Process] = []
         self.healed = False

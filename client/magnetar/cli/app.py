@@ -30,6 +30,7 @@ from magnetar.cli import (
 )
 from magnetar.cli.admin import group as admin
 from magnetar.cli.bash_words import whole_words
+from magnetar.cli.cluster_tools import add_cluster_tools
 from magnetar.cli.plugins import add_plugins
 from magnetar.cli.servers import add_servers
 from magnetar.cli.settings_file import use_file
@@ -130,6 +131,7 @@ app.add_typer(contexts.app, name="context")
 app.add_typer(token.app, name="token")
 app.add_typer(users.app, name="users")
 add_servers(app)
+add_cluster_tools(app)
 add_plugins(app)
 
 

@@ -105,7 +105,7 @@ AcceptLoss = Annotated[
     ),
 ]
 
-cluster_commands = typer.Typer(help="Prepare a cluster's metadata.", no_args_is_help=True)
+cluster_commands = typer.Typer(help="Prepare, check and change a cluster.", no_args_is_help=True)
 
 
 def _begin(log_level: LogLevel, log_format: LogFormat) -> None:
@@ -335,7 +335,7 @@ def protect(
 
 @cluster_commands.callback()
 def _cluster() -> None:
-    """Prepare a cluster's metadata."""
+    """Prepare, check and change a cluster."""
 
 
 def add_servers(app: typer.Typer) -> None:

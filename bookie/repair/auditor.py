@@ -1,0 +1,57 @@
+"""Finds ledgers whose records show missing copies, and repairs them.
+
+A hash over the running bookies elects the auditor of each ledger, so the work spreads with the
+cluster and needs neither locks nor a queue. If two bookies disagree, a ledger is repaired twice.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+
+from bookie.repair.status import RepairStatus
+from bookie.repair.worklist import Worklist
+from ledger.repair.assembly import RepairParts
+from ledger.repair.plan import lacks_copies
+from ledger.repair.roster import Roster
+from magnetar.ids import BookieId, LedgerId
+from metadata.levels import REPAIR
+
+
+def auditor_of(ledger_id: LedgerId, roster: Roster) -> BookieId | None:
+    """Bookies of releases without repair are not elected."""
+    able = (name for name, bookie in roster.running.items() if bookie.level >= REPAIR)
+    return max(able, key=lambda one: blake2b(f"{one}/{ledger_id}".encode()).digest(), default=None)
+
+
+class Auditor:
+    """Reads all its records whenever the roster changes, and at an interval."""
+
+    def __init__(self, bookie_id: BookieId, parts: RepairParts, status: RepairStatus) -> None:
+        self._bookie_id = bookie_id
+        self._records = parts.records
+        self._repairer = parts.repairer
+        self._roster = parts.roster.now
+        self._clock = parts.clock
+        self._limits = parts.limits
+        self._status = status
+        self._worklist = Worklist("repair", self._visit, parts.clock, parts.limits)
+        self._audited: Roster | None = None
+        self._due_s = 0.0
+        self._short_of_bookies = 0
+        """Ledgers that lack copies, and can get none until the roster changes."""
+
+    async def turn(self) -> None:
+        """Do what is due. Raises MetadataError."""
+        roster, now_s = self._roster(), self._clock.monotonic_s()
+        if roster != self._audited or now_s >= self._due_s:
+            self._worklist.replace([
+                ledger_id async for ledger_id in self._records.list()
+                if auditor_of(ledger_id, roster) == self._bookie_id])
+            self._audited, self._due_s = roster, now_s + self._limits.audit_interval_s
+            self._short_of_bookies = 0
+        await self._worklist.work()
+        self._status.under_replicated_ledgers = self._short_of_bookies + len(self._worklist.left)
+
+    async def _visit(self, ledger_id: LedgerId) -> None:
+        metadata = await self._repairer.repair(ledger_id)
+        self._short_of_bookies += lacks_copies(metadata, self._roster())

@@ -1,0 +1,86 @@
+"""Refills a bookie that has lost data, and ends its limbo (R17).
+
+A "no" is certain again once no recovery can ask for an entry that was lost here: every ledger that
+was being written to this bookie is closed, and the bookie has all that the records say it has.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from bookie.repair.worklist import Worklist
+from bookie.states import StoredStates
+from ledger.repair.assembly import RepairParts
+from ledger.repair.copying import RepairIncomplete
+from ledger.repair.plan import copies_of
+from magnetar.ids import BookieId, LedgerId
+from metadata.ledgers import LedgerState
+from metadata.restorations import Restorations
+from metadata.unclaimed_ledgers import UnclaimedLedgers
+
+REPORTING_MS: Final = 3_600_000
+"""Time for the other bookies to report unclaimed ledgers after the metadata were restored."""
+
+_log = logging.getLogger(__name__)
+
+
+class LimboRepair:
+    """Does nothing while its bookie is not in limbo."""
+
+    def __init__(self, bookie_id: BookieId, states: StoredStates, parts: RepairParts) -> None:
+        self._bookie_id = bookie_id
+        self._states = states
+        self._records = parts.records
+        self._repairer = parts.repairer
+        self._copier = parts.copier
+        self._clock = parts.clock
+        self._restorations = Restorations(parts.store)
+        self._worklist = Worklist("refilling this disk", self._refill, parts.clock, parts.limits)
+        self._epoch = 0
+        self._restored_below = LedgerId(0)
+
+    async def turn(self) -> None:
+        """Do what is due. Raises MetadataError, RepairIncomplete."""
+        state = self._states.node_state
+        if not state.in_limbo:
+            await self._worklist.work()  # an operator who ends the limbo early still wants copies
+            return
+        restored_below = (await self._restorations.read()).end
+        if (state.limbo_epoch, restored_below) != (self._epoch, self._restored_below):
+            if await self._records.next_id() <= state.limbo_ceiling:
+                raise RepairIncomplete("this replica of the metadata is older than the loss")
+            self._worklist.replace(
+                [one async for one in self._records.list() if one <= state.limbo_ceiling])
+            self._epoch, self._restored_below = state.limbo_epoch, restored_below
+        await self._worklist.work()
+        if self._worklist.left:
+            return
+        await self._check_all_ledgers_recorded()
+        if self._states.node_state == state and await self._states.end_limbo():
+            _log.warning("this bookie has all its entries again; its limbo has ended")
+
+    async def _refill(self, ledger_id: LedgerId) -> None:
+        metadata, version = await self._records.get(ledger_id)
+        # Restored metadata may have forgotten the ensemble that named this bookie (R8).
+        written_here = (
+            self._bookie_id in metadata.fragments[-1].ensemble or ledger_id < self._restored_below)
+        if written_here and metadata.state is not LedgerState.CLOSED:
+            await self._repairer.close(metadata, version)
+            return await self._refill(ledger_id)
+        for copy in copies_of(metadata, metadata.last_entry):
+            if copy.bookie == self._bookie_id:
+                await self._copier.fill(metadata, copy)
+
+    async def _check_all_ledgers_recorded(self) -> None:
+        """The adoption of an unclaimed ledger asks every bookie, and would believe this one."""
+        record = await self._restorations.read()
+        recent_ms = self._clock.wall_ms() - REPORTING_MS
+        if (
+            record.end != self._restored_below
+            or any(one.noticed_ms > recent_ms for one in record.restorations)
+            or await UnclaimedLedgers(self._records.store).list()
+        ):
+            raise RepairIncomplete(
+                "the metadata were restored, so limbo lasts for an hour, and until"
+                " `magnetar admin ledgers unclaimed` lists nothing")

@@ -1,0 +1,59 @@
+"""The tasks of one bookie's repair."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from typing import NoReturn
+
+from bookie.repair.auditor import Auditor
+from bookie.repair.limbo import LimboRepair
+from bookie.repair.scrubber import Scrubber
+from bookie.repair.status import RepairStatus
+from bookie.storage import BookieStorage
+from ledger.repair.assembly import RepairParts
+from magnetar.errors import MagnetarError
+from magnetar.ids import BookieId
+
+_log = logging.getLogger(__name__)
+
+
+class RepairService:
+    """Each job has its own task, since a scrub takes days."""
+
+    def __init__(
+        self, bookie_id: BookieId, storage: BookieStorage, parts: RepairParts, status: RepairStatus
+    ) -> None:
+        self._bookie_id = bookie_id
+        self._storage = storage
+        self._parts = parts
+        self._jobs = {
+            "roster": self.follow_roster,
+            "audit": Auditor(bookie_id, parts, status).turn,
+            "limbo": LimboRepair(bookie_id, storage.states, parts).turn,
+            "scrub": Scrubber(bookie_id, storage, parts, status).turn,
+        }
+
+    async def follow_roster(self) -> None:
+        """Call it once before `run`. Raises MetadataError."""
+        await self._parts.roster.refresh()
+        self._storage.space.set_leaving(self._bookie_id in self._parts.roster.now().leaving)
+
+    async def run(self) -> None:
+        """Repair until cancelled."""
+        await asyncio.gather(*(self._repeat(name, turn) for name, turn in self._jobs.items()))
+
+    async def _repeat(self, name: str, turn: Callable[[], Awaitable[None]]) -> NoReturn:
+        last_problem = ""
+        while True:
+            await self._parts.clock.sleep(self._parts.limits.check_interval_s)
+            try:
+                await turn()
+                last_problem = ""
+            except MagnetarError as error:
+                if str(error) != last_problem:
+                    _log.warning("repair (%s) is postponed: %s", name, error)
+                last_problem = str(error)
+            except Exception:
+                _log.exception("repair (%s) failed, and will be tried again", name)

@@ -1,0 +1,58 @@
+"""Visits ledgers, and remembers those whose visit must be repeated."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+
+from ledger.repair.limits import RepairLimits
+from ledger.repair.throttle import Throttle
+from magnetar.errors import LedgerNotFound, MagnetarError
+from magnetar.ids import LedgerId
+from magnetar.runtime.clock import Clock
+
+_log = logging.getLogger(__name__)
+
+
+class Worklist:
+    """Holds each ledger at most once. The pause between attempts doubles while none succeeds."""
+
+    def __init__(
+        self, name: str, visit: Callable[[LedgerId], Awaitable[None]], clock: Clock,
+        limits: RepairLimits,
+    ) -> None:
+        self._name = name
+        self._visit = visit
+        self._clock = clock
+        self._limits = limits
+        self._throttle = Throttle(clock, limits.records_a_second)
+        self._pause_s = self._due_s = 0.0
+        self.left: list[LedgerId] = []
+
+    def replace(self, ledger_ids: Iterable[LedgerId]) -> None:
+        """Start over with these ledgers."""
+        self.left = list(ledger_ids)
+        self._pause_s = self._due_s = 0.0
+
+    async def work(self) -> None:
+        """Visit each ledger that is left once, unless it is too early."""
+        if self._clock.monotonic_s() < self._due_s:
+            return
+        failed: list[LedgerId] = []
+        example = ""
+        for ledger_id in self.left:
+            await self._throttle.spend(1)
+            try:
+                await self._visit(ledger_id)
+            except LedgerNotFound:
+                continue
+            except MagnetarError as error:
+                failed.append(ledger_id)
+                example = f"ledger {ledger_id}: {error}"
+        if failed:
+            _log.warning("%s: %d ledgers are left, such as %s", self._name, len(failed), example)
+        doubled_s = max(2 * self._pause_s, self._limits.check_interval_s)
+        stalled = len(failed) == len(self.left)
+        self._pause_s = min(doubled_s, self._limits.audit_interval_s) if stalled else 0.0
+        self._due_s = self._clock.monotonic_s() + self._pause_s
+        self.left = failed

@@ -1,0 +1,121 @@
+"""`magnetar fsck`, `cluster health` and `cluster decommission`; `server.tools` does the work."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+from typing import TYPE_CHECKING, Annotated, TypeVar
+
+import typer
+
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.option_groups import with_options
+from magnetar.cli.printing import counted, dump, plain, table
+from magnetar.cli.rooms import open_rooms
+from magnetar.cli.servers import MetadataUrl, cluster_commands
+from magnetar.cli.tls_options import CERTIFICATE_OPTIONS, METADATA_CREDENTIALS
+from magnetar.ids import BookieId
+
+if TYPE_CHECKING:
+    from server.tools.connection import Cluster
+    from server.tools.decommission import Progress
+    from server.tools.fsck import Report
+
+T = TypeVar("T")
+
+
+def _run(context: typer.Context, tool: Callable[[Cluster], Awaitable[T]]) -> T:
+    import asyncio
+
+    from server.tools.connection import connected
+
+    async def run() -> T:
+        async with connected(context.params) as cluster:
+            return await tool(cluster)
+
+    return asyncio.run(run())
+
+
+def health(
+    context: typer.Context, metadata: MetadataUrl, output: OutputFormat = Format.TABLE
+) -> None:
+    """Show what is wrong, and what to do. The exit status is 1 if anything is."""
+    open_rooms()
+    from server.tools.health import health
+
+    found = _run(context, health)
+    if output.structured:
+        dump(output, found)
+    else:
+        verdict = counted(len(found.problems), "problem") if found.problems else "healthy"
+        typer.echo(
+            f"{verdict}: {counted(found.brokers, 'broker')}, {counted(found.bookies, 'bookie')},"
+            f" {counted(found.ledgers, 'ledger')}")
+        for one in found.problems:
+            typer.echo(f"\n{one.problem}\n  risk: {one.risk}\n  do:   {one.action}")
+    raise typer.Exit(1 if found.problems else 0)
+
+
+def fsck(
+    context: typer.Context, metadata: MetadataUrl,
+    repair: Annotated[
+        bool, typer.Option("--repair", help="Replace missing and damaged entries from good copies.")
+    ] = False,
+    output: OutputFormat = Format.TABLE,
+) -> None:
+    """Read and check every copy of every ledger. The exit status is 1 if a problem remains."""
+    open_rooms()
+    from server.tools.fsck import fsck
+
+    report = _run(context, lambda cluster: fsck(cluster, repair=repair))
+    dump(output, report) if output.structured else _print_report(report)
+    raise typer.Exit(1 if report.findings else 0)
+
+
+def decommission(
+    context: typer.Context,
+    bookie: Annotated[str, typer.Argument(help="As `magnetar admin bookies list` names it.")],
+    metadata: MetadataUrl,
+    cancel: Annotated[bool, typer.Option("--cancel", help="Keep the bookie after all.")] = False,
+    output: OutputFormat = Format.TABLE,
+) -> None:
+    """Move a bookie's entries to others, and remove it. Copying continues if you interrupt this."""
+    open_rooms()
+    from server.tools import decommission as tool
+
+    name = BookieId(bookie)
+    if cancel:
+        _run(context, lambda cluster: tool.cancel(cluster, name))
+        typer.echo(f"{name} stays in the cluster", err=True)
+        return
+    outcome = _run(context, lambda cluster: tool.decommission(cluster, name, _print_progress))
+    dump(output, outcome) if output.structured else _print_report(outcome.report)
+    if outcome.report.findings:
+        typer.echo(f"keep the disk of {name} until `magnetar fsck` finds no problem", err=True)
+        raise typer.Exit(1)
+    typer.echo(
+        f"{name} is removed; its disk can be erased" if outcome.removed
+        else f"no ledger needs {name} any more: stop it, then run this command again", err=True)
+
+
+def _print_progress(progress: Progress) -> None:
+    text = f"moved {progress.moved_ledgers} of {counted(progress.ledgers, 'ledger')}"
+    if progress.left_s is not None:
+        text += f", about {timedelta(seconds=round(progress.left_s))} left"
+    typer.echo(text, err=True)
+
+
+def _print_report(report: Report) -> None:
+    if report.findings:
+        table(plain(report.findings), "")
+    repaired = f" ({report.repaired_ledgers} repaired)" if report.repaired_ledgers else ""
+    typer.echo(
+        f"{counted(report.ledgers, 'ledger')}{repaired}, {report.intact_copies} of {report.copies}"
+        f" copies intact, {counted(len(report.findings), 'problem')}")
+
+
+def add_cluster_tools(app: typer.Typer) -> None:
+    """Give the command line these commands."""
+    with_credentials = with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS)
+    for group, tool in ((app, fsck), (cluster_commands, health), (cluster_commands, decommission)):
+        group.command()(with_credentials(with_json_switch(tool)))

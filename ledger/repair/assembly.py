@@ -1,0 +1,43 @@
+"""Puts the parts of repair together, for a bookie or an operator's command."""
+
+from __future__ import annotations
+
+from random import Random
+
+from ledger.bookie_client import BookieClient
+from ledger.driver import LedgerStore
+from ledger.repair.copying import Copier, CopyCounters
+from ledger.repair.limits import RepairLimits
+from ledger.repair.repairer import Repairer
+from ledger.repair.roster import RosterView
+from ledger.repair.throttle import Throttle
+from magnetar.runtime.clock import Clock
+from metadata.bookies import BookieDirectory, BookieRepository
+from metadata.ledgers import LedgerRepository
+from metadata.store import MetadataStore
+
+
+class RepairParts:
+    """Has no tasks. The caller owns the directory and the client, and refreshes the roster."""
+
+    def __init__(
+        self, store: MetadataStore, directory: BookieDirectory, client: BookieClient, clock: Clock,
+        random: Random, limits: RepairLimits, counters: CopyCounters,
+    ) -> None:
+        self._client = client
+        self._counters = counters
+        self.store = store
+        self.clock = clock
+        self.limits = limits
+        self.bookies = BookieRepository(store)
+        self.records = LedgerRepository(store)
+        self.ledgers = LedgerStore(self.records, directory, client, clock, random)
+        self.roster = RosterView(self.bookies, directory, clock, limits.lost_after_s)
+        self.copier = self.copier_at(limits.rate_bytes)
+        self.repairer = Repairer(
+            self.records, self.ledgers, self.copier, self.roster.now, limits.close_timeout_s)
+
+    def copier_at(self, bytes_a_second: float) -> Copier:
+        """A copier with a rate of its own."""
+        throttle = Throttle(self.clock, bytes_a_second)
+        return Copier(self._client, self.ledgers.reading, self.roster.now, self._counters, throttle)

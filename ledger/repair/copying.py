@@ -1,0 +1,111 @@
+"""Checks one bookie's copy of a fragment by reading it, and fills its gaps from the others."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from ledger.bookie_client import BookieClient
+from ledger.range_reading import RangeReading
+from ledger.repair.plan import Copy
+from ledger.repair.roster import Roster
+from ledger.repair.throttle import Throttle
+from ledger.wire import AddRequest, ReadRequest, Status, StoredEntry
+from magnetar.errors import LedgerError
+from magnetar.ids import BookieId, EntryId, LedgerId
+from metadata.ledgers import LedgerMetadata
+
+_BATCH_ENTRIES: Final = 256
+_BATCH_BYTES: Final = 1 << 20
+_UNREADABLE_IN_A_ROW: Final = 8
+"""After this many entries without a source, the other bookies are probably out of reach."""
+
+
+class RepairIncomplete(LedgerError):
+    """A repair cannot be finished now; the text says why. What was copied stays."""
+
+
+class Gap(NamedTuple):
+    """An entry that a bookie did not serve, and its answer."""
+
+    entry_id: EntryId
+    status: Status
+
+
+@dataclass(slots=True)
+class CopyCounters:
+    """Totals for metrics and reports."""
+
+    checked_bytes: int = 0
+    copied_bytes: int = 0
+
+
+class Copier:
+    """Reads and writes at the rate of its throttle. It never fences."""
+
+    def __init__(
+        self, client: BookieClient, reading: RangeReading, roster: Callable[[], Roster],
+        counters: CopyCounters, throttle: Throttle,
+    ) -> None:
+        self._client = client
+        self._reading = reading
+        self._roster = roster
+        self._counters = counters
+        self._throttle = throttle
+
+    async def first_gap(self, ledger_id: LedgerId, copy: Copy, start: int = 0) -> Gap | None:
+        """None if the bookie serves all its entries from `start` on, with correct checksums."""
+        while (entry_id := copy.next_entry(max(start, copy.first))) is not None:
+            count = min(_BATCH_ENTRIES, copy.last - entry_id + 1)
+            reply = await self._client.read(
+                copy.bookie, ReadRequest(ledger_id, entry_id, count, _BATCH_BYTES))
+            if not reply.entries:
+                return Gap(entry_id, reply.status)
+            start = reply.entries[-1].entry_id + 1
+            size_bytes = sum(len(entry.body) for entry in reply.entries)
+            self._counters.checked_bytes += size_bytes
+            await self._throttle.spend(size_bytes)
+        return None
+
+    async def fill(self, source: LedgerMetadata, copy: Copy) -> None:
+        """Make the copy complete and durable, reading from the bookies that `source` names. Raises
+        RepairIncomplete; an entry without a source does not keep later ones from being copied."""
+        start, in_a_row = copy.first, 0
+        unreadable: LedgerError | None = None
+        while in_a_row < _UNREADABLE_IN_A_ROW and (
+            gap := await self.first_gap(source.ledger_id, copy, start)
+        ):
+            try:
+                entries = await self._reading.read(
+                    source, gap.entry_id, EntryId(copy.last), _BATCH_ENTRIES, _BATCH_BYTES)
+            except LedgerError as error:
+                unreadable = unreadable or error
+                start, in_a_row = gap.entry_id + 1, in_a_row + 1
+                continue
+            share = [entry for entry in entries if copy.includes(entry.entry_id)]
+            await self._store(source.ledger_id, copy.bookie, share)
+            start, in_a_row = entries[-1].entry_id + 1, 0
+        if unreadable is not None:
+            raise RepairIncomplete(str(unreadable))
+
+    async def _store(
+        self, ledger_id: LedgerId, bookie: BookieId, entries: list[StoredEntry]
+    ) -> None:
+        # These are recovery adds, to pass fences. A full bookie would take them into the space that
+        # it reserves for recovery.
+        if not self._roster().is_writable(bookie):
+            raise RepairIncomplete(f"bookie {bookie} is down or read-only")
+        statuses = await asyncio.gather(*(
+            self._client.add(bookie, AddRequest(
+                ledger_id, entry.entry_id, entry.last_add_confirmed, recovery=True,
+                body=entry.body, digest=entry.digest))
+            for entry in entries))
+        for entry, status in zip(entries, statuses, strict=True):
+            if status is not Status.OK:
+                raise RepairIncomplete(
+                    f"bookie {bookie} did not store entry {entry.entry_id}: {status.name}")
+        size_bytes = sum(len(entry.body) for entry in entries)
+        self._counters.copied_bytes += size_bytes
+        await self._throttle.spend(size_bytes)

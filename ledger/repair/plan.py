@@ -1,0 +1,166 @@
+"""What a ledger needs to have all its copies again. Pure functions; the caller copies and writes.
+
+Only sealed fragments change: all of a closed ledger, and all but the last of an open one. The last
+fragment of an open ledger belongs to its writer, and a ledger in recovery to whoever recovers it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from random import Random
+
+from ledger.distribution import write_set
+from ledger.placement import Candidate, Placement
+from ledger.repair.roster import Roster
+from magnetar.ids import BookieId, EntryId
+from metadata.ledgers import Fragment, LedgerMetadata, LedgerState
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """The share of one bookie in one fragment: those entries from `first` to `last` whose write set
+    has its slot."""
+
+    bookie: BookieId
+    first: int
+    last: int
+    slot: int
+    ensemble_size: int
+    write_quorum: int
+
+    def includes(self, entry_id: int) -> bool:
+        """Whether the bookie must have this entry of the fragment (R3)."""
+        return self.slot in write_set(EntryId(entry_id), self.ensemble_size, self.write_quorum)
+
+    def next_entry(self, start: int) -> EntryId | None:
+        """Its first entry from `start` on, if any."""
+        return next(map(EntryId, filter(self.includes, range(start, self.last + 1))), None)
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """`metadata` may be written once all `copies` are complete."""
+
+    metadata: LedgerMetadata
+    copies: tuple[Copy, ...]
+
+
+Step = Callable[[LedgerMetadata, Roster], Change | None]
+
+
+def steps(metadata: LedgerMetadata) -> list[Step]:
+    """What to try, in order, each on the record that the one before left. One that fails does not
+    hold up the others."""
+    if metadata.state is LedgerState.IN_RECOVERY:
+        return []
+    sealed = range(len(metadata.fragments) - (metadata.state is LedgerState.OPEN))
+    return [
+        *(partial(_replace_bookies, index) for index in sealed),
+        *(partial(_clear_mark, index) for index in sealed),
+        _widen,
+    ]
+
+
+def must_close(metadata: LedgerMetadata, roster: Roster) -> bool:
+    """Whether the last fragment could be repaired if the ledger were closed."""
+    if metadata.state is LedgerState.CLOSED:
+        return False
+    last = metadata.fragments[-1]
+    all_writable = all(map(roster.is_writable, last.ensemble))
+    return (last.under_replicated and all_writable) or bool(_replacements(metadata, last, roster))
+
+
+def lacks_copies(metadata: LedgerMetadata, roster: Roster) -> bool:
+    """Whether the record shows that fewer copies can be read than the policy asked for."""
+    return (
+        metadata.write_quorum < metadata.wanted_write_quorum
+        or any(fragment.under_replicated for fragment in metadata.fragments)
+        or not metadata.bookies <= roster.running.keys()
+    )
+
+
+def copies_of(metadata: LedgerMetadata, last_entry: int) -> Iterator[Copy]:
+    """All copies that the record promises, with the last fragment ending at `last_entry`."""
+    for index in range(len(metadata.fragments)):
+        yield from _copies(metadata, index, last_entry)
+
+
+def _replace_bookies(index: int, metadata: LedgerMetadata, roster: Roster) -> Change | None:
+    """Give the slots of lost and leaving bookies to others."""
+    fragment = metadata.fragments[index]
+    replacements = _replacements(metadata, fragment, roster)
+    if not replacements:
+        return None
+    ensemble = tuple(replacements.get(bookie, bookie) for bookie in fragment.ensemble)
+    changed = _with_fragment(metadata, index, replace(fragment, ensemble=ensemble))
+    copies = _copies(changed, index, changed.last_entry)
+    return Change(changed, tuple(copy for copy in copies if copy.bookie not in fragment.ensemble))
+
+
+def _clear_mark(index: int, metadata: LedgerMetadata, roster: Roster) -> Change | None:
+    """Complete a fragment that its writer marked. The mark does not say which bookie failed."""
+    fragment = metadata.fragments[index]
+    if not fragment.under_replicated or not all(one in roster.running for one in fragment.ensemble):
+        return None
+    changed = _with_fragment(metadata, index, replace(fragment, under_replicated=False))
+    return Change(changed, _copies(changed, index, changed.last_entry))
+
+
+def _widen(metadata: LedgerMetadata, roster: Roster) -> Change | None:
+    """Add copies to a ledger that was created while there were too few bookies.
+
+    Such a ledger is not striped, and stays so: readers of the old record still find every entry.
+    """
+    size = metadata.ensemble_size
+    wanted = metadata.wanted_write_quorum - size
+    if metadata.state is not LedgerState.CLOSED or wanted <= 0:
+        return None
+    spares = [_spares(metadata, one.ensemble, roster, wanted) for one in metadata.fragments]
+    added = min(map(len, spares))
+    if not added:
+        return None
+    fragments = tuple(
+        replace(fragment, ensemble=(*fragment.ensemble, *more[:added]))
+        for fragment, more in zip(metadata.fragments, spares, strict=True))
+    changed = replace(
+        metadata, ensemble_size=size + added, write_quorum=size + added, fragments=fragments)
+    copies = copies_of(changed, changed.last_entry)
+    return Change(changed, tuple(copy for copy in copies if copy.slot >= size))
+
+
+def _replacements(
+    metadata: LedgerMetadata, fragment: Fragment, roster: Roster
+) -> dict[BookieId, BookieId]:
+    """With too few spares, lost bookies come first: a leaving one still has its copy."""
+    going = sorted(filter(roster.must_go, fragment.ensemble), key=lambda one: one in roster.running)
+    if not going:
+        return {}
+    staying = [bookie for bookie in fragment.ensemble if bookie not in going]
+    return dict(zip(going, _spares(metadata, staying, roster, len(going)), strict=False))
+
+
+def _spares(
+    metadata: LedgerMetadata, staying: Sequence[BookieId], roster: Roster, count: int
+) -> list[BookieId]:
+    """The choice depends on the ledger alone, so an interrupted repair resumes at the same bookie,
+    whoever resumes it."""
+    kept = [Candidate(bookie, roster.rack_of(bookie)) for bookie in staying]
+    writable = [Candidate(bookie, roster.rack_of(bookie)) for bookie in roster.writable]
+    chosen = Placement(Random(metadata.ledger_id)).extend(kept, writable, count)
+    return [candidate.bookie_id for candidate in chosen]
+
+
+def _copies(metadata: LedgerMetadata, index: int, last_entry: int) -> tuple[Copy, ...]:
+    fragment, *later = metadata.fragments[index : index + 2]
+    last = later[0].first_entry - 1 if later else last_entry
+    sizes = metadata.ensemble_size, metadata.write_quorum
+    return tuple(
+        Copy(bookie, fragment.first_entry, last, slot, *sizes)
+        for slot, bookie in enumerate(fragment.ensemble))
+
+
+def _with_fragment(metadata: LedgerMetadata, index: int, fragment: Fragment) -> LedgerMetadata:
+    fragments = metadata.fragments
+    return replace(metadata, fragments=(*fragments[:index], fragment, *fragments[index + 1 :]))

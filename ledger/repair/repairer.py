@@ -1,0 +1,86 @@
+"""Carries out the plan for one ledger: copy first, then compare-and-set."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from ledger.driver import LedgerStore
+from ledger.repair import plan
+from ledger.repair.copying import Copier, RepairIncomplete
+from ledger.repair.roster import Roster
+from magnetar.ids import LedgerId
+from metadata.ledgers import LedgerMetadata, LedgerRepository, LedgerState
+
+_CLOSINGS_REMEMBERED: Final = 1_000_000
+
+_log = logging.getLogger(__name__)
+
+
+class Repairer:
+    """Calls may raise LedgerError and MetadataError, and can always be repeated."""
+
+    def __init__(
+        self, records: LedgerRepository, ledgers: LedgerStore, copier: Copier,
+        roster: Callable[[], Roster], close_timeout_s: float,
+    ) -> None:
+        self._records = records
+        self._ledgers = ledgers
+        self._copier = copier
+        self._roster = roster
+        self._close_timeout_s = close_timeout_s
+        self._waiting_since_s: dict[tuple[LedgerId, LedgerState], float] = {}
+
+    async def repair(self, ledger_id: LedgerId) -> LedgerMetadata:
+        """Do all that the present bookies allow, and return the record. Raises RepairIncomplete if
+        another attempt could do more."""
+        metadata, version = await self._records.get(ledger_id)
+        problem: RepairIncomplete | None = None
+        for step in plan.steps(metadata):
+            if (change := step(metadata, self._roster())) is None:
+                continue
+            try:
+                await self._copy(metadata, change)
+            except RepairIncomplete as error:
+                problem = problem or error
+                continue
+            version = await self._records.update(change.metadata, version)
+            metadata = change.metadata
+            _log.info(
+                "repaired ledger %d on %s", ledger_id,
+                ", ".join(sorted({copy.bookie for copy in change.copies})))
+        if plan.must_close(metadata, self._roster()):
+            await self.close(metadata, version)
+            return await self.repair(ledger_id)
+        if problem is not None:
+            raise problem
+        return metadata
+
+    async def _copy(self, source: LedgerMetadata, change: plan.Change) -> None:
+        before = self._roster()
+        for copy in change.copies:
+            await self._copier.fill(source, copy)
+        after = self._roster()
+        for copy in change.copies:
+            # It may have come back without its disk, and restores only what records name.
+            if before.incarnation_of(copy.bookie) != after.incarnation_of(copy.bookie):
+                raise RepairIncomplete(f"bookie {copy.bookie} restarted during the repair")
+
+    async def close(self, metadata: LedgerMetadata, version: int) -> None:
+        """Ask the ledger's writer to continue in a new one, and raise RepairIncomplete until it has
+        had time for that. A writer or a recovery that has not closed it by then counts as dead,
+        and the ledger is recovered, which is safe even if they live."""
+        ledger_id, waiting = metadata.ledger_id, self._waiting_since_s
+        if metadata.state is LedgerState.OPEN and not metadata.close_requested:
+            await self._records.update(replace(metadata, close_requested=True), version)
+        if len(waiting) >= _CLOSINGS_REMEMBERED:
+            waiting.clear()  # nearly all are long closed; the others only wait once more
+        now_s = self._ledgers.clock.monotonic_s()
+        if now_s - waiting.setdefault((ledger_id, metadata.state), now_s) < self._close_timeout_s:
+            raise RepairIncomplete("waiting for its owner to close it")
+        _log.warning(
+            "recovering ledger %d, which no owner closed within %g s (repair.close_timeout_s)",
+            ledger_id, self._close_timeout_s)
+        await self._ledgers.recover(ledger_id)

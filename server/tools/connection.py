@@ -1,0 +1,39 @@
+"""Connects a command to the metadata and the bookies."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any, Final
+
+from ledger.bookie_client import FramedBookieClient
+from ledger.repair.assembly import RepairParts
+from ledger.repair.copying import CopyCounters
+from ledger.repair.limits import RepairLimits
+from magnetar.runtime.clock import SystemClock
+from magnetar.runtime.tcp import TcpNetwork
+from metadata.bookies import BookieRepository
+from metadata.cluster import ClusterKeys, read_cluster
+from server.security import Security
+
+Cluster = RepairParts
+_LIMITS: Final = RepairLimits(rate_bytes=128 << 20, check_interval_s=2.0)
+
+
+@asynccontextmanager
+async def connected(options: Mapping[str, Any]) -> AsyncIterator[Cluster]:
+    """Connect as the command's options say. Raises ConnectionFailed, NotFound (no cluster)."""
+    security, clock, chance = Security.of(options), SystemClock(), random.SystemRandom()
+    tls, keys = security.load_tls(), ClusterKeys()
+    async with AsyncExitStack() as stack:
+        store = await stack.enter_async_context(security.session(options["metadata"], tls))
+        keys.update(await read_cluster(store))
+        directory = BookieRepository(store).directory()
+        await directory.start()
+        stack.push_async_callback(directory.stop)
+        client = FramedBookieClient(TcpNetwork(tls=tls), directory.address, keys, clock, chance)
+        stack.push_async_callback(client.close)
+        parts = RepairParts(store, directory, client, clock, chance, _LIMITS, CopyCounters())
+        await parts.roster.refresh()
+        yield parts

@@ -1,0 +1,156 @@
+"""Checks that each ledger belongs to one topic and has all its copies, by reading them.
+
+The cluster changes meanwhile, so a finding counts only if a second look confirms it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from ledger.repair.assembly import RepairParts
+from ledger.repair.plan import Copy, copies_of
+from ledger.wire import NEGATIVES, Status
+from magnetar.errors import (
+    BadVersion,
+    InvalidArgument,
+    InvalidFrame,
+    LedgerError,
+    LedgerNotFound,
+    NotFound,
+)
+from magnetar.ids import LedgerId
+from metadata.store import MetadataStore
+from metadata.tenants import NamespaceRepository, TenantRepository
+from metadata.topics import TopicRecord, TopicRepository
+
+ORPHAN_AFTER_MS: Final = 600_000
+"""A ledger is created before its topic lists it."""
+_GAPS: Final = {**dict.fromkeys(NEGATIVES, "lacks"), Status.DAMAGED: "has a damaged copy of"}
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """One thing that is wrong."""
+
+    ledger_id: LedgerId
+    problem: str
+    topic: str = ""
+
+
+@dataclass(slots=True)
+class Report:
+    """A copy is the share of one bookie in one fragment."""
+
+    ledgers: int = 0
+    copies: int = 0
+    intact_copies: int = 0
+    repaired_ledgers: int = 0
+    findings: list[Finding] = field(default_factory=list)
+
+
+async def fsck(parts: RepairParts, *, repair: bool = False) -> Report:
+    """Check the whole cluster; `repair` only adds copies. Raises MetadataError."""
+    old_ms = parts.clock.wall_ms() - ORPHAN_AFTER_MS
+    ledger_ids = [ledger_id async for ledger_id in parts.records.list()]
+    owners: dict[LedgerId, str] = {}
+    findings: list[Finding] = []
+    listed = set(ledger_ids)
+    async for topic in _topics(parts.store):
+        for ledger_id in topic.every_ledger:
+            if (first := owners.setdefault(ledger_id, topic.name)) != topic.name:
+                findings.append(Finding(ledger_id, f"it also belongs to {first}", topic.name))
+            if ledger_id not in listed and await _is_missing(parts, topic.name, ledger_id):
+                findings.append(Finding(ledger_id, "its record does not exist", topic.name))
+    for ledger_id in sorted(listed - owners.keys()):
+        with suppress(LedgerNotFound, InvalidFrame):
+            if (await parts.records.get(ledger_id))[0].created_ms < old_ms:
+                findings.append(Finding(ledger_id, "no topic uses it; it only takes space"))
+    report = await count_copies(parts, ledger_ids, repair=repair)
+    report.findings = findings + [
+        Finding(one.ledger_id, one.problem, owners.get(one.ledger_id, ""))
+        for one in report.findings]
+    return report
+
+
+async def count_copies(
+    parts: RepairParts, ledger_ids: Iterable[LedgerId], *, repair: bool = False
+) -> Report:
+    """Read every copy of these ledgers, open ones as far as they are confirmed."""
+    total = Report()
+    for ledger_id in ledger_ids:
+        found = await _check(parts, ledger_id)
+        if found.findings:
+            if repair:
+                await _repair(parts, ledger_id)
+            found = await _check(parts, ledger_id)
+            total.repaired_ledgers += repair and not found.findings
+        total.ledgers += found.ledgers
+        total.copies += found.copies
+        total.intact_copies += found.intact_copies
+        total.findings += found.findings
+    return total
+
+
+async def _check(parts: RepairParts, ledger_id: LedgerId) -> Report:
+    try:
+        ledger = await parts.ledgers.open(ledger_id)
+    except LedgerNotFound:
+        return Report()
+    except (LedgerError, InvalidFrame) as error:
+        return Report(ledgers=1, findings=[Finding(ledger_id, str(error))])
+    metadata = ledger.metadata
+    copies = list(copies_of(metadata, ledger.last_entry))
+    problems = [found for copy in copies if (found := await _problem(parts, ledger_id, copy))]
+    intact = len(copies) - len(problems)
+    if metadata.write_quorum < metadata.wanted_write_quorum:
+        problems.append(
+            f"it was written to {metadata.write_quorum} bookies instead of"
+            f" {metadata.wanted_write_quorum}")
+    findings = [Finding(ledger_id, problem) for problem in dict.fromkeys(problems)]
+    return Report(1, len(copies), intact, findings=findings)
+
+
+async def _problem(parts: RepairParts, ledger_id: LedgerId, copy: Copy) -> str | None:
+    if copy.bookie not in parts.roster.now().running:
+        return f"bookie {copy.bookie} is down"
+    if (gap := await parts.copier.first_gap(ledger_id, copy)) is None:
+        return None
+    return f"bookie {copy.bookie} {_GAPS.get(gap.status, 'cannot serve')} entry {gap.entry_id}"
+
+
+async def _repair(parts: RepairParts, ledger_id: LedgerId) -> None:
+    """The check that follows reports whatever fails here."""
+    with suppress(LedgerError, InvalidFrame, BadVersion):
+        ledger = await parts.ledgers.open(ledger_id)
+        for copy in copies_of(ledger.metadata, ledger.last_entry):
+            with suppress(LedgerError):
+                await parts.copier.fill(ledger.metadata, copy)
+        await parts.repairer.repair(ledger_id)
+
+
+async def _topics(store: MetadataStore) -> AsyncIterator[TopicRecord]:
+    for tenant in await TenantRepository(store).list():
+        for namespace in await NamespaceRepository(store).list(tenant):
+            for name in await TopicRepository(store).list(tenant, namespace):
+                if (record := await _topic(store, name)) is not None:
+                    yield record
+
+
+async def _topic(store: MetadataStore, name: str) -> TopicRecord | None:
+    try:
+        return (await TopicRepository(store).get(name))[0]
+    except (NotFound, InvalidArgument):  # deleted, or partitioned: its partitions are listed too
+        return None
+
+
+async def _is_missing(parts: RepairParts, name: str, ledger_id: LedgerId) -> bool:
+    """A topic gives a ledger up before deleting it (M6), so the topic is read last."""
+    if await parts.records.exists(ledger_id):
+        return False
+    topic = await _topic(parts.store, name)
+    if topic is None or topic.deleting:
+        return False
+    return ledger_id in topic.every_ledger and ledger_id not in topic.doomed_ledgers

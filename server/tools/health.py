@@ -1,0 +1,97 @@
+"""What is wrong with a cluster, as far as its metadata show. `fsck` also reads the entries."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from ledger.distribution import write_sets
+from ledger.repair.assembly import RepairParts
+from ledger.repair.plan import lacks_copies
+from ledger.repair.roster import Roster
+from magnetar.ids import BookieId
+from metadata.brokers import BrokerRepository
+from metadata.ledgers import LedgerMetadata
+from metadata.unclaimed_ledgers import UnclaimedLedgers
+
+_FEWER_COPIES: Final = "its messages have one copy fewer"
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """What is wrong, what it endangers, and what to do."""
+
+    problem: str
+    risk: str
+    action: str
+
+
+@dataclass(frozen=True, slots=True)
+class Health:
+    """The processes that run, and the problems, worst first."""
+
+    brokers: int
+    bookies: int
+    ledgers: int
+    problems: list[Problem]
+
+
+async def health(parts: RepairParts) -> Health:
+    """Raises MetadataError."""
+    roster = parts.roster.now()
+    brokers = len(await BrokerRepository(parts.store).list())
+    ledgers: Counter[str] = Counter()
+    async for ledger in parts.records.read_all():
+        ledgers[_condition(ledger, roster)] += 1
+    unclaimed = len(await UnclaimedLedgers(parts.store).list())
+    possible = (
+        (not brokers, Problem("no broker runs", "clients cannot connect", "start a broker")),
+        (not roster.writable, Problem(
+            "no bookie is writable", "producers wait", "start bookies, or free disk space")),
+        (ledgers["unreadable"], Problem(
+            f"ledgers with entries on no running bookie: {ledgers['unreadable']}",
+            "consumers wait at these entries", "start the bookies that are down")),
+        (ledgers["short"], Problem(
+            f"ledgers with too few copies: {ledgers['short']}",
+            "their messages survive fewer lost disks",
+            "keep enough bookies running, and they repair it; `magnetar fsck` lists the ledgers")),
+        (unclaimed, Problem(
+            f"ledgers that restored metadata lack: {unclaimed}", "no topic has their messages",
+            "decide about them with `magnetar admin ledgers unclaimed`")),
+    )
+    problems = [problem for applies, problem in possible if applies]
+    for bookie in await parts.bookies.known():
+        problems += _problems_of(bookie, roster)
+    return Health(brokers, len(roster.running), ledgers.total(), problems)
+
+
+def _condition(ledger: LedgerMetadata, roster: Roster) -> str:
+    if not all(
+        any(fragment.ensemble[slot] in roster.running for slot in slots)
+        for fragment in ledger.fragments
+        for slots in write_sets(ledger.ensemble_size, ledger.write_quorum)
+    ):
+        return "unreadable"
+    return "short" if lacks_copies(ledger, roster) else "complete"
+
+
+def _problems_of(bookie: BookieId, roster: Roster) -> Iterator[Problem]:
+    running = roster.running.get(bookie)
+    retire = f"`magnetar cluster decommission {bookie}`"
+    if bookie in roster.leaving:
+        yield Problem(
+            f"bookie {bookie} is being decommissioned", "none", f"finish it with {retire}")
+    elif running is None:
+        yield Problem(
+            f"bookie {bookie} is down", f"{_FEWER_COPIES} until they are copied to another bookie",
+            f"start it, or, if it is gone for good, run {retire}")
+    elif running.read_only:
+        yield Problem(
+            f"bookie {bookie} is read-only: {running.read_only_because or 'it is full'}",
+            "producers wait if too few bookies are writable", "remove the cause, or add a bookie")
+    if running is not None and running.limbo:
+        yield Problem(
+            f"bookie {bookie} has lost data (limbo)", _FEWER_COPIES,
+            "keep the other bookies running while it refills itself; its log says what is left")

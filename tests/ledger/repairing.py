@@ -1,0 +1,54 @@
+"""Repair over the bookies in memory of `tests.ledger.cluster`."""
+
+import random
+
+from ledger.quorum import Quorums
+from ledger.repair.assembly import RepairParts
+from ledger.repair.copying import CopyCounters
+from ledger.repair.limits import RepairLimits
+from magnetar.runtime.clock import SystemClock
+
+
+class SkippingClock(SystemClock):
+    """Sleeping takes no time, but moves the clock."""
+
+    skipped_s = 0.0
+
+    def monotonic_s(self):
+        return self.skipped_s
+
+    async def sleep(self, seconds):
+        self.skipped_s += seconds
+        await super().sleep(0)
+
+
+async def repair_parts(world, **limits):
+    for name in world.names:
+        await world.repository.create_cookie(name, b"cookie")
+    parts = RepairParts(
+        world.session, world.directory, world.bookies, SkippingClock(), random.Random(1),
+        RepairLimits(**limits), CopyCounters())
+    await parts.roster.refresh()
+    return parts
+
+
+async def written(world, quorums=(3, 3, 2), *, close=True):
+    """A ledger of ten entries of 1,000 bytes."""
+    writer = await world.store.create(Quorums(*quorums))
+    for number in range(10):
+        await writer.add(bytes([number]) * 1000)
+    if close:
+        await writer.close()
+    return writer.metadata
+
+
+async def take_down(world, parts, name, for_s=301):
+    world.bookies[name].down = True
+    await world.unregister(name)
+    await parts.roster.refresh()
+    await parts.clock.sleep(for_s)
+    await parts.roster.refresh()
+
+
+def entries_on(world, name, ledger):
+    return world.bookies[name].ledger(ledger.ledger_id).entries

@@ -1,0 +1,76 @@
+"""What fsck, health and decommission find, on bookies in memory."""
+
+from dataclasses import replace
+
+import pytest
+
+from magnetar.errors import NotEnoughBookies, NotFound
+from magnetar.runtime.clock import SystemClock
+from metadata.cluster import initialize_cluster
+from metadata.topics import TopicRecord
+from server.tools.decommission import decommission
+from server.tools.fsck import Finding, fsck
+from server.tools.health import health
+from tests.ledger.cluster import TOPIC, cluster
+from tests.ledger.repairing import entries_on, repair_parts, take_down, written
+
+
+@pytest.fixture
+async def world():
+    async with cluster("a", "b", "c") as made:
+        await initialize_cluster(made.session, random_bytes=bytes, clock=SystemClock())
+        yield made
+
+
+@pytest.fixture
+async def parts(world):
+    return await repair_parts(world)
+
+
+@pytest.mark.parametrize("close", [True, False])
+async def test_fsck_names_a_missing_entry_and_repairs_it_only_when_asked(world, parts, close):
+    ledger = await written(world, close=close)
+    await world.topics.create(TopicRecord(TOPIC, state_ledgers=(ledger.ledger_id,)))
+    del entries_on(world, "b", ledger)[3]
+
+    found, repaired = await fsck(parts), await fsck(parts, repair=True)
+
+    assert found.findings == [Finding(ledger.ledger_id, "bookie b lacks entry 3", TOPIC)]
+    assert (found.intact_copies, found.copies) == (2, 3)
+    assert (repaired.intact_copies, repaired.repaired_ledgers, repaired.findings) == (3, 1, [])
+
+
+async def test_fsck_finds_ledgers_with_two_topics_no_topic_or_no_record(world, parts):
+    shared, orphan, _just_created = [await written(world) for _ in range(3)]
+    await world.ledgers.update(replace(orphan, created_ms=1), 1)
+    await world.topics.create(TopicRecord(TOPIC, state_ledgers=(shared.ledger_id, 77)))
+    await world.topics.create(
+        TopicRecord(f"{TOPIC}2", state_ledgers=(shared.ledger_id,), doomed_ledgers=(78,)))
+
+    assert {one.ledger_id: one.problem for one in (await fsck(parts)).findings} == {
+        shared.ledger_id: f"it also belongs to {TOPIC}",
+        orphan.ledger_id: "no topic uses it; it only takes space",
+        77: "its record does not exist",
+    }
+
+
+async def test_health_tells_unreadable_ledgers_from_those_with_too_few_copies(world, parts):
+    await written(world)
+    await written(world, (3, 2, 2))
+    await take_down(world, parts, "a")
+    await take_down(world, parts, "b")
+
+    assert [one.problem for one in (await health(parts)).problems] == [
+        "no broker runs", "ledgers with entries on no running bookie: 1",
+        "ledgers with too few copies: 1", "bookie a is down", "bookie b is down"]
+
+
+@pytest.mark.parametrize(("name", "error", "text"), [
+    ("a", NotEnoughBookies, "need 3 bookies .* only 2"), ("z", NotFound, "has a, b, c")])
+async def test_an_impossible_decommission_changes_nothing(world, parts, name, error, text):
+    await written(world)
+
+    with pytest.raises(error, match=text):
+        await decommission(parts, name, print)
+
+    assert await world.repository.leaving() == ()

@@ -1,0 +1,94 @@
+"""Judges repair (R18): what it writes into records, when it ends a limbo, and that it finishes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from ledger.wire import ReadRequest
+from metadata.ledgers import LedgerMetadata, LedgerState
+
+if TYPE_CHECKING:
+    from tests.sim.processes import BookieProcess
+    from tests.sim.world import World
+
+FINISH_S = 30.0
+
+
+def promised(ledger: LedgerMetadata) -> set[tuple[str, int]]:
+    """(bookie, entry) of the sealed fragments."""
+    closed = ledger.state is LedgerState.CLOSED
+    end = ledger.last_entry + 1 if closed else ledger.fragments[-1].first_entry
+    return {
+        (ledger.fragment_for(entry).ensemble[(entry + offset) % ledger.ensemble_size], entry)
+        for entry in range(end) for offset in range(ledger.write_quorum)
+    }
+
+
+def _serves(bookie: BookieProcess, ledger_id: int, entry_id: int) -> bool:
+    storage, request = bookie.storage, ReadRequest(ledger_id, entry_id, 1, 1)
+    return bool(storage.reader.read(storage._table.get(ledger_id), request).entries)
+
+
+class RepairWatch:
+    """Adds to the world's violations."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._bookies = {bookie.name: bookie for bookie in world.bookies}
+        self._at_loss: dict[int, LedgerMetadata] = {}
+        self.leaving = ""
+        world.audit.on_repair = self._repaired
+
+    def _repaired(self, before: LedgerMetadata, after: LedgerMetadata) -> None:
+        for name, entry in sorted(promised(after) - promised(before)):
+            bookie = self._bookies[name]
+            visible = bookie.storage is not None and not bookie.machine.rotten
+            if visible and not _serves(bookie, after.ledger_id, entry):
+                self._fail(f"R18 the record names {name}, which lacks {after.ledger_id}:{entry}")
+                return
+
+    @property
+    def refilling(self) -> bool:
+        """A wiped disk is a fault until then: its bookie fences the writers of older ledgers."""
+        return bool(self._at_loss)
+
+    def disk_wiped(self) -> None:
+        self._at_loss = dict(self._world.audit.ledgers)
+
+    def limbo_ends(self, bookie: BookieProcess) -> None:
+        at_loss, self._at_loss = self._at_loss, {}
+        for ledger_id, then in at_loss.items():
+            if (now := self._world.audit.ledgers.get(ledger_id)) is None:
+                continue
+            last = now.fragments[-1]
+            recoverable = now.state is not LedgerState.CLOSED and last == then.fragments[-1]
+            if recoverable and bookie.name in last.ensemble:
+                self._fail(f"R17 {bookie.name} left limbo while ledger {ledger_id} is open")
+
+    async def finished(self) -> None:
+        """Without faults every copy comes back."""
+        deadline_s = self._world.loop.time() + FINISH_S
+        while left := next(self._left(), None):
+            if self._world.loop.time() > deadline_s:
+                self._fail(f"R18 after {FINISH_S:g} s without faults: {left}")
+                return
+            await asyncio.sleep(0.5)
+
+    def _left(self) -> Iterator[str]:
+        for name, bookie in self._bookies.items():
+            if not bookie.storage or bookie.storage.states.node_state.in_limbo:
+                yield f"{name} is down or in limbo"
+        for ledger_id, ledger in self._world.audit.ledgers.items():
+            narrow = ledger.write_quorum < ledger.wanted_write_quorum
+            if narrow and ledger.state is LedgerState.CLOSED:
+                yield f"ledger {ledger_id} has {ledger.write_quorum} copies"
+            if self.leaving in ledger.bookies or any(f.under_replicated for f in ledger.fragments):
+                yield f"ledger {ledger_id} has {ledger.fragments}"
+            for name, entry in sorted(promised(ledger)):
+                if not _serves(self._bookies[name], ledger_id, entry):
+                    yield f"{name} lacks {ledger_id}:{entry}"
+
+    def _fail(self, text: str) -> None:
+        self._world.violations.append(text)
