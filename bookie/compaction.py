@@ -263,7 +263,7 @@ class Compactor:
         for found in scan_file(storage.files[file_id], file_id):
             if isinstance(found, Damage) or found.damaged_at is not None:
                 if file_id not in self._known_damage():
-                    # It may contain live entries. Only an accepted loss allows its deletion.
+                    # It may contain live entries. Only a settled loss allows its deletion.
                     _log.error("%s is damaged and is kept", file_name(file_id))
                     return None
                 if isinstance(found, Damage):
@@ -281,7 +281,20 @@ class Compactor:
                         return None
                     live.append(_live(header.ledger_id, header.entry_id, location))
             await asyncio.sleep(0)
+        if file_id in self._known_damage() and await self._indexed_in(file_id) > len(live):
+            _log.error("%s has entries in a damaged region and is kept", file_name(file_id))
+            return None
         return live
+
+    async def _indexed_in(self, file_id: FileId) -> int:
+        """How many entries the index has in this file. Damage can grow, and hide some from a
+        scan."""
+        index, count = self._storage.index, 0
+        for ledger_id in list(self._storage.files.usage.in_file(file_id)):
+            async for entry_id in in_turns(range(index.last_entry(ledger_id) + 1)):
+                found = index.locate(ledger_id, EntryId(entry_id), 1, 0)
+                count += bool(found) and found[0].file_id == file_id
+        return count
 
     def _is_live(self, ledger_id: LedgerId, entry_id: EntryId, location: Location) -> bool:
         return self._storage.index.locate(ledger_id, entry_id, 1, 0) == [location]

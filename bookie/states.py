@@ -109,6 +109,10 @@ class StoredStates:
             return False
         return await self.clear_limbo(ledger_id)
 
+    def is_loss_accepted(self, ledger_id: LedgerId) -> bool:
+        """Whether the operator has given up this one ledger in the present limbo."""
+        return self._table.get(ledger_id).state.limbo_cleared >= self.node_state.limbo_epoch
+
     async def end_limbo(self) -> bool:
         """Repair has restored everything that was lost."""
         return await self._change_node(self.node_state.accepted(), "limbo ended: repaired")

@@ -179,7 +179,9 @@ class BookieRepository:
 
     async def forget(self, bookie_id: BookieId) -> None:
         """Delete all records of a stopped bookie that no ledger names."""
-        for path in (paths.bookie_cookie, paths.bookie_mark, paths.leaving_bookie):
+        for path in (
+            paths.bookie_cookie, paths.bookie_mark, paths.bookie_report, paths.leaving_bookie
+        ):
             with suppress(NotFound):
                 await delete_settled(self._store, path(bookie_id))
 

@@ -19,6 +19,7 @@
     /bookies/registered/BOOKIE  (ephemeral)     a live bookie
     /bookies/cookies/BOOKIE                     the identity of a bookie's disks
     /bookies/marks/BOOKIE                       how far a bookie's log is synced
+    /bookies/reported/BOOKIE                    below which id it has listed its unclaimed ledgers
     /bookies/leaving/BOOKIE                     a bookie that is being decommissioned
     /brokers/BROKER             (ephemeral)     a live broker
 
@@ -198,6 +199,10 @@ def bookie_cookie(bookie_id: BookieId) -> str:
 
 def bookie_mark(bookie_id: BookieId) -> str:
     return f"{BOOKIE_MARKS}/{encode_name(bookie_id)}"
+
+
+def bookie_report(bookie_id: BookieId) -> str:
+    return f"/bookies/reported/{encode_name(bookie_id)}"
 
 
 def leaving_bookie(bookie_id: BookieId) -> str:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from enum import Enum
 
 from magnetar.errors import AlreadyExists, BadVersion, InvalidFrame, NotFound
-from magnetar.ids import LedgerId
+from magnetar.ids import BookieId, LedgerId
 from metadata import paths
 from metadata.cas import create_settled, put_settled
 from metadata.records import RecordReader, encode_record
@@ -40,6 +40,22 @@ class UnclaimedLedgers:
         except AlreadyExists:
             return _decode_claim((await self._store.get(path)).value)
         return Claim.OPEN
+
+    async def finish_reporting(self, bookie_id: BookieId, below: LedgerId) -> None:
+        """Record that the bookie has reported all its ledgers below this id."""
+        path, value = paths.bookie_report(bookie_id), encode_record({"below": below})
+        try:
+            await put_settled(self._store, path, value, (await self._store.get(path)).version)
+        except NotFound:
+            await create_settled(self._store, path, value)
+
+    async def reported_below(self, bookie_id: BookieId) -> int:
+        """See `finish_reporting`; 0 if it never has."""
+        try:
+            record = await self._store.get(paths.bookie_report(bookie_id))
+        except NotFound:
+            return 0
+        return RecordReader("bookie report", record.value).number("below")
 
     async def list(self) -> list[LedgerId]:
         """Ledgers without a decision, ascending."""

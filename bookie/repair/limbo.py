@@ -7,20 +7,16 @@ was being written to this bookie is closed, and the bookie has all that the reco
 from __future__ import annotations
 
 import logging
-from typing import Final
 
 from bookie.repair.worklist import Worklist
 from bookie.states import StoredStates
 from ledger.repair.assembly import RepairParts
 from ledger.repair.copying import RepairIncomplete
 from ledger.repair.plan import copies_of
+from ledger.repair.restored import require_all_claimed
 from magnetar.ids import BookieId, LedgerId
 from metadata.ledgers import LedgerState
 from metadata.restorations import Restorations
-from metadata.unclaimed_ledgers import UnclaimedLedgers
-
-REPORTING_MS: Final = 3_600_000
-"""Time for the other bookies to report unclaimed ledgers after the metadata were restored."""
 
 _log = logging.getLogger(__name__)
 
@@ -34,7 +30,7 @@ class LimboRepair:
         self._records = parts.records
         self._repairer = parts.repairer
         self._copier = parts.copier
-        self._clock = parts.clock
+        self._parts = parts
         self._restorations = Restorations(parts.store)
         self._worklist = Worklist("refilling this disk", self._refill, parts.clock, parts.limits)
         self._epoch = 0
@@ -56,11 +52,13 @@ class LimboRepair:
         await self._worklist.work()
         if self._worklist.left:
             return
-        await self._check_all_ledgers_recorded()
+        await require_all_claimed(self._parts)
         if self._states.node_state == state and await self._states.end_limbo():
             _log.warning("this bookie has all its entries again; its limbo has ended")
 
     async def _refill(self, ledger_id: LedgerId) -> None:
+        if self._states.is_loss_accepted(ledger_id):
+            return
         metadata, version = await self._records.get(ledger_id)
         # Restored metadata may have forgotten the ensemble that named this bookie (R8).
         written_here = (
@@ -68,19 +66,4 @@ class LimboRepair:
         if written_here and metadata.state is not LedgerState.CLOSED:
             await self._repairer.close(metadata, version)
             return await self._refill(ledger_id)
-        for copy in copies_of(metadata, metadata.last_entry):
-            if copy.bookie == self._bookie_id:
-                await self._copier.fill(metadata, copy)
-
-    async def _check_all_ledgers_recorded(self) -> None:
-        """The adoption of an unclaimed ledger asks every bookie, and would believe this one."""
-        record = await self._restorations.read()
-        recent_ms = self._clock.wall_ms() - REPORTING_MS
-        if (
-            record.end != self._restored_below
-            or any(one.noticed_ms > recent_ms for one in record.restorations)
-            or await UnclaimedLedgers(self._records.store).list()
-        ):
-            raise RepairIncomplete(
-                "the metadata were restored, so limbo lasts for an hour, and until"
-                " `magnetar admin ledgers unclaimed` lists nothing")
+        await self._copier.fill(metadata, copies_of(metadata, metadata.last_entry, self._bookie_id))

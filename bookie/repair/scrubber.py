@@ -79,9 +79,8 @@ class Scrubber:
             if self._bookie_id not in metadata.bookies:
                 return
             ledger = await self._ledgers.open(ledger_id)
-            for copy in copies_of(ledger.metadata, ledger.last_entry):
-                if copy.bookie == self._bookie_id:
-                    await copier.fill(ledger.metadata, copy)
+            own = copies_of(ledger.metadata, ledger.last_entry, self._bookie_id)
+            await copier.fill(ledger.metadata, own)
         except LedgerNotFound:
             return
         except (LedgerError, InvalidFrame) as error:

@@ -9,6 +9,7 @@ from typing import NoReturn
 
 from bookie.repair.auditor import Auditor
 from bookie.repair.limbo import LimboRepair
+from bookie.repair.rejoining import Rejoining
 from bookie.repair.scrubber import Scrubber
 from bookie.repair.status import RepairStatus
 from bookie.storage import BookieStorage
@@ -28,10 +29,13 @@ class RepairService:
         self._bookie_id = bookie_id
         self._storage = storage
         self._parts = parts
+        rejoining = Rejoining(bookie_id, storage, parts)
         self._jobs = {
             "roster": self.follow_roster,
             "audit": Auditor(bookie_id, parts, status).turn,
             "limbo": LimboRepair(bookie_id, storage.states, parts).turn,
+            "catch-up": rejoining.catch_up,
+            "report": rejoining.report_unclaimed,
             "scrub": Scrubber(bookie_id, storage, parts, status).turn,
         }
 

@@ -10,7 +10,6 @@ from ledger.repair.copying import Copier, CopyCounters
 from ledger.repair.limits import RepairLimits
 from ledger.repair.repairer import Repairer
 from ledger.repair.roster import RosterView
-from ledger.repair.throttle import Throttle
 from magnetar.runtime.clock import Clock
 from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.ledgers import LedgerRepository
@@ -39,5 +38,6 @@ class RepairParts:
 
     def copier_at(self, bytes_a_second: float) -> Copier:
         """A copier with a rate of its own."""
-        throttle = Throttle(self.clock, bytes_a_second)
-        return Copier(self._client, self.ledgers.reading, self.roster.now, self._counters, throttle)
+        return Copier(
+            self._client, self.ledgers.reading, self.roster.now, self._counters, self.clock,
+            bytes_a_second)

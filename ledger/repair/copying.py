@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -15,12 +15,16 @@ from ledger.repair.throttle import Throttle
 from ledger.wire import AddRequest, ReadRequest, Status, StoredEntry
 from magnetar.errors import LedgerError
 from magnetar.ids import BookieId, EntryId, LedgerId
+from magnetar.runtime.clock import Clock
 from metadata.ledgers import LedgerMetadata
 
 _BATCH_ENTRIES: Final = 256
 _BATCH_BYTES: Final = 1 << 20
-_UNREADABLE_IN_A_ROW: Final = 8
-"""After this many entries without a source, the other bookies are probably out of reach."""
+_SLOW_READ_S: Final = 1.0
+_MAX_SLOW_FAILURES: Final = 8
+"""After this many reads that failed slowly, the other bookies are probably out of reach."""
+_FAILED_READ_BYTES: Final = 16 << 10
+"""What a failed read costs at the throttle."""
 
 
 class RepairIncomplete(LedgerError):
@@ -43,17 +47,20 @@ class CopyCounters:
 
 
 class Copier:
-    """Reads and writes at the rate of its throttle. It never fences."""
+    """Reads and writes at a limited rate. It never fences."""
 
     def __init__(
         self, client: BookieClient, reading: RangeReading, roster: Callable[[], Roster],
-        counters: CopyCounters, throttle: Throttle,
+        counters: CopyCounters, clock: Clock, bytes_a_second: float,
     ) -> None:
         self._client = client
         self._reading = reading
         self._roster = roster
         self._counters = counters
-        self._throttle = throttle
+        self._clock = clock
+        self._throttle = Throttle(clock, bytes_a_second)
+        self.failing: set[BookieId] = set()
+        """Bookies that refused the last entries sent to them."""
 
     async def first_gap(self, ledger_id: LedgerId, copy: Copy, start: int = 0) -> Gap | None:
         """None if the bookie serves all its entries from `start` on, with correct checksums."""
@@ -69,24 +76,37 @@ class Copier:
             await self._throttle.spend(size_bytes)
         return None
 
-    async def fill(self, source: LedgerMetadata, copy: Copy) -> None:
-        """Make the copy complete and durable, reading from the bookies that `source` names. Raises
-        RepairIncomplete; an entry without a source does not keep later ones from being copied."""
-        start, in_a_row = copy.first, 0
+    async def fill(self, source: LedgerMetadata, copies: Iterable[Copy]) -> None:
+        """Make the copies complete and durable, reading from the bookies that `source` names.
+        Raises RepairIncomplete, after it has copied all that it can."""
+        problem: RepairIncomplete | None = None
+        for copy in copies:
+            try:
+                await self._fill(source, copy)
+            except RepairIncomplete as error:
+                problem = problem or error
+        if problem is not None:
+            raise problem
+
+    async def _fill(self, source: LedgerMetadata, copy: Copy) -> None:
+        others = set(source.fragment_for(EntryId(copy.first)).ensemble) - {copy.bookie}
+        start, slow_failures = copy.first, 0
         unreadable: LedgerError | None = None
-        while in_a_row < _UNREADABLE_IN_A_ROW and (
-            gap := await self.first_gap(source.ledger_id, copy, start)
-        ):
+        while gap := await self.first_gap(source.ledger_id, copy, start):
+            began_s = self._clock.monotonic_s()
             try:
                 entries = await self._reading.read(
                     source, gap.entry_id, EntryId(copy.last), _BATCH_ENTRIES, _BATCH_BYTES)
             except LedgerError as error:
-                unreadable = unreadable or error
-                start, in_a_row = gap.entry_id + 1, in_a_row + 1
+                unreadable, start = unreadable or error, gap.entry_id + 1
+                slow_failures += self._clock.monotonic_s() - began_s > _SLOW_READ_S
+                if slow_failures == _MAX_SLOW_FAILURES or others.isdisjoint(self._roster().running):
+                    break
+                await self._throttle.spend(_FAILED_READ_BYTES)
                 continue
             share = [entry for entry in entries if copy.includes(entry.entry_id)]
             await self._store(source.ledger_id, copy.bookie, share)
-            start, in_a_row = entries[-1].entry_id + 1, 0
+            start = entries[-1].entry_id + 1
         if unreadable is not None:
             raise RepairIncomplete(str(unreadable))
 
@@ -104,8 +124,10 @@ class Copier:
             for entry in entries))
         for entry, status in zip(entries, statuses, strict=True):
             if status is not Status.OK:
+                self.failing.add(bookie)
                 raise RepairIncomplete(
                     f"bookie {bookie} did not store entry {entry.entry_id}: {status.name}")
+        self.failing.discard(bookie)
         size_bytes = sum(len(entry.body) for entry in entries)
         self._counters.copied_bytes += size_bytes
         await self._throttle.spend(size_bytes)

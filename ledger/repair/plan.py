@@ -6,13 +6,14 @@ fragment of an open ledger belongs to its writer, and a ledger in recovery to wh
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 
-from ledger.distribution import write_set
+from ledger.distribution import QuorumCoverage, write_set
 from ledger.placement import Candidate, Placement
+from ledger.quorum import Quorums
 from ledger.repair.roster import Roster
 from magnetar.ids import BookieId, EntryId
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerState
@@ -29,6 +30,11 @@ class Copy:
     slot: int
     ensemble_size: int
     write_quorum: int
+
+    @property
+    def tail(self) -> int:
+        """The bookie's last entry is this one or a later one."""
+        return self.last - (self.ensemble_size - self.write_quorum)
 
     def includes(self, entry_id: int) -> bool:
         """Whether the bookie must have this entry of the fragment (R3)."""
@@ -81,10 +87,25 @@ def lacks_copies(metadata: LedgerMetadata, roster: Roster) -> bool:
     )
 
 
-def copies_of(metadata: LedgerMetadata, last_entry: int) -> Iterator[Copy]:
-    """All copies that the record promises, with the last fragment ending at `last_entry`."""
-    for index in range(len(metadata.fragments)):
-        yield from _copies(metadata, index, last_entry)
+def can_fence(metadata: LedgerMetadata, roster: Roster) -> bool:
+    """Whether enough bookies could answer a recovery (R8). Otherwise it would only stop a writer
+    that can still replace them."""
+    coverage = QuorumCoverage(
+        Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum))
+    for slot, bookie in enumerate(metadata.fragments[-1].ensemble):
+        if bookie in roster.running and not roster.running[bookie].limbo:
+            coverage.answered(slot)
+    return coverage.covered
+
+
+def copies_of(
+    metadata: LedgerMetadata, last_entry: int, bookie: BookieId | None = None
+) -> list[Copy]:
+    """The copies that the record promises, of one bookie or all. The last fragment ends at
+    `last_entry`."""
+    return [
+        copy for index in range(len(metadata.fragments))
+        for copy in _copies(metadata, index, last_entry) if bookie in (None, copy.bookie)]
 
 
 def _replace_bookies(index: int, metadata: LedgerMetadata, roster: Roster) -> Change | None:
@@ -148,7 +169,10 @@ def _spares(
     whoever resumes it."""
     kept = [Candidate(bookie, roster.rack_of(bookie)) for bookie in staying]
     writable = [Candidate(bookie, roster.rack_of(bookie)) for bookie in roster.writable]
-    chosen = Placement(Random(metadata.ledger_id)).extend(kept, writable, count)
+    placement = Placement(Random(metadata.ledger_id))
+    working = [one for one in writable if one.bookie_id not in roster.failing]
+    chosen = placement.extend(kept, working, count)
+    chosen += placement.extend([*kept, *chosen], writable, count - len(chosen))
     return [candidate.bookie_id for candidate in chosen]
 
 

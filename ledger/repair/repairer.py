@@ -39,7 +39,8 @@ class Repairer:
         metadata, version = await self._records.get(ledger_id)
         problem: RepairIncomplete | None = None
         for step in plan.steps(metadata):
-            if (change := step(metadata, self._roster())) is None:
+            roster = replace(self._roster(), failing=frozenset(self._copier.failing))
+            if (change := step(metadata, roster)) is None:
                 continue
             try:
                 await self._copy(metadata, change)
@@ -60,8 +61,7 @@ class Repairer:
 
     async def _copy(self, source: LedgerMetadata, change: plan.Change) -> None:
         before = self._roster()
-        for copy in change.copies:
-            await self._copier.fill(source, copy)
+        await self._copier.fill(source, change.copies)
         after = self._roster()
         for copy in change.copies:
             # It may have come back without its disk, and restores only what records name.
@@ -80,6 +80,8 @@ class Repairer:
         now_s = self._ledgers.clock.monotonic_s()
         if now_s - waiting.setdefault((ledger_id, metadata.state), now_s) < self._close_timeout_s:
             raise RepairIncomplete("waiting for its owner to close it")
+        if not plan.can_fence(metadata, self._roster()):
+            raise RepairIncomplete("it is open, and too many of its bookies are down or lost data")
         _log.warning(
             "recovering ledger %d, which no owner closed within %g s (repair.close_timeout_s)",
             ledger_id, self._close_timeout_s)

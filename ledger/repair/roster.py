@@ -19,6 +19,8 @@ class Roster:
     """Down for less than the grace period."""
     leaving: frozenset[BookieId] = frozenset()
     """Being decommissioned."""
+    failing: frozenset[BookieId] = frozenset()
+    """Refused the last entries that repair sent them; chosen as spares last."""
 
     def must_go(self, bookie: BookieId) -> bool:
         """Whether its copies belong on other bookies."""

@@ -4,13 +4,24 @@ and repeated."""
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 
 from ledger.repair.assembly import RepairParts
-from magnetar.errors import InvalidArgument, NotEnoughBookies, NotFound
-from magnetar.ids import BookieId
-from metadata.ledgers import LedgerMetadata
+from ledger.repair.restored import require_all_claimed
+from ledger.repair.throttle import Throttle
+from magnetar.errors import (
+    BadVersion,
+    InvalidArgument,
+    LedgerError,
+    LedgerNotFound,
+    NotEnoughBookies,
+    NotFound,
+)
+from magnetar.ids import BookieId, LedgerId
+from metadata.ledgers import LedgerMetadata, LedgerState
 from metadata.levels import REPAIR
+from metadata.restorations import Restorations
 from server.tools.fsck import Report, count_copies
 
 
@@ -34,42 +45,72 @@ class Outcome:
 async def decommission(
     parts: RepairParts, bookie: BookieId, on_progress: Callable[[Progress], None]
 ) -> Outcome:
-    """Wait until no ledger names the bookie, then count the copies of those that did. Raises
-    NotFound, InvalidArgument and NotEnoughBookies before it changes anything."""
+    """Wait until no ledger names the bookie, then count copies. Raises NotFound, InvalidArgument
+    and NotEnoughBookies before it changes anything, and RepairIncomplete after restored
+    metadata."""
     await _check_known(parts, bookie)
-    left = await _ledgers_on(parts, bookie)
-    _check_possible(parts, bookie, left)
+    held = [one async for one in parts.records.read_all() if bookie in one.bookies]
+    _check_possible(parts, bookie, held)
     await parts.bookies.begin_leaving(bookie)
-    started_s = parts.clock.monotonic_s()
-    seen = {one.ledger_id for one in left}
-    while True:
-        await parts.clock.sleep(parts.limits.check_interval_s)
-        if bookie not in await parts.bookies.leaving():
-            raise InvalidArgument(f"the decommission of {bookie} was ended by another command")
-        registration = parts.roster.now().running.get(bookie)
-        gets_new_ledgers = registration is not None and (
-            not registration.read_only or registration.takes_state)
-        left = await _ledgers_on(parts, bookie)
-        seen.update(one.ledger_id for one in left)
-        if not left and not gets_new_ledgers:
-            break
-        moved, spent_s = len(seen) - len(left), parts.clock.monotonic_s() - started_s
-        on_progress(Progress(moved, len(seen), spent_s * len(left) / moved if moved else None))
-    report = await count_copies(parts, sorted(seen), repair=True)
+    await parts.roster.refresh()
+    await require_all_claimed(parts)
+    while (own := parts.roster.now().running.get(bookie)) and (
+        own.takes_state or not own.read_only
+    ):
+        await _pause(parts, bookie)
+    moved = await _wait_until_unused(parts, bookie, {one.ledger_id for one in held}, on_progress)
+    if bookie in parts.roster.now().running:
+        return Outcome(await count_copies(parts, moved, repair=True), removed=False)
+    # The disk is about to be erased, and nothing records which ledgers left it before this run.
+    report = await count_copies(parts, [one async for one in parts.records.list()], repair=True)
     removed = not report.findings and bookie not in parts.roster.now().running
     if removed:
         await parts.bookies.forget(bookie)
     return Outcome(report, removed)
 
 
+async def _wait_until_unused(
+    parts: RepairParts, bookie: BookieId, seen: set[LedgerId],
+    on_progress: Callable[[Progress], None],
+) -> list[LedgerId]:
+    """Returns the ledgers `seen` on the bookie, with those that came since."""
+    restored_below = (await Restorations(parts.store).read()).end
+    reads = Throttle(parts.clock, parts.limits.records_a_second)
+
+    async def uses_it(ledger_id: LedgerId) -> bool:
+        await reads.spend(1)
+        try:
+            metadata, version = await parts.records.get(ledger_id)
+        except LedgerNotFound:
+            return False
+        if ledger_id < restored_below and metadata.state is not LedgerState.CLOSED:
+            # It may continue on this bookie, in an ensemble that the metadata have forgotten (R8).
+            with suppress(LedgerError, BadVersion):
+                await parts.repairer.close(metadata, version)
+            return True
+        return bookie in metadata.bookies
+
+    started_s = parts.clock.monotonic_s()
+    while left := [one async for one in parts.records.list() if await uses_it(one)]:
+        seen.update(left)
+        while left:
+            moved, spent_s = len(seen) - len(left), parts.clock.monotonic_s() - started_s
+            on_progress(Progress(moved, len(seen), spent_s * len(left) / moved if moved else None))
+            await _pause(parts, bookie)
+            left = [one for one in left if await uses_it(one)]
+    return sorted(seen)
+
+
+async def _pause(parts: RepairParts, bookie: BookieId) -> None:
+    await parts.clock.sleep(parts.limits.check_interval_s)
+    if bookie not in await parts.bookies.leaving():
+        raise InvalidArgument(f"the decommission of {bookie} was ended by another command")
+
+
 async def cancel(parts: RepairParts, bookie: BookieId) -> None:
     """Let the bookie take entries again. Raises NotFound."""
     await _check_known(parts, bookie)
     await parts.bookies.cancel_leaving(bookie)
-
-
-async def _ledgers_on(parts: RepairParts, bookie: BookieId) -> list[LedgerMetadata]:
-    return [one async for one in parts.records.read_all() if bookie in one.bookies]
 
 
 async def _check_known(parts: RepairParts, bookie: BookieId) -> None:

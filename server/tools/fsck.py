@@ -102,7 +102,7 @@ async def _check(parts: RepairParts, ledger_id: LedgerId) -> Report:
     except (LedgerError, InvalidFrame) as error:
         return Report(ledgers=1, findings=[Finding(ledger_id, str(error))])
     metadata = ledger.metadata
-    copies = list(copies_of(metadata, ledger.last_entry))
+    copies = copies_of(metadata, ledger.last_entry)
     problems = [found for copy in copies if (found := await _problem(parts, ledger_id, copy))]
     intact = len(copies) - len(problems)
     if metadata.write_quorum < metadata.wanted_write_quorum:
@@ -125,9 +125,8 @@ async def _repair(parts: RepairParts, ledger_id: LedgerId) -> None:
     """The check that follows reports whatever fails here."""
     with suppress(LedgerError, InvalidFrame, BadVersion):
         ledger = await parts.ledgers.open(ledger_id)
-        for copy in copies_of(ledger.metadata, ledger.last_entry):
-            with suppress(LedgerError):
-                await parts.copier.fill(ledger.metadata, copy)
+        with suppress(LedgerError):
+            await parts.copier.fill(ledger.metadata, copies_of(ledger.metadata, ledger.last_entry))
         await parts.repairer.repair(ledger_id)
 
 

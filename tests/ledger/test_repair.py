@@ -1,5 +1,6 @@
 """R18: copies come back, and a record names a bookie only once that has the entries."""
 
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -156,3 +157,40 @@ async def test_copying_keeps_to_its_rate(world):
     await parts.repairer.repair(ledger.ledger_id)
 
     assert parts.clock.monotonic_s() - before_s == pytest.approx(10, abs=0.1)
+
+
+async def test_many_unreadable_entries_do_not_hide_the_one_behind_them(world, parts):
+    ledger = await written(world)
+    lost, spare = first_and_spare(world, ledger)
+    for name in ledger.bookies:
+        world.bookies[name].damaged |= {(ledger.ledger_id, entry) for entry in range(9)}
+    await take_down(world, parts, lost)
+
+    with pytest.raises(RepairIncomplete, match="entry 0"):
+        await parts.repairer.repair(ledger.ledger_id)
+
+    assert list(entries_on(world, spare, ledger)) == [9]
+
+
+@pytest.mark.parametrize("pick", [min, max])
+async def test_a_spare_that_fails_is_passed_over(world, parts, pick):
+    ledger = await written(world, (2, 2, 2))
+    lost, failing = min(ledger.bookies), pick(set(world.names) - ledger.bookies)
+    await take_down(world, parts, lost)
+    world.bookies[failing].down = True
+    with suppress(RepairIncomplete):
+        await parts.repairer.repair(ledger.ledger_id)
+
+    assert not {lost, failing} & (await parts.repairer.repair(ledger.ledger_id)).bookies
+
+
+async def test_no_recovery_begins_that_could_not_end(world):
+    parts = await repair_parts(world, close_timeout_s=0)
+    ledger = await written(world, close=False)
+    for name in sorted(ledger.bookies)[:2]:
+        await take_down(world, parts, name)
+
+    with pytest.raises(RepairIncomplete, match="too many of its bookies"):
+        await parts.repairer.repair(ledger.ledger_id)
+
+    assert (await world.ledgers.get(ledger.ledger_id))[0].state is LedgerState.OPEN

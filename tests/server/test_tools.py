@@ -4,10 +4,14 @@ from dataclasses import replace
 
 import pytest
 
+from ledger.repair.copying import RepairIncomplete
 from magnetar.errors import NotEnoughBookies, NotFound
 from magnetar.runtime.clock import SystemClock
 from metadata.cluster import initialize_cluster
+from metadata.ledgers import LedgerState
+from metadata.restorations import Restorations
 from metadata.topics import TopicRecord
+from metadata.unclaimed_ledgers import UnclaimedLedgers
 from server.tools.decommission import decommission
 from server.tools.fsck import Finding, fsck
 from server.tools.health import health
@@ -74,3 +78,33 @@ async def test_an_impossible_decommission_changes_nothing(world, parts, name, er
         await decommission(parts, name, print)
 
     assert await world.repository.leaving() == ()
+
+
+async def test_a_bookie_is_not_forgotten_while_a_ledger_that_left_it_lacks_copies(world, parts):
+    ledger = await written(world, (1, 1, 1))
+    [leaving] = ledger.bookies
+    await parts.bookies.begin_leaving(leaving)
+    await parts.roster.refresh()
+    [spare] = (await parts.repairer.repair(ledger.ledger_id)).bookies
+    entries_on(world, spare, ledger).clear()
+    await take_down(world, parts, leaving)
+
+    assert not (await decommission(parts, leaving, print)).removed
+    assert leaving in await parts.bookies.known()
+
+
+async def test_after_restored_metadata_a_bookie_stays_until_all_ledgers_are_settled(world, parts):
+    await take_down(world, parts, "c")
+    ledger = await written(world, (2, 2, 2), close=False)
+    end = (await Restorations(world.session).note(5, 9, 1)).end
+    unclaimed = UnclaimedLedgers(world.session)
+    await unclaimed.report(7)
+    for name in "ab":
+        await unclaimed.finish_reporting(name, end)
+
+    with pytest.raises(RepairIncomplete, match="adopt or drop"):
+        await decommission(parts, "c", print)
+    await unclaimed.drop(7)
+
+    assert (await decommission(parts, "c", lambda _: None)).removed
+    assert (await world.ledgers.get(ledger.ledger_id))[0].state is LedgerState.CLOSED

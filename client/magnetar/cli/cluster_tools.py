@@ -79,7 +79,7 @@ def decommission(
     cancel: Annotated[bool, typer.Option("--cancel", help="Keep the bookie after all.")] = False,
     output: OutputFormat = Format.TABLE,
 ) -> None:
-    """Move a bookie's entries to others, and remove it. Copying continues if you interrupt this."""
+    """Move a bookie's entries away, and remove it. Copying continues if you interrupt this."""
     open_rooms()
     from server.tools import decommission as tool
 

@@ -1,0 +1,51 @@
+"""What a bookie does when it joins the cluster again: after a start, a lost session, or restored
+metadata."""
+
+from __future__ import annotations
+
+from bookie.repair.worklist import Worklist
+from bookie.storage import BookieStorage
+from ledger.repair.assembly import RepairParts
+from ledger.repair.plan import copies_of
+from magnetar.ids import BookieId, LedgerId
+from metadata.restorations import Restorations
+from metadata.unclaimed_ledgers import UnclaimedLedgers
+
+
+class Rejoining:
+    """Its calls raise MetadataError."""
+
+    def __init__(self, bookie_id: BookieId, storage: BookieStorage, parts: RepairParts) -> None:
+        self._bookie_id = bookie_id
+        self._storage = storage
+        self._parts = parts
+        self._worklist = Worklist("catching up", self._complete_ends, parts.clock, parts.limits)
+        self._session_id: int | None = None
+
+    async def catch_up(self) -> None:
+        """Fetch the ends of ledgers that were closed before anybody noticed this bookie's absence,
+        and so have no mark."""
+        session_id = self._parts.store.session_id
+        if session_id != self._session_id and not self._storage.states.node_state.in_limbo:
+            self._worklist.replace([one async for one in self._parts.records.list()])
+            self._session_id = session_id
+        await self._worklist.work()
+
+    async def _complete_ends(self, ledger_id: LedgerId) -> None:
+        metadata, _ = await self._parts.records.get(ledger_id)
+        copier = self._parts.copier
+        await copier.fill(metadata, [
+            copy for copy in copies_of(metadata, metadata.last_entry, self._bookie_id)
+            if await copier.first_gap(ledger_id, copy, copy.tail)])
+
+    async def report_unclaimed(self) -> None:
+        """List the ledgers on this disk that restored metadata lack, and record that the list is
+        complete; see `ledger.repair.restored`."""
+        restored = await Restorations(self._parts.store).read()
+        unclaimed = UnclaimedLedgers(self._parts.store)
+        if not restored.end or await unclaimed.reported_below(self._bookie_id) >= restored.end:
+            return
+        for ledger_id in await self._storage.ledger_ids():
+            if restored.may_lack(ledger_id) and not await self._parts.records.exists(ledger_id):
+                await unclaimed.report(ledger_id)
+        await unclaimed.finish_reporting(self._bookie_id, restored.end)

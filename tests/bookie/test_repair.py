@@ -1,0 +1,125 @@
+"""The jobs of one bookie's repair, one turn at a time. The bookie is "a"."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from bookie.compaction import Compactor
+from bookie.log_files import file_name
+from bookie.record import COMMIT_HEADER_BYTES
+from bookie.repair.auditor import auditor_of
+from bookie.repair.limbo import LimboRepair
+from bookie.repair.rejoining import Rejoining
+from bookie.repair.scrubber import POSITION_NAME, Scrubber
+from bookie.repair.status import RepairStatus
+from ledger.repair.copying import RepairIncomplete
+from ledger.repair.roster import Roster
+from metadata.restorations import Restorations
+from metadata.unclaimed_ledgers import UnclaimedLedgers
+from tests.bookie.house import house, request
+from tests.ledger.cluster import cluster
+from tests.ledger.repairing import entries_on, repair_parts, written
+
+
+@pytest.fixture
+async def world():
+    async with cluster("a", "b", "c") as made:
+        yield made
+
+
+@pytest.fixture
+async def parts(world):
+    return await repair_parts(world)
+
+
+@pytest.fixture
+async def bookie():
+    async with house() as made:
+        yield made
+
+
+async def in_limbo(bookie, parts):
+    states = bookie.storage.states
+    await states.enter_limbo("lost")
+    await states.bound_limbo(await parts.records.allocate())
+    return states, LimboRepair("a", states, parts)
+
+
+async def test_only_bookies_that_can_repair_are_elected(parts):
+    running = dict(parts.roster.now().running)
+    running["b"] = replace(running["b"], level=1)
+
+    assert {auditor_of(ledger_id, Roster(running)) for ledger_id in range(50)} == {"a", "c"}
+
+
+async def test_an_entry_without_a_copy_keeps_the_limbo_until_it_is_given_up(world, parts, bookie):
+    ledger = await written(world)
+    for name in "abc":
+        del entries_on(world, name, ledger)[4]
+    states, repair = await in_limbo(bookie, parts)
+
+    await repair.turn()
+    assert states.node_state.in_limbo
+    await states.accept_loss("all copies lost", ledger.ledger_id)
+    await parts.clock.sleep(60)
+    await repair.turn()
+
+    assert not states.node_state.in_limbo
+
+
+async def test_after_restored_metadata_limbo_waits_for_every_report(world, parts, bookie):
+    await Restorations(world.session).note(0, 9, 1)
+    await bookie.add(request(0, ledger=7))
+    states, repair = await in_limbo(bookie, parts)
+
+    for name in "abc":
+        with pytest.raises(RepairIncomplete, match=f"bookie {name} has not reported"):
+            await repair.turn()
+        await Rejoining(name, bookie.storage, parts).report_unclaimed()
+    with pytest.raises(RepairIncomplete, match="adopt or drop"):
+        await repair.turn()
+    await UnclaimedLedgers(world.session).drop(7)
+    await repair.turn()
+
+    assert not states.node_state.in_limbo
+
+
+async def test_a_returning_bookie_fetches_the_end_of_an_unmarked_ledger(world, parts, bookie):
+    ledger = await written(world)
+    for entry in (7, 8, 9):
+        del entries_on(world, "a", ledger)[entry]
+
+    await Rejoining("a", bookie.storage, parts).catch_up()
+
+    assert len(entries_on(world, "a", ledger)) == 10
+
+
+async def test_a_scrub_resumes_where_the_last_process_stopped(world, parts, bookie):
+    ledgers = [await written(world), await written(world)]
+    for ledger in ledgers:
+        del entries_on(world, "a", ledger)[4]
+    position = b'{"v":1,"started_ms":1,"next_ledger":%d}' % ledgers[1].ledger_id
+    await bookie.disk.replace(POSITION_NAME, position)
+
+    await Scrubber("a", bookie.storage, parts, RepairStatus()).turn()
+
+    assert [len(entries_on(world, "a", ledger)) for ledger in ledgers] == [9, 10]
+
+
+async def test_compaction_keeps_entries_that_new_damage_hides_in_a_repaired_file(bookie):
+    for first in (0, 5, 10):
+        await bookie.fill(5, first=first)
+    await bookie.indexed()
+    old, new = (bookie.index.locate(7, entry, 1, 0)[0] for entry in (0, 5))
+    name, in_header = file_name(old.file_id), 1 - COMMIT_HEADER_BYTES
+    await bookie.crash(kept_batches=-1, damage=lambda disk: disk.rot(name, old.offset + in_header))
+    for entry in range(5):
+        await bookie.add(request(entry, lac=entry - 1, recovery=True))
+    await bookie.storage.states.end_limbo()
+    await bookie.indexed()
+    bookie.disk.rot(name, new.offset + in_header)
+
+    await Compactor(bookie.storage, random.Random(1)).compact()
+
+    assert len(await bookie.bodies(0, 15)) == 15
