@@ -24,7 +24,9 @@ app = typer.Typer(
 
 @app.command("set")
 def set_password(name: Name, file: File) -> None:
-    """Add a user or change a password, which is asked for or read from standard input.
+    """Add a user or change a password.
+
+    The password is asked for, or read from standard input.
 
     \b
     magnetar users set alice --file users.txt

@@ -57,7 +57,7 @@ def revoked(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) 
 @app.command()
 @with_json_switch
 def refused(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
-    """List the clients that brokers refused, or with --access-control log would have."""
+    """List refused clients. With --access-control log, those that would be refused."""
     with administration(url) as admin:
         found = admin.access.refusals()
     if output.structured:
