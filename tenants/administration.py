@@ -4,7 +4,7 @@ compare-and-set."""
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 
@@ -42,15 +42,24 @@ MAX_CONFLICTS: Final = 10
 Result = TypeVar("Result")
 
 
+async def _permit_all(_names: Iterable[str]) -> None:
+    """For callers with direct access to the metadata."""
+
+
 class TenantAdministration:
     """The changes that an administrator can make.
 
     Policies are given as changes, in which None removes one. A policy change is refused with
     PolicyError when a value is outside its limits, or when the policies of the level would not fit
-    together with those above it.
+    together with those above it. `permit` is given the names of the policies that are to change in
+    a namespace or topic, and raises if the caller may not change them.
     """
 
-    def __init__(self, store: MetadataStore, *, defaults: TopicPolicies | None = None) -> None:
+    def __init__(
+        self, store: MetadataStore, *, defaults: TopicPolicies | None = None,
+        permit: Callable[[Iterable[str]], Awaitable[None]] = _permit_all,
+    ) -> None:
+        self._permit = permit
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
@@ -137,6 +146,7 @@ class TenantAdministration:
         check_name(tenant, "tenant")
         check_name(name, "namespace")
         stored = _changed({}, policies or {}, Level.NAMESPACE)
+        await self._permit(stored)
         self._defaults.overlay({**await self._cluster(), **stored})
         try:
             await self._namespaces.create(NamespaceRecord(tenant, name, stored))
@@ -215,6 +225,7 @@ class TenantAdministration:
         self, tenant: str, name: str, changes: Mapping[str, object]
     ) -> None:
         """Raises ResourceNotFound."""
+        await self._permit(changes)
 
         async def attempt() -> None:
             record, version = await self._existing_namespace(tenant, name)
@@ -229,6 +240,7 @@ class TenantAdministration:
         """Set policies for the topic and all its partitions. Raises NamespaceNotFound, and
         InvalidArgument for `global_order` on a topic with several partitions. The topic need not
         exist yet."""
+        await self._permit(changes)
         name = topic.base.full
 
         async def attempt() -> None:

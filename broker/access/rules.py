@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from enum import Enum
 from typing import Final, Self
 
 from magnetar.topic import TopicName
+from tenants.policies import TopicPolicies
 
 
 class Need(Enum):
@@ -26,6 +27,10 @@ PRODUCE: Final = "topics.produce"
 CONSUME: Final = "topics.consume"
 LOOKUP: Final = "topics.lookup"
 WATCH: Final = "topics.watch"
+SET_RATES: Final = "policies.set_rates"
+RATE_POLICIES: Final = frozenset(
+    field.name for field in fields(TopicPolicies) if "rate" in field.name.split("_"))
+"""They protect tenants from each other, so a tenant's administrator cannot change them."""
 
 RULES: Final[Mapping[str, Need]] = {
     "cluster.health": Need.NOTHING,
@@ -48,6 +53,7 @@ RULES: Final[Mapping[str, Need]] = {
     "permissions.set": Need.TENANT,
     "policies.get": Need.TENANT,
     "policies.set": Need.TENANT,
+    SET_RATES: Need.CLUSTER,
     LOOKUP: Need.USE,
     WATCH: Need.USE,
     PRODUCE: Need.PRODUCE,

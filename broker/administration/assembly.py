@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from broker.access.asking import asking
+from broker.access.rules import RATE_POLICIES, SET_RATES, Resource
 from broker.administration.access import AccessAdministration
 from broker.administration.admission import Admission
 from broker.administration.catalog import AdministeredCatalog
@@ -50,8 +52,13 @@ def administration_of(
     topics = RoutedAdministration(
         catalog, Routing(broker, here, peer, clock, catalog.partitions_of))
     broker.rounds.finish_partitioned = topics.topics.finish_deletion
+
+    async def permit_policies(names: Iterable[str]) -> None:
+        if RATE_POLICIES.intersection(names):
+            await broker.permit(asking.get(), SET_RATES, Resource())
+
     return Administration(
-        topics, here, TenantAdministration(store, defaults=defaults),
+        topics, here, TenantAdministration(store, defaults=defaults, permit=permit_policies),
         PermissionAdministration(store), AccessAdministration(broker, store, peer),
         PolicyView(store, defaults=defaults), ClusterMembers(store),
         UnclaimedAdministration(store, broker.ledgers, broker.catalog, broker.resolver),

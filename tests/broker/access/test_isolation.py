@@ -138,3 +138,17 @@ async def test_the_role_is_stored_once_every_broker_reads_it(
     await root.admin.topics.unload(ORDERS)
     subscription = (await node.broker.existing_topic(ORDERS)).subscription_named("s")
     assert (subscription.dead_letter_target, subscription.dead_letter_roles) == (THEIRS, stored)
+
+
+async def test_a_tenant_cannot_lift_its_own_rate_limit(root: Client, boss: Client) -> None:
+    rate = "publish_rate_messages"
+    await root.admin.policies.set({rate: 10}, namespace="shop/sales")
+    for attempt in (
+        boss.admin.policies.set({rate: None}, namespace="shop/sales"),
+        boss.admin.policies.set({rate: -1}, topic=ORDERS),
+        boss.admin.namespaces.create("shop/free", {rate: -1}),
+    ):
+        with pytest.raises(Unauthorized, match=r"set_rates.*for superusers"):
+            await attempt
+    stored = await boss.admin.policies.set({"retention_minutes": 1}, namespace="shop/sales")
+    assert stored == {rate: 10, "retention_minutes": 1}
