@@ -9,6 +9,7 @@ import grpc
 from broker.door import DoorCounters, Served
 from broker.rpc.administration.service import AdminService
 from broker.rpc.peer_channels import OpenChannel
+from broker.rpc.plain_clients import PlainClientLog
 from broker.rpc.request_ids import WithRequestIds
 from broker.rpc.service import BrokerService
 from broker.rpc.standard_services import add_standard_services
@@ -46,8 +47,9 @@ class GrpcDoor:
 
     async def open(self) -> Address:
         """Take the port; it answers once there is something to serve."""
-        self._server = grpc.aio.server(options=SERVER_OPTIONS)
         tls, listen, tls_port = self._tls, self._settings.listen, self._settings.tls_port
+        interceptors = [] if tls is None or tls.required else [PlainClientLog(tls)]
+        self._server = grpc.aio.server(options=SERVER_OPTIONS, interceptors=interceptors)
         if tls is not None:
             self.tls_address = (
                 self._add_port(listen, "--port", tls) if tls_port is None
@@ -69,8 +71,7 @@ class GrpcDoor:
     async def serve(self, served: Served) -> None:
         assert self._server is not None, "not open"
         self._service = BrokerService(
-            served.broker, served.cluster_id, self._settings.limits.relays, self._open_channel,
-            self._tls)
+            served.broker, served.cluster_id, self._settings.limits.relays, self._open_channel)
         self._admin = AdminService(
             served.administration, served.broker, served.broker.settings.limits.administration)
         self._server.add_generic_rpc_handlers([

@@ -9,7 +9,6 @@ import logging
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
 from typing import Any
-from urllib.parse import unquote
 
 import grpc
 from google.protobuf.message import DecodeError
@@ -19,6 +18,7 @@ from broker.conversation import LookupResult, NotServing, Principal
 from broker.rpc.consumer_stream import ConsumerStream
 from broker.rpc.credentials import principal_of
 from broker.rpc.peer_channels import OpenChannel, plain_channel
+from broker.rpc.plain_clients import is_encrypted
 from broker.rpc.producer_stream import ProducerStream
 from broker.rpc.pull_service import PullService
 from broker.rpc.redrive_service import RedriveService
@@ -28,7 +28,6 @@ from broker.rpc.stream_writer import Context
 from broker.rpc.topic_watch_stream import TopicWatchStream
 from magnetar import __version__
 from magnetar.errors import InvalidFrame, MagnetarError
-from magnetar.runtime.tls import Tls
 from magnetar.wire import broker_pb2 as pb
 from metadata.brokers import broker_at
 
@@ -57,18 +56,13 @@ _CONSUME = _Conversation(
 )
 
 
-def _is_encrypted(context: Context) -> bool:
-    return b"ssl" in context.auth_context().get("transport_security_type", ())
-
-
 class BrokerService:
     """Handlers over one Broker."""
 
     def __init__(
         self, broker: Broker, cluster_id: str, relays: int,
-        open_channel: OpenChannel = plain_channel, tls: Tls | None = None,
+        open_channel: OpenChannel = plain_channel,
     ) -> None:
-        self._tls = tls
         self._broker = broker
         self._cluster_id = cluster_id
         self.relay = Relay(relays, broker.access, open_channel)
@@ -90,10 +84,7 @@ class BrokerService:
         }
         return grpc.method_handlers_generic_handler(SERVICE, methods)
 
-    async def _hello(self, frame: bytes, context: Context) -> bytes:
-        if self._tls is not None and not _is_encrypted(context):
-            host = unquote(context.peer()).partition(":")[2].rpartition(":")[0]
-            self._tls.admit_plain(f"the client {host}")
+    async def _hello(self, frame: bytes, _context: Context) -> bytes:
         return pb.HelloReply(
             protocol_version=PROTOCOL_VERSION, server_version=__version__, features=FEATURES,
             broker_id=self._broker.settings.broker_id, cluster_id=self._cluster_id,
@@ -118,7 +109,7 @@ class BrokerService:
         except Exception as error:
             _log.exception("lookup failed")
             return pb.LookupReply(error=error_of(error)).SerializeToString()
-        found = self._for_transport(found, _is_encrypted(context))
+        found = self._for_transport(found, is_encrypted(context))
         return pb.LookupReply(
             owner_address=found.owner_address, topic=found.topic, relay=found.relay,
             partitions=found.partitions, here=found.here,

@@ -1,0 +1,41 @@
+"""Logs the clients that still call without TLS, so that operators know when to require it."""
+
+from __future__ import annotations
+
+from inspect import iscoroutinefunction
+from typing import Any, Final
+from urllib.parse import unquote
+
+import grpc
+
+from broker.rpc.stream_writer import Context
+from magnetar.runtime.tls import Tls
+
+_KINDS: Final = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
+
+
+def is_encrypted(context: Context) -> bool:
+    return b"ssl" in context.auth_context().get("transport_security_type", ())
+
+
+class PlainClientLog(grpc.aio.ServerInterceptor):
+    """Looks at every call, because a channel that reconnects does not say Hello again."""
+
+    def __init__(self, tls: Tls) -> None:
+        self._tls = tls
+
+    async def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
+        handler = await continuation(handler_call_details)
+        for kind in _KINDS:
+            if iscoroutinefunction(method := getattr(handler, kind, None)):
+                return handler._replace(**{kind: self._logged(method)})
+        return handler
+
+    def _logged(self, method: Any) -> Any:
+        async def call(request: object, context: Context) -> Any:
+            if not is_encrypted(context):
+                host = unquote(context.peer()).partition(":")[2].rpartition(":")[0]
+                self._tls.admit_plain(f"the client {host}")
+            return await method(request, context)
+
+        return call
