@@ -186,3 +186,20 @@ async def test_new_certificates_and_authorities_need_no_restart(
                 await outdated._connections.owner_of("t")
         assert (await get(node, "/metrics", renewed))[0] == 200
         await producer.send(b"open connections stay")
+
+
+async def test_a_client_reconnects_while_its_certificate_is_half_renewed(
+    made: Machine, authority: Authority
+) -> None:
+    alice = authority.issue("alice")
+    async with (
+        made.broker("b1", tls=authority.issue("broker", mutual=True)) as node,
+        client(node, alice) as user,
+    ):
+        producer = await user.create_producer("t")
+        Path(authority.issue("renewed").key).replace(alice.key)
+
+        user._connections.forget(str(node.address))
+
+        await user.create_producer("u")
+        await producer.send(b"x")

@@ -7,6 +7,7 @@ to 128, HAProxy to 100. Further calls would wait there for ever, so they use ano
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections import Counter
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from weakref import WeakSet
 
 from magnetar.concurrency.after_fork import grpc, use_grpc
 from magnetar.concurrency.real_threads import for_grpc
+from magnetar.errors import InvalidArgument
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.trust import SERVER_NAME_VARIABLE, ClientTls, trusted_roots
 from magnetar.wire.options import CLIENT_OPTIONS, through_proxy
@@ -26,6 +28,7 @@ CALLS_A_CONNECTION: Final = 90
 CALLS_END_S: Final = 0.1
 """How long closing waits at most for gRPC to finish its calls."""
 
+_log = logging.getLogger(__name__)
 _open: WeakSet[Channels] = WeakSet()
 
 
@@ -35,6 +38,7 @@ class Channels:
     def __init__(self, url: ServiceUrl, tls: ClientTls) -> None:
         self._tls = tls
         self._url = url
+        self._credentials: grpc.ChannelCredentials | None = None
         self._by_address: dict[str, list[grpc.aio.Channel]] = {}
         self._calls: Counter[grpc.aio.Channel] = Counter()
         self._closing: set[asyncio.Task[None]] = set()
@@ -62,9 +66,18 @@ class Channels:
             server_name = self._tls.server_name or os.environ.get(SERVER_NAME_VARIABLE)
             if server_name and address in self._url.addresses:
                 options = (*options, ("grpc.ssl_target_name_override", server_name))
-            credentials = grpc.ssl_channel_credentials(
+            return grpc.aio.secure_channel(address, self._read_credentials(), options=options)
+
+    def _read_credentials(self) -> grpc.ChannelCredentials:
+        """Files that are only half renewed must not end a producer that reconnects."""
+        try:
+            self._credentials = grpc.ssl_channel_credentials(
                 trusted_roots(self._tls.trust_certs), *self._tls.key_and_chain())
-            return grpc.aio.secure_channel(address, credentials, options=options)
+        except InvalidArgument as error:
+            if self._credentials is None:
+                raise
+            _log.warning("keeping the previous TLS certificate: %s", error)
+        return self._credentials
 
     def keep(self, address: str, channel: grpc.aio.Channel) -> grpc.aio.Channel:
         """Store the channel, unless another task has stored one; return the stored one."""
