@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from bench.children import answer
@@ -20,6 +21,7 @@ from bench.order_rows import global_order, scaling_up
 from bench.percentiles import Figures, latencies_ms
 from bench.scheduled_killed import scheduled_killed
 from bench.scheduled_rows import overdue, scheduled
+from bench.secured import secured
 from bench.soak import soak
 from demo.cluster import ProcessCluster, tree_environment
 from demo.processes import Child, start
@@ -266,6 +268,8 @@ def slow_consumers(cluster: ProcessCluster, _quick: bool) -> Figures:
 
 
 MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
+    "secured": secured,
+    "secured-clients": partial(secured, plain_storage=True),
     "backlog": backlog,
     "holes": holes,
     "filters": filters,

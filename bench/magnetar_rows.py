@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import sys
 import time
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Mapping
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -44,22 +44,26 @@ def new_topic() -> str:
     return f"persistent://public/default/bench-{next(_numbers)}"
 
 
-def _client(cluster: ProcessCluster, name: str, *arguments: str) -> Child:
+def _client(
+    cluster: ProcessCluster, name: str, *arguments: str, variables: Mapping[str, str] | None = None
+) -> Child:
     command = [sys.executable, "-m", "bench.load", *arguments]
     log = cluster.directory / f"{name}-{next(_numbers)}.log"
-    return start(name, command, log, tree_environment())
+    return start(name, command, log, {**tree_environment(), **(variables or {})})
 
 
-def beside(cluster: ProcessCluster, row: Row) -> Figures:
+def beside(
+    cluster: ProcessCluster, row: Row, url: str = "", variables: Mapping[str, str] | None = None
+) -> Figures:
     """The row's load with clients in processes of their own; raises ProcessFailed."""
-    load, topic, url = row.load, new_topic(), cluster.service_url
+    load, topic, url = row.load, new_topic(), url or cluster.service_url
     assert load is not None
     children: list[Child] = []
     try:
         consumer = None
         if load.consume:
             consumer = _client(cluster, "consumer", "drink", url, topic, "--count",
-                               str(load.messages))
+                               str(load.messages), variables=variables)
             children.append(consumer)
             consumer.wait_until_ready("ready")
         if load.kind == "saturate":
@@ -68,7 +72,7 @@ def beside(cluster: ProcessCluster, row: Row) -> Figures:
         else:
             wanted = ["paced", url, topic, "--rate", str(load.first), "--seconds",
                       str(load.second)]
-        producer = _client(cluster, "producer", *wanted)
+        producer = _client(cluster, "producer", *wanted, variables=variables)
         children.append(producer)
         return answer(producer, consumer, load.messages)
     finally:

@@ -104,6 +104,14 @@ ROWS: Final = (
         Load("paced", 20_000, 10),
     ),
     Row(
+        "secured", "1 KB with authentication and TLS on every link, compared with neither",
+        Kind.FEATURE, (Target("secured_ratio", least=0.8),), runs=1,
+    ),
+    Row(
+        "secured-clients", "1 KB with authentication and TLS, but `--plain-storage`",
+        Kind.FEATURE, (Target("secured_ratio", least=0.8),), runs=1,
+    ),
+    Row(
         "catch-up", "catch-up reads of 1 KB while publishing 10,000/s", Kind.CATCH_UP,
         (Target("read_per_s", least=60_000),),
     ),

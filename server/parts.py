@@ -245,7 +245,7 @@ async def serve_broker(settings: Broker) -> AsyncIterator[str]:
     tls = security.load_tls(settings.advertised or settings.listen, calls_peers=True)
     async with (
         security.session(settings.metadata_url, tls, settings.session_timeout_s) as store,
-        _running_broker(settings, store, TcpNetwork(tls=tls), clock, tls) as node,
+        _running_broker(settings, store, security.network(tls), clock, tls) as node,
         following_keys(store, node.keys, f"broker {node.settings.broker_id}", clock),
     ):
         say_if_hidden(node.address, settings.metadata_url)

@@ -38,6 +38,7 @@ class Security:
     access: AccessSettings = field(default_factory=AccessSettings)
     tls: TlsSettings = field(default_factory=TlsSettings)
     tls_port: int | None = None
+    plain_storage: bool = False
     logins: Logins = ()
 
     @classmethod
@@ -45,7 +46,7 @@ class Security:
         """From those of the options that a command has. Raises InvalidArgument."""
         return cls(
             access_settings(options) if "access_control" in options else AccessSettings(),
-            _tls_settings(options), options.get("tls_port"),
+            _tls_settings(options), options.get("tls_port"), options.get("plain_storage", False),
             read_logins(options.get("metadata_credentials", "")))
 
     def load_tls(self, known_as: Address | None = None, *, calls_peers: bool = False) -> Tls | None:
@@ -54,13 +55,17 @@ class Security:
             return None
         return Tls(self.tls, "" if known_as is None else known_as.host, calls_peers=calls_peers)
 
+    def network(self, tls: Tls | None) -> TcpNetwork:
+        """For links to bookies and the served store."""
+        return TcpNetwork(tls=None if self.plain_storage else tls)
+
     @asynccontextmanager
     async def session(
         self, url: str, tls: Tls | None, timeout_s: float = DEFAULT_SESSION_TIMEOUT_S
     ) -> AsyncIterator[MetadataStore]:
         """A metadata session. ZooKeeper can be reached with TLS even if `tls` is None."""
         store = await open_store(
-            url, network=TcpNetwork(tls=tls), clock=SystemClock(), session_timeout_s=timeout_s,
+            url, network=self.network(tls), clock=SystemClock(), session_timeout_s=timeout_s,
             logins=self.logins,
             tls=lambda: client_context(self.tls) if tls is None else tls.current().client)
         try:

@@ -157,6 +157,10 @@ def test_a_running_cluster_is_secured_without_a_failed_send(
         unencrypted.create_producer(TOPIC)
     status, _, told = run("cluster", "init", metadata, *secrets.certificate)
     assert status == 1 and "--metadata-credentials" in told
+    # The restarts left copies missing, which the bookies replace among themselves.
+    deadline_s = time.monotonic() + PROGRESS_LIMIT_S
+    while (checked := run("fsck", metadata, secrets.login, *secrets.certificate))[0] != 0:
+        assert time.monotonic() < deadline_s, checked
 
 
 async def ask(
@@ -235,6 +239,17 @@ def test_standalone_needs_only_a_certificate(tmp_path: Path, secrets: Secrets) -
         assert status == 0, told
     finally:
         server.kill()
+
+
+def test_only_brokers_need_a_certificate_with_plain_storage(
+    tmp_path: Path, secrets: Secrets
+) -> None:
+    given = [*secrets.certificate, "--plain-storage"]
+    with ProcessCluster(tmp_path / "cluster", brokers=1, broker_options=given) as cluster, Client(
+        cluster.service_url.replace("://", "+tls://"),
+        tls_trust_certs_file_path=secrets.tls.trust_certs,
+    ) as client:
+        client.create_producer(TOPIC).send(b"x")
 
 
 def test_options_that_do_not_fit_stop_the_start(tmp_path: Path, secrets: Secrets) -> None:

@@ -23,6 +23,7 @@ from magnetar.cli.settings_file import use_file
 from magnetar.cli.tls_options import (
     CERTIFICATE_OPTIONS,
     METADATA_CREDENTIALS,
+    PLAIN_STORAGE,
     TLS_OPTIONS,
     TLS_PORT,
 )
@@ -236,7 +237,7 @@ def bookie(
     run(lambda: serve_bookie(settings))
 
 
-@with_options(*ACCESS_OPTIONS, *TLS_OPTIONS, TLS_PORT, METADATA_CREDENTIALS)
+@with_options(*ACCESS_OPTIONS, *TLS_OPTIONS, TLS_PORT, PLAIN_STORAGE, METADATA_CREDENTIALS)
 def broker(
     context: typer.Context,
     metadata: MetadataUrl,

@@ -24,3 +24,6 @@ TLS_OPTIONS: Final = (
 TLS_PORT: Final = option(
     "tls-port", int | None, None, min=0, max=65535,
     help="Serve TLS here instead of on --port, which stays open only in permissive mode.")
+PLAIN_STORAGE: Final = option(
+    "plain-storage", bool, False,
+    help="Reach bookies and `magnetar metadata` without TLS, in a network that you trust.")

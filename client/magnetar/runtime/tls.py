@@ -124,7 +124,7 @@ class Tls:
                     side.do_handshake()
             except ssl.SSLError as error:
                 problem = explain(error, self._host) if side is client else (
-                    "brokers also present it to each other as clients, so it must allow client"
+                    "servers also present it to each other as clients, so it must allow client"
                     f" authentication and come from an authority in --tls-client-ca ({error})")
                 raise InvalidArgument(f"cannot use {files.certificate}: {problem}") from error
         return str((client.getpeercert() or {})["notAfter"])
