@@ -1,13 +1,12 @@
-"""Messages to be delivered later: a topic's schedule, and nothing of its log but the way into it.
+"""A topic's schedule: it keeps delayed messages, and fires them (appends them to the log) when due.
 
-What comes in is a record in the schedule's own ledgers (`records`), durable before its receipt.
-The order in which messages fire is theirs by (due time, number in the schedule), and `core` keeps
-it, without I/O: new, cancelled and moved ones, how far the log has them, and that nothing fires
-past a record whose write is in flight. `schedule` is the asyncio shell around it; each entry that
-it appends to the log carries how far the schedule is with it, so that "appended" and "fired" are
-one write. What waits is in memory (`memtable`) until that grows, then in sorted `runs` on the
-bookies, which `upkeep` writes, merges and drops. `intake` is the producers' side, `interface` what
-operators and the SDK may ask, and `requests` answers.
+A message is durable in the schedule's own ledgers (`records`) before its receipt is sent. It is
+identified by its *place* in those ledgers, and ordered by its *mark*: (due time, sequence number).
+`core` keeps this order without I/O, and `schedule` is the asyncio shell around it. Each fired entry
+carries the mark of its last message, so appending and recording the progress are one write.
+
+Pending messages are kept as in an LSM tree: in a `memtable`, then in sorted `runs` on the bookies,
+which `upkeep` writes, merges and deletes. `requests` implements `interface`: cancel, move and list.
 
 Start reading at `core`. docs/adr/0022-delayed-messages-are-sorted-runs.md says why it is so.
 """

@@ -1,15 +1,14 @@
 """A topic's schedule as a state machine without I/O.
 
-What is asked for (a batch, a cancellation, a move) becomes a record that is in flight until the
-driver says `stored`, and only then counts. `take` hands out what is due in the order of
-(due time, number), never past a record in flight, and each at most once; the driver gives it to
-the log together with the mark up to which it goes. After a crash `replay` rebuilds the same from
-the records, with `handed` as far as the log has it.
+Each request (a batch, a cancellation, a move) becomes a record, which takes effect when the driver
+calls `stored`. `take` returns due messages in the order of their marks, each at most once, and
+never passes a record in flight. The driver appends them to the log together with the last mark.
+After a crash, `replay` rebuilds the state from the records, with `handed` taken from the log.
 
-What came in waits in a table in memory. When that grows, it is frozen and written to a run, a
-sorted file of messages on the bookies; meanwhile a second table takes what comes. Once the run is
-there it takes the frozen table's place as a source. A message in a run that is cancelled or moved
-gets a tombstone, which is a mark: in the table at first, then in a run as well.
+New messages wait in a memtable. When it grows large, it is frozen and written to a run, a sorted
+file on the bookies, while a second memtable takes new messages. The finished run replaces the
+frozen memtable. Cancelling or moving a message in a run adds a tombstone with its mark, which is
+also kept in the memtable first and in a run later.
 
 A message:
     admitted ── stored ──▶ WAITING ── take ──▶ HANDED (is in the log, or on its way)
@@ -49,25 +48,23 @@ from magnetar.entry import Codec, ScheduleMark, SchedulePlace
 from magnetar.runtime.network import Buffer
 
 NOTHING: Final = ScheduleMark(-1, -1)
-"""Before everything."""
+"""Lower than every mark."""
 CATCH_UP_MS: Final = 1_000
-"""What comes in overdue, while what is due is held back, goes behind so much of that."""
+"""While firing is held back, new overdue messages queue behind at most this much of the backlog."""
 SWEEP_AT: Final = 1_024
-"""So many sources, and twice those in use, may be in the heap before the spent ones leave it."""
+"""The heap is swept when it exceeds twice the number of live sources by this much."""
 
 
 class State(Enum):
-    """Of a message that the core knows."""
-
     WAITING = "waiting"
     CHANGING = "changing"
-    """Waits, and a cancellation or a move of it is in flight."""
+    """Waiting, with a cancellation or a move in flight."""
     HANDED = "handed"
     CANCELLED = "cancelled"
 
 
 class Known(NamedTuple):
-    """`mark`: where it stands in the order."""
+    """A message's state and its position in the firing order."""
 
     state: State
     mark: ScheduleMark
@@ -78,22 +75,22 @@ class Source(Protocol):
 
     @property
     def head(self) -> tuple[int, int] | None:
-        """The next mark, or less while not `ready`; None: no more."""
+        """The next mark, or a lower bound while not `ready`; None at the end."""
 
     @property
     def ready(self) -> bool:
-        """The next message is at hand."""
+        """Whether the next message is loaded."""
 
     def current(self) -> Due:
         """The next message."""
 
     def advance(self) -> None:
-        """It fires, or does not."""
+        """Move past the next message."""
 
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """Messages for one entry of the log; with it, the schedule is as far as `mark`."""
+    """Messages for one log entry, and the mark that the schedule reaches with it."""
 
     messages: list[Due]
     mark: ScheduleMark
@@ -116,22 +113,22 @@ class _Moving:
 
 
 class ScheduleCore:
-    """See the module. Marks grow along `take`; numbers grow along the records."""
+    """`take` returns increasing marks; records get increasing sequence numbers."""
 
     def __init__(self) -> None:
         self.handed = NOTHING
-        """The last mark that was passed: what is not behind it was given to the log, or buried."""
+        """All messages up to this mark were handed to the log, or skipped for a tombstone."""
         self.logged = NOTHING
-        """The last mark that the log was given."""
+        """The last mark handed to the log."""
         self.next_sequence = 0
         self.stored_sequence = 0
-        """Messages numbered below this are stored, or never will be; none from it on is."""
+        """Messages with lower numbers are stored or never will be; no others are stored yet."""
         self.covered_sequence = 0
-        """Those numbered below this are in runs, or needed no more; none from it on is in a run."""
+        """Messages with lower numbers are in runs or no longer needed; no others are in runs."""
         self.count = 0
-        """Messages that wait."""
+        """Number of pending messages."""
         self.runs: dict[int, Run] = {}
-        """By their ledgers."""
+        """By ledger id."""
         self._heap: list[tuple[int, int, int, Source]] = []
         self._ties = count()
         self._active = Memtable()
@@ -144,17 +141,17 @@ class ScheduleCore:
         self.history = History()
         self.late = LateMessages()
 
-    # -- what is asked for ---------------------------------------------------------------------
+    # --- requests
 
     @property
     def floor_ms(self) -> int:
-        """What comes from now on is due no earlier: up to here the log has everything, or what is
-        due is held back by a record in flight, as it would be by the next, and for ever."""
+        """The earliest due time for new messages. It follows the fired messages, and also rises
+        while a record in flight holds firing back, so that new records cannot do so forever."""
         return max(self.handed.due_ms, self._held_back_ms, 0)
 
     def floor_for(self, deliver_at_ms: Sequence[int], now_ms: int) -> int:
-        """The floor of a record with these times. Where the clock has yet to come to where the
-        schedule is, what is not due stands behind that, so that it keeps back nothing that is."""
+        """The floor for a record with these times. If the schedule is ahead of the clock, messages
+        that are not due yet go after the floor, so that they do not block those that are."""
         floor_ms = self.floor_ms
         if floor_ms > now_ms and any(now_ms < due <= floor_ms for due in deliver_at_ms):
             return floor_ms + 1
@@ -163,7 +160,7 @@ class ScheduleCore:
     def admit(
         self, batch: Buffer, deliver_at_ms: Sequence[int], floor_ms: int | None = None
     ) -> PendingBatch:
-        """A batch whose record is written now, from `next_sequence` on and over its floor."""
+        """Number a batch whose record is about to be written; no due time is below the floor."""
         floor_ms = self.floor_ms if floor_ms is None else floor_ms
         admitted = self._numbered(batch, deliver_at_ms, floor_ms)
         self._in_flight.push(_Admitted(admitted), admitted.least)
@@ -181,8 +178,8 @@ class ScheduleCore:
         return numbered
 
     def look_up(self, place: SchedulePlace, in_runs: ScheduleMark | None = None) -> Known | None:
-        """What is known of a message; None when nothing is, in memory. `in_runs`: the mark that
-        the runs have of it."""
+        """The state of a message, or None if unknown. `in_runs` is its mark according to the
+        runs."""
         if self.history.was_cancelled(place):
             return Known(State.CANCELLED, NOTHING)
         mark = self.history.moved_to(place)
@@ -200,7 +197,7 @@ class ScheduleCore:
         return Known(State.CHANGING if self.is_changing(place) else State.WAITING, mark)
 
     def is_changing(self, place: SchedulePlace) -> bool:
-        """A cancellation or a move of it is in flight."""
+        """Whether a cancellation or a move of the message is in flight."""
         return place in self._changing
 
     def _find(self, place: SchedulePlace) -> tuple[PendingBatch, int] | None:
@@ -214,14 +211,14 @@ class ScheduleCore:
         return None
 
     def message(self, place: SchedulePlace) -> Due | None:
-        """The content of one that waits, if it is in memory."""
+        """The content of a pending message, if it is in memory."""
         found = self._find(place)
         if found is None or found[0].is_withdrawn(found[1]):
             return None
         return Due(found[0].view, found[1], place)
 
     def cancel(self, targets: tuple[Target, ...]) -> None:
-        """Messages that `look_up` calls WAITING, whose cancellation is written now."""
+        """Begin to cancel WAITING messages; the caller writes the record."""
         self._changing.update(target.place for target in targets)
         least = min(target.mark for target in targets)
         self._in_flight.push(_Cancelling(targets), least)
@@ -229,7 +226,8 @@ class ScheduleCore:
     def move(
         self, target: Target, batch: Buffer, deliver_at_ms: int, floor_ms: int | None = None
     ) -> PendingBatch:
-        """One that `look_up` calls WAITING; `batch` holds it alone. Numbered as `admit` does."""
+        """Begin to move a WAITING message. `batch` contains only it, and is numbered as in
+        `admit`."""
         self._changing.add(target.place)
         floor_ms = self.floor_ms if floor_ms is None else floor_ms
         moved = self._numbered(batch, (deliver_at_ms,), floor_ms, target.place)
@@ -237,7 +235,7 @@ class ScheduleCore:
         return moved
 
     def stored(self, ledger_id: int, entry_id: int) -> None:
-        """The oldest record in flight is durable, at this place."""
+        """Apply the oldest record in flight, which is now durable at this position."""
         match self._in_flight.pop():
             case _Admitted(batch):
                 self.stored_sequence = batch.first_sequence + batch.count
@@ -269,9 +267,9 @@ class ScheduleCore:
             heapq.heappush(self._heap, (*head, next(self._ties), source))
 
     def _withdraw(self, target: Target, record: tuple[int, int]) -> None:
-        """It does not fire under this mark any more."""
+        """Keep the message from firing under this mark."""
         if target.mark <= self.handed:
-            return  # replayed: it was passed over before the owner changed
+            return  # during replay: the previous owner already skipped it
         found = self._find(target.place)
         if found is not None and found[0].mark_of(found[1]) == target.mark:
             batch, index = found
@@ -300,31 +298,31 @@ class ScheduleCore:
         self.history.moved(target.place, batch.least, record)
 
     def _drop(self, batch: PendingBatch) -> None:
-        """Nothing of it waits any more; the heap forgets it in time."""
+        """Free a batch without pending messages; it leaves the heap lazily."""
         if not self._active.drop(batch) and self._frozen is not None:
-            return  # a run is being made of it
+            return  # it is being written to a run
         batch.release()
         in_use = len(self.runs) + sum(len(table.batches) for table in self._tables)
         if len(self._heap) > SWEEP_AT + 2 * in_use:
             self._sweep()
 
     def _sweep(self) -> None:
-        """Forget sources of which nothing fires any more, however late their turn would come."""
+        """Remove exhausted sources from the heap."""
         self._heap = [one for one in self._heap if one[3].head is not None]
         heapq.heapify(self._heap)
 
-    # -- firing --------------------------------------------------------------------------------
+    # --- firing
 
     @property
     def next_due_ms(self) -> int | None:
-        """When the first of those that wait is due, or less while `wanted` is not loaded;
-        None: none waits."""
+        """The first due time, or a lower bound while `wanted` blocks are not loaded; None if the
+        schedule is empty."""
         head = self._head()
         return None if head is None else head[0]
 
     @property
     def is_ready(self) -> bool:
-        """The first of those that wait is at hand, with all that tells whether it fires."""
+        """Whether the first pending message and the tombstones that may cover it are loaded."""
         head = self._head()
         if head is None:
             return True
@@ -335,18 +333,18 @@ class ScheduleCore:
 
     @property
     def held_back(self) -> bool:
-        """The first of those that wait has to wait for a record in flight."""
+        """Whether the first pending message must wait for a record in flight."""
         head, barrier = self._head(), self._in_flight.barrier
         return head is not None and barrier is not None and head >= barrier
 
     def fires_ms(self, now_ms: int) -> int | None:
-        """As `next_due_ms`, at the latest now for what `take` gives now."""
+        """Like `next_due_ms`, but `now_ms` if the first message is already due."""
         head = self._head()
         return now_ms if head is not None and self._is_due(head, now_ms) else self.next_due_ms
 
     def _is_due(self, head: tuple[int, int], now_ms: int) -> bool:
-        """By its mark; or by its own time, if the clock has yet to come to where the schedule is,
-        for then it stands there."""
+        """Whether the first message is due by its mark. If the schedule is ahead of the clock, the
+        mark was raised to the floor, and the requested time decides."""
         if head[0] <= now_ms:
             return True
         source = self._heap[0][3]
@@ -356,7 +354,7 @@ class ScheduleCore:
         return not now_ms < due.view.deliver_at_ms(due.batch_index) < head[0]
 
     def _head(self) -> tuple[int, int] | None:
-        """The least mark that waits; what was cancelled meanwhile leaves the heap."""
+        """The lowest pending mark. Updates heap items that have become stale."""
         heap = self._heap
         while heap:
             due_ms, sequence, tie, source = heap[0]
@@ -370,8 +368,8 @@ class ScheduleCore:
         return None
 
     def take(self, now_ms: int, max_messages: int, max_bytes: int) -> Taken | None:
-        """What is due, for one entry: within the bounds but at least one message, if any is due,
-        nothing in flight holds it back, and it is loaded. It has left the schedule then."""
+        """Remove and return due messages for one log entry; the first may exceed `max_bytes`. Stops
+        at a message that is not loaded, or is held back by a record in flight."""
         barrier = self._in_flight.barrier
         messages: list[Due] = []
         size_bytes, codec = 0, Codec.NONE
@@ -411,14 +409,14 @@ class ScheduleCore:
         return Taken(messages, self.handed)
 
     def _buried(self, mark: tuple[int, int]) -> bool | None:
-        """Whether the message under this mark, in a run, is not to fire; None: not loaded."""
+        """Whether this mark has a tombstone; None if a block must be loaded to tell."""
         return self.is_buried(mark) or self._tombstones.holds(mark)
 
-    # -- from memory to runs -------------------------------------------------------------------
+    # --- flushing to runs
 
     @property
     def memory_bytes(self) -> int:
-        """Of what waits in memory, and of what is being written to a run."""
+        """The size of both memtables and the history."""
         return sum(table.size_bytes for table in self._tables) + self.history.size_bytes
 
     @property
@@ -427,12 +425,12 @@ class ScheduleCore:
 
     @property
     def frozen(self) -> Memtable | None:
-        """What is being written to a run."""
+        """The memtable that is being written to a run."""
         return self._frozen
 
     def freeze(self) -> Memtable:
-        """Take what is in memory for a run, as it is now; only while everything that the log was
-        given is durable there, so that nothing is missing there and here."""
+        """Freeze the memtable for a flush. All fired messages must be durable in the log, or a
+        crash could leave them in neither the log nor the run."""
         assert self._frozen is None, "one run at a time is made of the table"
         self._frozen, self._active = self._active, Memtable()
         self._frozen.keep()
@@ -441,7 +439,7 @@ class ScheduleCore:
         return self._frozen
 
     def thaw(self, run: Run | None) -> None:
-        """The run is there, and counts; None: nothing waited any more."""
+        """Replace the frozen memtable with its finished run; None if there was nothing to write."""
         assert self._frozen is not None, "freeze comes first"
         frozen, self._frozen = self._frozen, None
         if run is not None:
@@ -452,18 +450,19 @@ class ScheduleCore:
         self._sweep()
 
     def pass_tombstones(self, fired: ScheduleMark) -> None:
-        """The log durably has all up to here; without runs there is nothing to bury."""
+        """Drop tombstones up to `fired`, which is durable in the log, or up to `handed` if there
+        are no runs."""
         unneeded = fired if self.runs or self._frozen is not None else self.handed
         self._active.pass_tombstones(unneeded)
 
     def buries_behind(self, fired: ScheduleMark) -> bool:
-        """Memory knows of a message behind this mark, in a run, that is not to fire. A new owner
-        would hear of it from a record, or the run that is being written, and look for it."""
+        """Whether a memtable has a tombstone after this mark. A new owner would recover it, and
+        expect to find its message in a run."""
         return any(mark > fired for table in self._tables for mark in table.tombstones)
 
     def is_needed(self, place: SchedulePlace, oldest_ledger: int) -> bool:
-        """Whether somebody who asks for a message that was cancelled or moved could be misled, if
-        that were forgotten: by a run, or by the schedule's ledgers from the oldest on."""
+        """Whether a cancellation or move must be remembered, because a run or a ledger from
+        `oldest_ledger` on may still show the message's old state."""
         if place.ledger_id >= oldest_ledger:
             return True
         if self._frozen is not None and place in self._frozen.moved:
@@ -471,7 +470,7 @@ class ScheduleCore:
         return any(run.foot.names.every.holds(place) for run in self.runs.values())
 
     def replace_runs(self, gone: Iterable[int], run: Run | None) -> None:
-        """These runs do not count any more, and this one does."""
+        """Retire the runs in `gone`, and add `run`."""
         for ledger_id in gone:
             retired = self.runs.pop(ledger_id, None)
             if retired is not None:
@@ -482,20 +481,19 @@ class ScheduleCore:
         self._tombstones.follow(self.runs.values())
 
     def wanted(self, until_ms: int) -> Iterator[tuple[Run, bool, int]]:
-        """Blocks that are needed for what is due until then: the run, whether it is one of
-        tombstones, and its number."""
+        """The blocks needed to fire until `until_ms`, as (run, holds tombstones, block number)."""
         for run in self.runs.values():
             for number in run.messages.wanted(until_ms):
                 yield run, False, number
             for number in run.tombstones.wanted(until_ms):
                 yield run, True, number
 
-    # -- after a change of owner ---------------------------------------------------------------
+    # --- recovery
 
     def resume(
         self, handed: ScheduleMark, next_sequence: int, covered_sequence: int
     ) -> None:
-        """As far as log, state and runs are known to be; before what else depends on it."""
+        """Restore the progress recorded in log, state and runs. Call this first."""
         self.handed = self.logged = max(self.handed, handed)
         self.covered_sequence = max(self.covered_sequence, covered_sequence)
         self.next_sequence = self.stored_sequence = max(
@@ -503,7 +501,7 @@ class ScheduleCore:
         )
 
     def resume_run(self, run: Run) -> None:
-        """A run of an earlier owner, its cursors `ready`; before any `replay`."""
+        """Add an earlier owner's run, whose cursors must be `ready`. Call this before `replay`."""
         self.count += run.messages.left - run.tombstones.left
         self.replace_runs((), run)
 
@@ -511,8 +509,8 @@ class ScheduleCore:
         self, ledger_id: int, entry_id: int, record: ScheduleRecord,
         deliver_at_ms: Sequence[int],
     ) -> None:
-        """A record of an earlier owner that no run covers, in order; `deliver_at_ms` of its
-        batch, if it has one."""
+        """Apply the next of an earlier owner's records that no run covers. `deliver_at_ms` are the
+        times in its batch, if it has one."""
         place = ledger_id, entry_id
         match record:
             case BatchScheduled(head, batch):
@@ -535,26 +533,25 @@ class ScheduleCore:
         replayed.pass_over(self.handed)
         return replayed
 
-    # -- looking -------------------------------------------------------------------------------
+    # --- queries
 
     @property
     def oldest(self) -> tuple[int, int] | None:
-        """The oldest record of which something waits in memory; None: none."""
+        """The oldest record that a memtable depends on, if any."""
         found = [table.oldest for table in self._tables]
         return min((one for one in found if one is not None), default=None)
 
     def oldest_needed(self, oldest_ledger: int) -> tuple[int, int] | None:
-        """As `oldest`, with those that say what became of messages, where somebody could be
-        misled by the schedule's ledgers from this one on, or by runs."""
+        """Like `oldest`, but including cancellations and moves for which `is_needed` holds."""
         changed = self.history.oldest(lambda place: self.is_needed(place, oldest_ledger))
         return min((one for one in (self.oldest, changed) if one is not None), default=None)
 
     def waiting(self, after: ScheduleMark) -> Iterator[Waiting]:
-        """Those that wait in memory, behind `after`, in the order in which they fire."""
+        """The pending messages in memory after this mark, in firing order."""
         streams = [table.waiting(max(after, self.handed)) for table in self._tables]
         return heapq.merge(*streams, key=lambda waiting: waiting[0])
 
     def is_buried(self, mark: tuple[int, int]) -> bool:
-        """Memory knows that the message under this mark, in a run, is not to fire."""
-        frozen = self._frozen  # asked for each message that fires from a run
+        """Whether a memtable has a tombstone for this mark."""
+        frozen = self._frozen  # hot path: called for each message that fires from a run
         return mark in self._active.tombstones or (frozen is not None and mark in frozen.tombstones)

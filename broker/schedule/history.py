@@ -1,4 +1,4 @@
-"""What is remembered of messages that were cancelled or moved, for those who ask of them later."""
+"""Remembers cancelled and moved messages, to answer later requests about them."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from typing import Final
 from magnetar.entry import ScheduleMark, SchedulePlace
 
 REMEMBERED: Final = 100_000
-"""Changes kept in memory that a run has as well."""
+"""Maximum number of changes cached in memory after they were written to a run."""
 FRESH_BYTES: Final = 250
-"""Of one change in memory."""
+"""Estimated memory per change."""
 
 
 Record = tuple[int, int]
 
 
 class History:
-    """The last mark of each message that was moved, None of one that was cancelled.
+    """The latest mark of each moved message, and None for each cancelled one.
 
-    Nothing is forgotten before a run has it, unless nobody could be misled: `fresh` is what no
-    run has yet, with the records that say so, oldest first.
+    A change is *fresh* until a run contains it. Fresh changes are kept with their records, oldest
+    first, as long as a lookup could otherwise find the message's old state.
     """
 
     def __init__(self) -> None:
@@ -28,11 +28,9 @@ class History:
         self._fresh: dict[SchedulePlace, Record] = {}
 
     def cancelled(self, place: SchedulePlace, record: Record) -> None:
-        """It is not going to be delivered."""
         self._change(place, None, record)
 
     def moved(self, place: SchedulePlace, mark: ScheduleMark, record: Record) -> None:
-        """It waits under this mark now."""
         self._change(place, mark, record)
 
     def _change(
@@ -51,11 +49,11 @@ class History:
 
     @property
     def size_bytes(self) -> int:
-        """Of what no run has yet."""
+        """Memory used by fresh changes."""
         return FRESH_BYTES * len(self._fresh)
 
     def oldest(self, is_needed: Callable[[SchedulePlace], bool]) -> Record | None:
-        """The oldest record that says what no run has, and somebody needs; None: none."""
+        """The oldest record of a fresh change that is still needed, if any."""
         for place, record in self._fresh.items():
             if is_needed(place):
                 return record
@@ -64,20 +62,20 @@ class History:
     def take_fresh(
         self, is_needed: Callable[[SchedulePlace], bool]
     ) -> list[tuple[SchedulePlace, ScheduleMark | None]]:
-        """What no run has yet, in order, for the next one; what nobody could be misled about is
-        left out. All of it may be forgotten once that run counts: see `written`."""
+        """The fresh changes that are still needed, sorted for the next run. Call `written` when
+        that run is complete."""
         return [
             (place, self._changes[place]) for place in sorted(self._fresh) if is_needed(place)
         ]
 
     def written(self, changes: list[tuple[SchedulePlace, ScheduleMark | None]]) -> None:
-        """A run has these, as they were when they were taken."""
+        """Record that a run contains these changes. Messages changed again since stay fresh."""
         for place, mark in changes:
             if self._changes.get(place, _UNCHANGED) == mark:
                 self._fresh.pop(place, None)
 
     def forget(self, is_needed: Callable[[SchedulePlace], bool]) -> None:
-        """Let go of what nobody could be misled about, and of what runs have, above a limit."""
+        """Drop fresh changes that are not needed, and written ones beyond `REMEMBERED`."""
         for place in [place for place in self._fresh if not is_needed(place)]:
             del self._fresh[place]
             self._changes.pop(place, None)

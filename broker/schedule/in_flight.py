@@ -11,16 +11,16 @@ Item = TypeVar("Item")
 
 
 class InFlight(Generic[Item]):
-    """First in, first out, with the least mark of all in constant time.
+    """A FIFO queue that gives its lowest mark in constant time.
 
-    Firing does not reach that mark: whether a record in flight will have been stored is not known
-    until it is, and what stands behind a mark in the log counts as fired.
+    Firing must stop before that mark: the outcome of a write in flight is unknown, and recovery
+    treats everything up to the log's last mark as fired.
     """
 
     def __init__(self) -> None:
         self._items: deque[tuple[int, Item]] = deque()
         self._least: deque[tuple[int, ScheduleMark]] = deque()
-        """Marks that may yet become the least, growing, each with its item's number."""
+        """Candidates for the lowest mark, in increasing order, each with its item's number."""
         self._pushed = 0
 
     def __len__(self) -> int:
@@ -28,11 +28,11 @@ class InFlight(Generic[Item]):
 
     @property
     def barrier(self) -> ScheduleMark | None:
-        """The least mark that something in flight touches; None: nothing is held back."""
+        """The lowest mark that a record in flight affects, if any."""
         return self._least[0][1] if self._least else None
 
     def push(self, item: Item, mark: ScheduleMark) -> None:
-        """`mark` is the least that the record touches."""
+        """Add a record; `mark` is the lowest one it affects."""
         self._items.append((self._pushed, item))
         while self._least and self._least[-1][1] >= mark:
             self._least.pop()
@@ -40,7 +40,7 @@ class InFlight(Generic[Item]):
         self._pushed += 1
 
     def pop(self) -> Item:
-        """The oldest is stored."""
+        """Remove and return the oldest record."""
         number, item = self._items.popleft()
         if self._least and self._least[0][0] == number:
             self._least.popleft()

@@ -1,4 +1,4 @@
-"""What may be asked of a topic's schedule: by operators, by the SDK, by tests."""
+"""The operations that a topic's schedule offers to operators and the SDK."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from magnetar.entry import SchedulePlace
 
 
 class ScheduleAnswer(Enum):
-    """What became of a message that was to be cancelled or moved. Each but the last is certain."""
+    """The outcome of cancelling or moving a message. All but UNKNOWN are definite."""
 
     CANCELLED = "cancelled"
-    """It was not delivered, and will not be: cancelled now, or before."""
+    """The message will not be delivered; it was cancelled now or earlier."""
     MOVED = "moved"
-    """It waits, for the new time only."""
+    """The message will be delivered only at the new time."""
     DELIVERED = "delivered"
-    """It is in the topic's log already."""
+    """The message is already in the topic's log."""
     UNKNOWN = "unknown"
-    """No such message is known here: there never was one, or it is so long ago that it was
-    delivered or cancelled that its ledger is deleted. The only answer that does not bind later
-    owners: a broker that was replaced and has not heard of it knows nothing of what came since."""
+    """The message never existed, or its ledger was deleted after delivery or cancellation. A later
+    owner may answer differently: a broker that was replaced without noticing misses newer
+    messages."""
 
 
 @dataclass(frozen=True, slots=True)
 class ScheduledMessage:
-    """One that waits. Times in milliseconds since the epoch."""
+    """A pending message. Times are milliseconds since the epoch."""
 
     place: SchedulePlace
     deliver_at_ms: int
@@ -40,7 +40,7 @@ class ScheduledMessage:
 
 @dataclass(frozen=True, slots=True)
 class SchedulePage:
-    """Messages in the order of delivery; `cursor` continues behind them, empty: no more."""
+    """Messages in delivery order. `cursor` leads to the next page, and is empty on the last."""
 
     messages: tuple[ScheduledMessage, ...]
     cursor: str
@@ -51,22 +51,23 @@ class ScheduleAdministration(Protocol):
 
     @property
     def count(self) -> int:
-        """Messages that wait; kept, not counted."""
+        """Number of pending messages, in constant time."""
 
     @property
     def next_due_ms(self) -> int | None:
-        """When the first of them is due; None: none waits."""
+        """When the first pending message is due, if there is one."""
 
     async def cancel(self, places: Sequence[SchedulePlace]) -> list[ScheduleAnswer]:
-        """Do not deliver these. Answers once that is durable: CANCELLED, DELIVERED, UNKNOWN."""
+        """Cancel messages. Returns CANCELLED, DELIVERED or UNKNOWN for each, once that is
+        durable."""
 
     async def move(self, place: SchedulePlace, deliver_at_ms: int) -> ScheduleAnswer:
-        """Deliver it at that time instead. Answers once that is durable: MOVED, DELIVERED,
-        CANCELLED (before), UNKNOWN. Raises InvalidArgument for what is no time."""
+        """Change a message's delivery time. Returns once the outcome is durable. Raises
+        InvalidArgument for an invalid time."""
 
     async def list(
         self, *, from_ms: int = 0, until_ms: int | None = None, limit: int = 100,
         cursor: str = "",
     ) -> SchedulePage:
-        """Those due from `from_ms` on, before `until_ms`, at most `limit`; a `cursor` goes on
-        where a page ended. Raises InvalidArgument for a cursor that is none."""
+        """Up to `limit` messages due from `from_ms` to just before `until_ms`. A `cursor` continues
+        an earlier page; an invalid one raises InvalidArgument."""

@@ -27,7 +27,7 @@ _log = logging.getLogger(__name__)
 
 
 class Late(NamedTuple):
-    """`asked_ms`: when it is due, though it stands under a later mark."""
+    """A message whose mark is later than its requested time, `asked_ms`."""
 
     asked_ms: int
     mark: ScheduleMark
@@ -35,22 +35,21 @@ class Late(NamedTuple):
 
 
 class LateMessages:
-    """In the order of their own times. Some may have been moved or cancelled since."""
+    """Late messages by requested time. Some may have been moved or cancelled since."""
 
     def __init__(self) -> None:
         self._heap: list[Late] = []
 
     @property
     def next_ms(self) -> int | None:
-        """When the first of them is due; None: there is none."""
+        """The earliest requested time, if any."""
         return self._heap[0].asked_ms if self._heap else None
 
     def add(self, late: Late) -> None:
-        """One more."""
         heapq.heappush(self._heap, late)
 
     def take(self, now_ms: int, most: int) -> list[Late]:
-        """Those that are due by now, and not by their marks."""
+        """Remove the messages whose requested time has come; return those whose mark is not due."""
         found: list[Late] = []
         while self._heap and self._heap[0].asked_ms <= now_ms and len(found) < most:
             late = heapq.heappop(self._heap)
@@ -60,7 +59,7 @@ class LateMessages:
 
 
 class Hastening:
-    """Moves them in time, some at once; `go_on` is called when those have their new places."""
+    """Moves late messages at their requested time, in groups; calls `go_on` after each group."""
 
     def __init__(
         self, messages: LateMessages, requests: Requests, go_on: Callable[[], None]
@@ -72,16 +71,15 @@ class Hastening:
 
     @property
     def next_ms(self) -> int | None:
-        """When `look` has something to do; None: not before `go_on` is called, if ever."""
+        """When to call `look` next; None while a group is being moved, or if nothing is late."""
         return None if self._task is not None else self._messages.next_ms
 
     def look(self, now_ms: int) -> None:
-        """Move what is due."""
+        """Start moving the messages whose requested time has come."""
         if self._task is None and (found := self._messages.take(now_ms, MOVED_AT_ONCE)):
             self._task = asyncio.get_running_loop().create_task(self._move(found))
 
     def stop(self) -> None:
-        """The next owner sees to the rest."""
         if self._task is not None:
             self._task.cancel()
 
@@ -90,7 +88,7 @@ class Hastening:
             await asyncio.gather(*(
                 self._requests.move(one.place, one.asked_ms, only_from=one.mark) for one in found
             ))
-        except MagnetarError as error:  # the topic closes, or they come later
+        except MagnetarError as error:  # the topic is closing, or they fire at their marks
             _log.warning("delayed messages are late: %s", error)
         finally:
             self._task = None

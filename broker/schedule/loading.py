@@ -1,4 +1,4 @@
-"""Loads the blocks of runs that are needed soon, a little ahead."""
+"""Prefetches the blocks of runs that will be needed soon."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _log = logging.getLogger(__name__)
 
 
 class BlockLoader:
-    """A task a block; at most two of messages and two of tombstones for each run."""
+    """One task per block; per run, at most two blocks of messages and two of tombstones."""
 
     def __init__(
         self, core: ScheduleCore, reader: RunReader, clock: Clock, on_loaded: Callable[[], None]
@@ -30,15 +30,15 @@ class BlockLoader:
         self._on_loaded = on_loaded
         self._tasks: dict[tuple[int, bool, int], asyncio.Task[None]] = {}
         self._failures: dict[tuple[int, bool, int], str] = {}
-        """Of the blocks that are being tried again."""
+        """The last error of each block that is being retried."""
 
     @property
     def blocked_reason(self) -> str | None:
-        """Why firing waits for a block; None: nothing is in the way."""
+        """Why a block cannot be loaded, or None."""
         return next(iter(self._failures.values()), None)
 
     def load(self, until_ms: int) -> None:
-        """Have what is needed for all that is due until then."""
+        """Start loading the blocks needed to fire until `until_ms`."""
         for run, tombstones, number in self._core.wanted(until_ms):
             key = run.ledger_id, tombstones, number
             if key not in self._tasks:
@@ -69,6 +69,5 @@ class BlockLoader:
         self._on_loaded()
 
     def stop(self) -> None:
-        """Load no more."""
         for task in list(self._tasks.values()):
             task.cancel()

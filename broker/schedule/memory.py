@@ -1,4 +1,4 @@
-"""How much memory all schedules of a broker take together, and whose turn it is to give some."""
+"""Limits the total memory of a broker's schedules, and chooses which one to flush."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Protocol
 from magnetar.runtime.clock import Clock
 
 NOTICE_PAUSE_S = 60.0
-"""That producers are held back is logged at most so often."""
+"""Minimum time between two warnings that producers are held back."""
 
 _log = logging.getLogger(__name__)
 
@@ -18,22 +18,22 @@ class MemoryUser(Protocol):
 
     @property
     def memory_bytes(self) -> int:
-        """Of what waits in memory."""
+        """Bytes of scheduled messages in memory."""
 
     @property
     def is_reducing(self) -> bool:
-        """It writes what waited in memory to a run, or cannot."""
+        """Whether it is already flushing, or has stopped."""
 
     def reduce(self) -> None:
-        """Write what waits in memory to a run, soon."""
+        """Start flushing the memtable to a run."""
 
     def room_again(self) -> None:
-        """Producers that wait may go on."""
+        """Resume producers that were held back."""
 
 
 class ScheduleMemory:
-    """Above the limit the schedule with most in memory writes it to a run; above twice the limit
-    producers of delayed messages are held back until that is done."""
+    """Above the limit, the largest schedule flushes to a run. Above twice the limit, producers of
+    delayed messages are held back as well."""
 
     def __init__(self, limit_bytes: int, clock: Clock) -> None:
         self._limit_bytes = limit_bytes
@@ -41,21 +41,21 @@ class ScheduleMemory:
         self._told_s: float | None = None
         self._users: dict[MemoryUser, int] = {}
         self._reducing: dict[MemoryUser, int] = {}
-        """What will be free soon, of each that is at it."""
+        """The bytes that each running flush will free."""
         self.used_bytes = 0
 
     @property
     def full(self) -> bool:
-        """More than may be waits in memory."""
+        """Whether producers must be held back."""
         return self.used_bytes > 2 * self._limit_bytes
 
     @property
     def held_topics(self) -> int:
-        """Those whose producers are held back."""
+        """Number of topics whose producers are held back."""
         return len(self._users) if self.full else 0
 
     def changed(self, user: MemoryUser) -> None:
-        """The user takes more or less than it did, or is done with reducing it."""
+        """Call when a schedule's memory use has changed or its flush has ended."""
         self._set(user, user.memory_bytes)
         if not user.is_reducing:
             self._reducing.pop(user, None)
@@ -73,7 +73,7 @@ class ScheduleMemory:
             largest.reduce()
 
     def left(self, user: MemoryUser) -> None:
-        """The user is gone."""
+        """Forget a schedule that has stopped."""
         self._reducing.pop(user, None)
         self._set(user, 0)
 
@@ -88,7 +88,7 @@ class ScheduleMemory:
             for one in (user, *self._users):
                 one.room_again()
         elif was_full and not size_bytes:
-            user.room_again()  # it is held back no more, and not among those who are told later
+            user.room_again()  # it has left `_users`, so it would not be resumed later
 
     def _tell(self) -> None:
         now_s = self._clock.monotonic_s()

@@ -1,4 +1,4 @@
-"""What came into a schedule and is not in a run yet: batches that wait, and tombstones for runs."""
+"""The part of a schedule that is not in a run yet: pending batches and tombstones."""
 
 from __future__ import annotations
 
@@ -10,17 +10,18 @@ from broker.schedule.pending_batch import PendingBatch, Waiting
 from magnetar.entry import ScheduleMark, SchedulePlace
 
 TOMBSTONE_BYTES: Final = 300
-"""Of one tombstone in memory."""
+"""Estimated memory per tombstone."""
 
 
 class Memtable:
-    """Batches by the record they came in, oldest first; `moved` by what names their message."""
+    """`batches` is keyed by record position, oldest first; `moved` by the message's original
+    place."""
 
     def __init__(self) -> None:
         self.batches: dict[tuple[int, int], PendingBatch] = {}
         self.moved: dict[SchedulePlace, PendingBatch] = {}
         self.tombstones: dict[ScheduleMark, tuple[int, int]] = {}
-        """Marks of messages in runs that do not fire there, and the records that say so."""
+        """Marks of cancelled or moved messages in runs, each with the record of that change."""
         self.size_bytes = 0
 
     @property
@@ -29,19 +30,18 @@ class Memtable:
 
     @property
     def oldest(self) -> tuple[int, int] | None:
-        """The oldest record that is needed; None: none."""
+        """The oldest record that is still needed, if any."""
         firsts = [next(iter(self.batches), None), next(iter(self.tombstones.values()), None)]
         return min((first for first in firsts if first is not None), default=None)
 
     def insert(self, batch: PendingBatch) -> None:
-        """A batch of which something waits."""
         self.batches[batch.key] = batch
         self.size_bytes += batch.size_bytes
         if batch.named is not None:
             self.moved[batch.named] = batch
 
     def drop(self, batch: PendingBatch) -> bool:
-        """Nothing of it waits any more; False when it is not here."""
+        """Remove a batch; returns False if it is not in this memtable."""
         if self.batches.pop(batch.key, None) is None:
             return False
         self.size_bytes -= batch.size_bytes
@@ -50,14 +50,14 @@ class Memtable:
         return True
 
     def find(self, place: SchedulePlace) -> tuple[PendingBatch, int] | None:
-        """The batch that came in with the message, and its index there."""
+        """The message's original batch, and its index in it."""
         batch = self.batches.get((place.ledger_id, place.entry_id))
         if batch is None or batch.named is not None or not 0 <= place.batch_index < batch.count:
             return None
         return batch, place.batch_index
 
     def bury(self, mark: ScheduleMark, record: tuple[int, int]) -> bool:
-        """The message under this mark, in a run, does not fire; False: that was known."""
+        """Add a tombstone; returns False if it already exists."""
         if mark in self.tombstones:
             return False
         self.tombstones[mark] = record
@@ -65,26 +65,26 @@ class Memtable:
         return True
 
     def pass_tombstone(self, mark: ScheduleMark) -> None:
-        """Firing has passed the mark."""
+        """Drop a tombstone that firing has passed."""
         if self.tombstones.pop(mark, None) is not None:
             self.size_bytes -= TOMBSTONE_BYTES
 
     def pass_tombstones(self, handed: ScheduleMark) -> None:
-        """Firing has passed all up to here."""
+        """Drop all tombstones up to this mark."""
         for mark in [mark for mark in self.tombstones if mark <= handed]:
             self.pass_tombstone(mark)
 
     def keep(self) -> None:
-        """See PendingBatch.keep, of all."""
+        """Take a snapshot of the pending messages for `kept`."""
         for batch in self.batches.values():
             batch.keep()
 
     def kept(self) -> Iterator[Waiting]:
-        """What waited when `keep` was called, in the order in which it fires."""
+        """The messages that were pending when `keep` was called, in firing order."""
         streams = [batch.kept() for batch in self.batches.values()]
         return heapq.merge(*streams, key=lambda waiting: waiting[0])
 
     def waiting(self, after: ScheduleMark) -> Iterator[Waiting]:
-        """What waits behind `after`, in the order in which it fires."""
+        """The pending messages after this mark, in firing order."""
         streams = [batch.waiting(after) for batch in self.batches.values()]
         return heapq.merge(*streams, key=lambda waiting: waiting[0])

@@ -1,4 +1,4 @@
-"""A batch of which messages wait to be due."""
+"""A batch in memory with messages that have not fired yet."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from magnetar.entry import Codec, EntryView, ScheduleMark, SchedulePlace, parse_
 from magnetar.runtime.network import Buffer
 
 BATCH_OVERHEAD_BYTES: Final = 600
-"""Of one batch in memory, beside its bytes and its columns."""
+"""Estimated memory per batch, in addition to its bytes and columns."""
 MESSAGE_OVERHEAD_BYTES: Final = 16
 
 Waiting = tuple[ScheduleMark, Due]
 
 
 def _resident_bytes(batch: Buffer) -> int:
-    """Of a compressed one also its payloads, which are there beside it from when it is looked into
-    until it is released: for all of a table at once while a run is made of it."""
+    """The batch's size, plus its decompressed payloads. Those stay in memory from the first read
+    until release, and a flush reads all batches of a memtable at once."""
     header = parse_header(batch)
     return len(batch) + (header.uncompressed_bytes if header.codec is not Codec.NONE else 0)
 
 
 class PendingBatch:
-    """Its bytes, and how far it has fired: messages in the order of (due time, number).
+    """A batch's bytes, and a cursor over its messages in firing order.
 
-    `named`: what names its only message, when that is not its own place: it was moved here.
+    A moved message has a batch of its own, and `named` is its original place.
     """
 
     __slots__ = (
@@ -49,10 +49,10 @@ class PendingBatch:
         self.named = named
         self.count = self.left = len(dues_ms)
         self.at = 0
-        """So many were passed, of the order."""
+        """The cursor's position in the firing order."""
         self.ledger_id = self.entry_id = -1
         self.asked_ms: Sequence[int] | None = None
-        """When they were to be due, where some stand far behind that, until they wait."""
+        """The requested times, if the floor delays some of them a lot. Cleared once stored."""
         self.size_bytes = (
             _resident_bytes(batch) + BATCH_OVERHEAD_BYTES + MESSAGE_OVERHEAD_BYTES * self.count
         )
@@ -65,23 +65,23 @@ class PendingBatch:
 
     @property
     def view(self) -> EntryView:
-        """Reads the messages; kept, because they mostly fire together."""
+        """The decoded batch; cached, because its messages usually fire together."""
         if self._view is None:
             self._view = EntryView(self.batch, verify=False)
         return self._view
 
     @property
     def key(self) -> tuple[int, int]:
-        """The record it came in."""
+        """The position of the batch's record."""
         return self.ledger_id, self.entry_id
 
     @property
     def least(self) -> ScheduleMark:
-        """Of all its messages."""
+        """The lowest mark in the batch."""
         return self.mark_of(self._order[0] if self._order is not None else 0)
 
     def index(self, at: int) -> int:
-        """Which message is the `at`-th of the order."""
+        """The batch index of the message at this position in the firing order."""
         return self._order[at] if self._order is not None else at
 
     def mark_of(self, index: int) -> ScheduleMark:
@@ -91,19 +91,19 @@ class PendingBatch:
         return self.named or SchedulePlace(self.ledger_id, self.entry_id, index)
 
     def is_withdrawn(self, index: int) -> bool:
-        """It was cancelled, or waits elsewhere under another mark."""
+        """Whether the message was cancelled or moved."""
         return bool(self._withdrawn >> index & 1)
 
     def withdraw(self, index: int) -> None:
-        """A message that has not fired is not going to, from here."""
+        """Keep a pending message from firing from this batch."""
         self._withdrawn |= 1 << index
         self.left -= 1
 
-    # As a source of messages that fire.
+    # --- the `Source` protocol
 
     @property
     def head(self) -> tuple[int, int] | None:
-        """(due time, number) of the next that is to fire, past the withdrawn; None: no more."""
+        """The mark of the next message that is not withdrawn; None at the end."""
         if not self.left:
             return None
         while self.at < self.count:
@@ -114,45 +114,43 @@ class PendingBatch:
         return None
 
     def current(self) -> Due:
-        """The message of the head."""
         index = self.index(self.at)
         return Due(self.view, index, self.place_of(index))
 
     def advance(self) -> None:
-        """The head fires."""
         self.at += 1
         self.left -= 1
 
     def pass_over(self, mark: ScheduleMark) -> None:
-        """What is not behind `mark` fired before."""
+        """Skip the messages up to `mark`, which have already fired."""
         while self.at < self.count and self.mark_of(self.index(self.at)) <= mark:
             if not self.is_withdrawn(self.index(self.at)):
                 self.left -= 1
             self.at += 1
 
-    # Looking at it.
+    # --- queries
 
     def keep(self) -> None:
-        """What waits now is what `kept` gives from here on, whatever becomes of it."""
+        """Take a snapshot of the pending messages for `kept`."""
         self._kept = (self.at, self._withdrawn)
 
     def kept(self) -> Iterator[Waiting]:
-        """What waited when `keep` was called, in order."""
+        """The messages that were pending when `keep` was called, in firing order."""
         assert self._kept is not None, "keep comes first"
         return self._from(*self._kept, ScheduleMark(-1, -1))
 
     def was_withdrawn(self, index: int) -> bool:
-        """It did not wait here any more when `keep` was called."""
+        """Whether the message was already withdrawn when `keep` was called."""
         assert self._kept is not None, "keep comes first"
         return bool(self._kept[1] >> index & 1)
 
     def waiting(self, after: ScheduleMark) -> Iterator[Waiting]:
-        """Those that are still to fire, behind `after`, in their order."""
+        """The pending messages after this mark, in firing order."""
         if self.left:
             yield from self._from(self.at, self._withdrawn, after)
 
     def _from(self, start: int, withdrawn: int, after: ScheduleMark) -> Iterator[Waiting]:
-        view = self.view  # those who look go on when it was released meanwhile
+        view = self.view  # stays valid if the batch is released during iteration
         for at in range(start, self.count):
             index = self.index(at)
             mark = self.mark_of(index)
@@ -160,7 +158,7 @@ class PendingBatch:
                 yield mark, Due(view, index, self.place_of(index))
 
     def release(self) -> None:
-        """Nothing of it fires any more; whoever still refers to it holds little."""
+        """Free the bytes, since the heap may keep referring to this batch."""
         self.left = 0
         self.batch = b""
         self._view = None

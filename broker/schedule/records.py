@@ -1,4 +1,4 @@
-"""What a schedule's ledgers hold: one versioned record an entry, little-endian.
+"""The format of a schedule's ledgers: one versioned record per entry, little-endian.
 
     u32 crc32c      over everything after it
     u8  version 1, u8 kind, u16 0
@@ -8,10 +8,10 @@
     kind 2: u32 count, then as many targets: cancelled
     kind 3: one target, then a batch of one message: the target, moved to another time
 
-A message is due when it asked for, but never before the floor: the due time up to which messages
-had been handed to the log when the record was made. Messages take one number each, in the order
-of the records; a cancellation takes none. A target is where a message stands in the order
-(i64 due time, i64 number) and what names it (u64 ledger, i64 entry, u32 index).
+A message is due at its requested time, but never before the floor: the due time that firing had
+reached when the record was made. Messages are numbered in the order of the records; a cancellation
+uses no number. A target is a message's mark (i64 due time, i64 number) and its place (u64 ledger,
+i64 entry, u32 index).
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _TARGET: Final = struct.Struct("<qqQqI")
 _COUNT: Final = struct.Struct("<I")
 _VERSION: Final = 1
 TARGETS_A_RECORD: Final = 4_096
-"""So that no record becomes too large for an entry."""
+"""Keeps a record small enough for one entry."""
 
 
 class _Kind(IntEnum):
@@ -42,7 +42,7 @@ class _Kind(IntEnum):
 
 
 class Target(NamedTuple):
-    """A message that waits: its place in the order, and its name."""
+    """The pending message that a cancellation or move applies to."""
 
     mark: ScheduleMark
     place: SchedulePlace
@@ -50,7 +50,7 @@ class Target(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """What every record begins with."""
+    """The header of every record."""
 
     owner_epoch: int
     append_time_ms: int
@@ -68,7 +68,7 @@ class BatchScheduled:
 
 @dataclass(frozen=True, slots=True)
 class Cancelled:
-    """These are not to be delivered."""
+    """Cancels pending messages."""
 
     head: Head
     targets: tuple[Target, ...]
@@ -76,7 +76,7 @@ class Cancelled:
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """This one is to be delivered at another time: the batch holds it alone, with that time."""
+    """Moves a pending message. `batch` contains only that message, with its new time."""
 
     head: Head
     target: Target
@@ -87,7 +87,6 @@ ScheduleRecord = BatchScheduled | Cancelled | Moved
 
 
 def encode_schedule_record(record: ScheduleRecord) -> bytes:
-    """The record as stored."""
     match record:
         case BatchScheduled():
             return _sealed(_Kind.BATCH, record.head, record.batch)
@@ -112,7 +111,7 @@ def _pack_target(target: Target) -> bytes:
 
 
 def decode_schedule_record(data: Buffer) -> ScheduleRecord:
-    """The record back, batches not copied; raises CorruptRecord on anything unknown or cut."""
+    """Decode without copying batches. Raises CorruptRecord for unknown or damaged data."""
     view = memoryview(data)
     if len(view) < _FIXED.size:
         raise CorruptRecord(f"a schedule record of {len(view)} bytes is cut short")

@@ -1,4 +1,4 @@
-"""What stands in the way of a topic's end when messages wait in its schedule."""
+"""The error for ending a topic that still has delayed messages."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from magnetar.errors import ResourceInUse
 
 
 def in_the_way(topic: str, messages: int, otherwise: str) -> ResourceInUse:
-    """The refusal, with what to do."""
+    """`otherwise` tells the user the alternative to cancelling the messages."""
     return ResourceInUse(
         f"{topic} still has delayed messages ({messages}); `magnetar admin schedule list"
         f" {topic}` shows them: cancel them, or {otherwise}"

@@ -1,7 +1,7 @@
-"""Cancelling, moving and listing what waits in a schedule; the answers are exact.
+"""Cancels, moves and lists the pending messages of a schedule.
 
-An answer goes out when it is durable: CANCELLED and MOVED with their record in the schedule,
-DELIVERED with the entry in the log, so that no later owner can make it untrue.
+An answer is given only when it is durable, so that no later owner can contradict it: CANCELLED and
+MOVED wait for their record in the schedule, DELIVERED for the entry in the log.
 """
 
 from __future__ import annotations
@@ -31,19 +31,18 @@ if TYPE_CHECKING:
 
 TIME_MAX_MS: Final = 2**63 - 1
 PAGE_MAX: Final = 10_000
-"""Messages of one page, whatever was asked for."""
+"""Maximum number of messages in a page."""
 
 _Elsewhere = ScheduleMark | Known | None
 
 
 class Requests:
-    """What may be asked of one topic's schedule; see ScheduleAdministration."""
+    """Implements the requests of `ScheduleAdministration` for one topic."""
 
     def __init__(self, schedule: Schedule) -> None:
         self._schedule = schedule
 
     async def cancel(self, places: Sequence[SchedulePlace]) -> list[ScheduleAnswer]:
-        """See ScheduleAdministration.cancel."""
         answers: dict[SchedulePlace, ScheduleAnswer] = {}
         left = list(dict.fromkeys(places))
         while left:
@@ -54,7 +53,7 @@ class Requests:
             }
             targets: list[Target] = []
             others: dict[SchedulePlace, Known | None] = {}
-            for place in left:  # without a wait from here on, until they are recorded
+            for place in left:  # no await from here until the targets are recorded
                 known = self._look_up(place, in_runs.get(place))
                 if known is None and place not in in_runs:
                     continue  # it went from memory to a run meanwhile: look there
@@ -77,7 +76,7 @@ class Requests:
     async def move(
         self, place: SchedulePlace, deliver_at_ms: int, *, only_from: ScheduleMark | None = None
     ) -> ScheduleAnswer:
-        """See ScheduleAdministration.move. `only_from`: nothing is done if it stands elsewhere."""
+        """With `only_from`, the message is moved only if it still has that mark."""
         if not 0 < deliver_at_ms <= TIME_MAX_MS:
             raise InvalidArgument(f"{deliver_at_ms} is not a time in milliseconds since the epoch")
         while True:
@@ -105,7 +104,8 @@ class Requests:
     async def _settled(
         self, place: SchedulePlace, known: Known | None
     ) -> ScheduleAnswer | None:
-        """What is certain of a message that does not wait; None: it may wait now, look again."""
+        """The final answer for a message that is not WAITING; None if it must be looked up
+        again."""
         if known is None:
             return ScheduleAnswer.UNKNOWN
         match known.state:
@@ -116,7 +116,7 @@ class Requests:
                     await self._schedule.until_something_is_stored()
                 return ScheduleAnswer.DELIVERED
             case State.CHANGING:
-                if self._schedule.core.is_changing(place):  # it was when it was looked up
+                if self._schedule.core.is_changing(place):  # the change may have ended since
                     await self._schedule.until_something_is_stored()
         return None
 
@@ -126,8 +126,8 @@ class Requests:
         return self._schedule.core.look_up(place, elsewhere)
 
     async def _mark_elsewhere(self, place: SchedulePlace) -> _Elsewhere:
-        """What is known of one that memory does not know: its mark in the runs, or what became
-        of it, or nothing."""
+        """Look up a message that is not in memory: its mark in the runs, its final state, or
+        None."""
         if self._schedule.core.look_up(place) is not None:
             return None
         if not (0 <= place.ledger_id <= TIME_MAX_MS and 0 <= place.entry_id <= TIME_MAX_MS):
@@ -139,7 +139,7 @@ class Requests:
         return await self._in_ledgers(place)
 
     async def _in_ledgers(self, place: SchedulePlace) -> Known | None:
-        """One that is not in the schedule any more, or never was there."""
+        """Check in the schedule's ledgers whether the message existed and has fired."""
         core = self._schedule.core
         body = await self._schedule.entry_at(
             Position(LedgerId(place.ledger_id), EntryId(place.entry_id))
@@ -160,7 +160,6 @@ class Requests:
         self, *, from_ms: int = 0, until_ms: int | None = None, limit: int = 100,
         cursor: str = "",
     ) -> SchedulePage:
-        """See ScheduleAdministration.list."""
         if limit < 1:
             raise InvalidArgument(f"a page of {limit} messages; ask for at least one")
         limit = min(limit, PAGE_MAX)

@@ -1,9 +1,8 @@
-"""A topic's schedule at work: records into its ledgers, what is due into the topic's log.
+"""The asyncio shell around `core`: writes schedule records, and appends due messages to the log.
 
-The asyncio shell around `core`. Firing needs no task: it goes on whenever a record or a fired
-entry is stored, and by a timer at the next due time. Few fired entries are in flight at a time,
-and after one that had all that was due there is a pause, so that what becomes due meanwhile
-collects in the next one.
+Firing needs no task. It continues whenever a record or a fired entry is stored, and by a timer at
+the next due time. Only a few fired entries are in flight at once. When nothing more is due, firing
+pauses briefly, so that the next entry holds more messages.
 """
 
 from __future__ import annotations
@@ -59,12 +58,12 @@ from magnetar.runtime.network import Buffer
 REPLAY_ENTRIES = 256
 REPLAY_BYTES = 4 << 20
 AHEAD_MS = 1_000
-"""Blocks of runs are loaded so long before what is in them is due."""
+"""Blocks of runs are loaded this long before their messages are due."""
 LOOK_AHEAD_EVERY_MS = 50
 LISTED_AT_ONCE = 1_000
-"""Messages that are looked at in memory, and in each run, before those are sorted."""
+"""Messages that a listing takes from memory and from each run in one step."""
 SLEEP_MAX_S = 30.0
-"""The wall clock is looked at again after so long at the latest: it may have been moved."""
+"""Longest timer, since the wall clock may be changed meanwhile."""
 
 OnRecorded = Callable[[Position], None]
 Told = TypeVar("Told")
@@ -72,7 +71,7 @@ Told = TypeVar("Told")
 
 @dataclass(slots=True)
 class ScheduleCounters:
-    """What the schedules of a broker did, for the metrics. None of it counts as published."""
+    """Metrics of all schedules of a broker. These messages are not counted as published."""
 
     scheduled_messages: int = 0
     fired_messages: int = 0
@@ -90,21 +89,19 @@ class ScheduleHost(Protocol):
         """Raises NotOwner."""
 
     def something_stored(self) -> None:
-        """Consumers may have something to receive."""
+        """Wake the subscriptions."""
 
     def entry_stored(self, size_bytes: int) -> None:
-        """Something was stored that a checkpoint should come to hold, and that makes room."""
+        """Count stored bytes towards the next checkpoint, and resume producers if there is room."""
 
     def release_producers(self) -> None:
-        """Those that wait for room may look again."""
+        """Let held-back producers check for room again."""
 
     def fail(self, error: MagnetarError) -> None:
-        """The topic cannot go on."""
+        """Close the topic because of this error."""
 
 
 class Schedule:
-    """See the module."""
-
     def __init__(
         self, host: ScheduleHost, log: TopicLog, positions: SchedulePositions, limits: BrokerLimits,
         clock: Clock, counters: ScheduleCounters, memory: ScheduleMemory,
@@ -118,18 +115,18 @@ class Schedule:
         self._counters = counters
         self.core = ScheduleCore()
         self._firing = 0
-        """Fired entries on their way into the log."""
+        """Number of fired entries in flight."""
         self._collects_until_s = 0.0
-        """What becomes due before goes into one entry; by the monotonic clock."""
+        """The end of the pause between two entries, on the monotonic clock."""
         self._timer: asyncio.Handle | None = None
         self._stopped = False
         self._something_stored = Waiters()
         self._requests = Requests(self)
         self._hastening = Hastening(self.core.late, self._requests, self.fire)
         self._pauses = 0
-        """Nothing new is fired while there are any."""
+        """Firing is suspended while this is above 0."""
         self._look_ahead_ms = 0
-        """When blocks of runs are looked for again."""
+        """When to check next for blocks to prefetch."""
         self._memory = memory
         self._reader = RunReader(self._store.runs)
         self._loader = BlockLoader(self.core, self._reader, clock, self.fire)
@@ -138,11 +135,11 @@ class Schedule:
             lambda: self._log.fired, self._oldest_ledger, self._changed, host.fail, limits,
         )
 
-    # -- life ----------------------------------------------------------------------------------
+    # --- lifecycle
 
     async def load(self) -> None:
-        """Rebuild from the runs and the schedule's ledgers, after state and log were read: the
-        log says how far it has the schedule. Raises what reading raises."""
+        """Recover from the runs and the schedule's ledgers. Load the state and the log first: they
+        say what has already fired. Read errors propagate."""
         core, runs = self.core, self._store.runs
         covered = runs.covered
         core.resume(self._log.fired, self._positions.next_sequence, covered.sequence)
@@ -160,7 +157,7 @@ class Schedule:
         self._positions.next_sequence = core.next_sequence
 
     def _replay(self, position: Position, record: ScheduleRecord, waits: bool) -> None:
-        """`waits`: no run has what came in with it."""
+        """`waits` is true if no run covers the record."""
         times_ms: Sequence[int] = ()
         if isinstance(record, BatchScheduled):
             header = parse_header(record.batch)
@@ -175,12 +172,12 @@ class Schedule:
         self.core.resume(NOTHING, record.head.first_sequence + len(times_ms), 0)
 
     def start(self) -> None:
-        """Fire from now on."""
+        """Start firing."""
         self._stopped = False
         self._changed()
 
     def stop(self) -> None:
-        """Fire no more; what is on its way goes on."""
+        """Stop firing; writes in flight continue."""
         self._stopped = True
         self._disarm()
         self._loader.stop()
@@ -191,26 +188,27 @@ class Schedule:
 
     @property
     def blocked_reason(self) -> str | None:
-        """Why nothing fires, for an operator; None when nothing is in the way."""
+        """Why the schedule is stuck, for an operator; None if it is not."""
         return self._loader.blocked_reason or self._upkeep.blocked_reason
 
     @property
     def congested(self) -> bool:
-        """Producers are to wait: too much is in memory, of all topics, and some of it here."""
+        """Whether producers must wait: the broker's schedule memory is full, and this topic uses
+        some."""
         return self._memory.full and self.core.memory_bytes > 0
 
     def room_again(self) -> None:
-        """Producers that wait may go on."""
+        """Resume producers that were held back."""
         self._host.release_producers()
 
     @property
     def count(self) -> int:
-        """Messages that wait to be due."""
+        """Number of pending messages."""
         return self.core.count
 
     @property
     def next_due_ms(self) -> int | None:
-        """When the first of them is due; None: none waits."""
+        """When the first pending message is due, if there is one."""
         return self.core.next_due_ms
 
     @property
@@ -220,10 +218,10 @@ class Schedule:
 
     @property
     def in_flight(self) -> bool:
-        """Records or fired entries are on their way to the bookies."""
+        """Whether records or fired entries are being written."""
         return bool(self._store.pending_bytes or self._firing)
 
-    # -- records -------------------------------------------------------------------------------
+    # --- records
 
     def append(self, batch: Buffer, deliver_at_ms: Sequence[int], on_stored: OnRecorded) -> None:
         """Schedule a batch; `on_stored` gets its place, in the order of the calls. A failure
@@ -240,9 +238,9 @@ class Schedule:
         self._write(body, stored)
 
     def record_cancelled(self, targets: tuple[Target, ...]) -> asyncio.Future[None]:
-        """Cancel messages that wait, from this call on: no task of its own, before whose turn
-        they might fire. Done when that is durable, also when nobody waits for it any more; raises
-        NotOwner when the topic closes before."""
+        """Cancel pending messages. This is not a coroutine, so that they cannot fire before it
+        starts. The future completes when the record is durable, or raises NotOwner if the topic
+        closes first. Cancelling the future does not stop the write."""
         body = encode_schedule_record(Cancelled(self._head(), targets))
         self.core.cancel(targets)
 
@@ -254,7 +252,7 @@ class Schedule:
     def record_moved(
         self, target: Target, batch: bytes, deliver_at_ms: int
     ) -> asyncio.Future[None]:
-        """Move a message that waits, as `record_cancelled` does; `batch` holds it alone."""
+        """Move a pending message; see `record_cancelled`. `batch` contains only that message."""
         head = self._head((deliver_at_ms,))
         body = encode_schedule_record(Moved(head, target, batch))
         content = memoryview(body)[len(body) - len(batch):]
@@ -309,21 +307,18 @@ class Schedule:
 
         self._store.append(body, done)
 
-    # -- what may be asked ---------------------------------------------------------------------
+    # --- `ScheduleAdministration`
 
     async def cancel(self, places: Sequence[SchedulePlace]) -> list[ScheduleAnswer]:
-        """See ScheduleAdministration."""
         return await self._requests.cancel(places)
 
     async def move(self, place: SchedulePlace, deliver_at_ms: int) -> ScheduleAnswer:
-        """See ScheduleAdministration."""
         return await self._requests.move(place, deliver_at_ms)
 
     async def list(
         self, *, from_ms: int = 0, until_ms: int | None = None, limit: int = 100,
         cursor: str = "",
     ) -> SchedulePage:
-        """See ScheduleAdministration."""
         return await self._requests.list(
             from_ms=from_ms, until_ms=until_ms, limit=limit, cursor=cursor
         )
@@ -331,8 +326,8 @@ class Schedule:
     async def waiting(
         self, after: ScheduleMark, limit: int, tell: Callable[[ScheduleMark, Due], Told]
     ) -> Sequence[tuple[ScheduleMark, Told]]:
-        """What `tell` says of the first that wait behind a mark, in memory and in runs, in order.
-        They may be more than memory holds, so none is kept."""
+        """The first pending messages past `after`, from memory and runs, in firing order. Each is
+        mapped by `tell` at once, since the payloads might not fit in memory."""
         found: list[tuple[ScheduleMark, Told]] = []
         bound: ScheduleMark | None = after
         while bound is not None and len(found) < limit:
@@ -363,7 +358,7 @@ class Schedule:
         return found[:limit]
 
     async def name_in_runs(self, place: SchedulePlace) -> Name | None:
-        """What the runs know of a message; None: nothing."""
+        """A message's latest index entry in the runs, if any."""
         while True:
             runs = list(self.core.runs.values())
             try:
@@ -376,22 +371,21 @@ class Schedule:
                     return name
 
     async def message_in_runs(self, mark: ScheduleMark) -> Due | None:
-        """The message under a mark; None: it is not there, or not any more."""
+        """The message with this mark, if a run still has it."""
         try:
             return await self._reader.message(list(self.core.runs.values()), mark)
         except LedgerNotFound:
             return None
 
     async def entry_at(self, position: Position) -> bytes | None:
-        """A record of the ledgers that are kept; None: there is no such one."""
+        """The record at this position, if it still exists."""
         return await self._store.entry_at(position)
 
-    # -- freeing -------------------------------------------------------------------------------
+    # --- freeing space
 
     async def maintain(self) -> None:
-        """Keep small what lies on the bookies: begin to write a run when little of the ledgers is
-        needed, drop what nobody needs, as far as the last checkpoint knows what was in it. Raises
-        LedgerFenced."""
+        """Free space on the bookies: flush if most of the ledgers' content is obsolete, and delete
+        unneeded ledgers that the last checkpoint covers. Raises LedgerFenced."""
         await self._upkeep.tidy()
         waits_bytes = self.core.memory_bytes
         enough_bytes = self._limits.schedule_ledger_bytes + 2 * waits_bytes
@@ -399,7 +393,7 @@ class Schedule:
             self.reduce()
         await self.free()
         if not self.core.count and self.core.memory_bytes:
-            self.reduce()  # only a run can free the ledgers of what was cancelled in runs
+            self.reduce()  # ledgers with cancellations can be freed only after a flush
 
     async def free(self) -> None:
         """Delete the ledgers that nobody needs. Raises LedgerFenced."""
@@ -414,30 +408,27 @@ class Schedule:
             self.core.history.forget(lambda place: self.core.is_needed(place, oldest_ledger))
 
     def _oldest_ledger(self) -> int:
-        """The first of the schedule's ledgers that is kept, or will be."""
+        """The id of the schedule's oldest ledger, or a lower bound for the next if it has none."""
         kept = self._store.ledger_ids
         return kept[0] if kept else self._positions.position.ledger_id + 1
 
     def _before(self, record: tuple[int, int] | None) -> Position:
-        """The place before a record; None: the end of all that is stored."""
+        """The position before a record; for None, that of the last stored record."""
         if record is None:
             return self._positions.position
         return Position(LedgerId(record[0]), EntryId(record[1] - 1))
 
-    # -- memory --------------------------------------------------------------------------------
+    # --- `MemoryUser`
 
     @property
     def memory_bytes(self) -> int:
-        """Of what waits in memory."""
         return self.core.memory_bytes
 
     @property
     def is_reducing(self) -> bool:
-        """It writes what waited in memory to a run, or cannot any more."""
         return self._upkeep.is_flushing or self._stopped
 
     def reduce(self) -> None:
-        """Write what waits in memory to a run, soon."""
         self._upkeep.flush()
 
     async def _freeze(self) -> Covered:
@@ -447,8 +438,8 @@ class Schedule:
 
     @asynccontextmanager
     async def _quiet(self) -> AsyncIterator[None]:
-        """While all that the log was given is durable there: what left the memory of the schedule
-        and is not yet there is nowhere else but in records. Not to be awaited within."""
+        """Pause firing until all fired entries are durable; before that, their messages are safe
+        only in the schedule's records. Do not await inside the block."""
         self._pauses += 1
         try:
             while self._firing:
@@ -459,16 +450,16 @@ class Schedule:
             self.fire()
 
     def _changed(self) -> None:
-        """Runs, or what waits in memory, are not what they were."""
+        """Call after the runs or the memtables have changed."""
         if not self._stopped:
             self._memory.changed(self)
             self._look_ahead_ms = 0
             self.fire()
 
-    # -- firing --------------------------------------------------------------------------------
+    # --- firing
 
     def fire(self) -> None:
-        """Give one entry of what is due to the log, if anything is; then see when to go on."""
+        """Append one entry of due messages to the log, if there are any, and set the timer."""
         self._disarm()
         if self._stopped or self._host.closing:
             return
@@ -487,8 +478,8 @@ class Schedule:
         self._arm()
 
     def _collect(self, now_ms: int) -> None:
-        """An entry costs about the same whatever is in it: once nothing more is due, wait for
-        more. What is still due goes at once."""
+        """Start a pause if nothing more is due, since an entry costs about the same whatever its
+        size."""
         due_ms = self.core.next_due_ms
         if due_ms is None or due_ms > now_ms:
             pause_s = self._limits.schedule_entry_pause_ms / 1000
@@ -525,8 +516,8 @@ class Schedule:
         self.fire()
 
     def _arm(self) -> None:
-        """Go on at the next due time; what waits for something in flight goes on with that, and
-        what waits for a block with the block."""
+        """Set the timer for the next due time, unless a write or a block load will resume
+        firing."""
         core, loop = self.core, asyncio.get_running_loop()
         now_ms = self._clock.wall_ms()
         due_ms, late_ms = core.fires_ms(now_ms), self._hastening.next_ms
@@ -558,15 +549,15 @@ class Schedule:
         """Raises NotOwner."""
         self._host.refuse_if_closing()
 
-    # -- waiting -------------------------------------------------------------------------------
+    # --- waiting
 
     @property
     def fired(self) -> ScheduleMark:
-        """As far as the log durably has the schedule."""
+        """The last mark that is durable in the log."""
         return self._log.fired
 
     async def until_something_is_stored(self) -> None:
-        """A record, or a fired entry; raises NotOwner when the topic closes."""
+        """Wait until a record or a fired entry is stored. Raises NotOwner if the topic closes."""
         self._host.refuse_if_closing()
         await self._something_stored.wait()
         self._host.refuse_if_closing()

@@ -1,4 +1,4 @@
-"""Which messages in runs do not fire there: tombstones of all runs, as one ordered stream."""
+"""The tombstones of all runs as one sorted stream: the marks of cancelled and moved messages."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from broker.schedule.runs.run import Run
 
 
 class TombstoneStream:
-    """Asked of marks that grow."""
+    """Must be queried with increasing marks."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[int, int, int, Run]] = []
 
     def follow(self, runs: Iterable[Run]) -> None:
-        """From now on these are the runs."""
+        """Replace the set of runs."""
         self._heap = [
             (*head, run.ledger_id, run) for run in runs if (head := run.tombstones.head) is not None
         ]
@@ -28,7 +28,7 @@ class TombstoneStream:
             due_ms, sequence, ledger_id, run = heap[0]
             head = run.tombstones.head
             if head is not None and head <= mark and not run.tombstones.ready:
-                return None  # one that is behind the mark for certain need not be loaded
+                return None  # only a block that may contain the mark must be loaded
             if head == mark:
                 return True
             if head == (due_ms, sequence):

@@ -1,11 +1,11 @@
-"""Keeps a schedule small in memory and on the bookies: writes runs, merges them, drops spent ones.
+"""Compacts a schedule: flushes the memtable, merges runs, and deletes spent ones.
 
     table in memory ── flush ──▶ run ┐
                                  run ├─ merge ──▶ run      a run all of which has fired ──▶ gone
                                  run ┘
 
-Two tasks at most, one that flushes and one that merges. What cannot be written now is tried
-again: until a run counts, the schedule's own ledgers hold all that it is made of.
+At most one flush and one merge run at a time. Failed writes are retried; the inputs of a run are
+kept until it is complete.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Frozen:
-    """What a flush writes, and up to which record it covers what came in."""
+    """The input of a flush, and the last record that it covers."""
 
     table: Memtable
     changes: list[tuple[SchedulePlace, ScheduleMark | None]]
@@ -48,9 +48,9 @@ class Frozen:
 
 
 class Upkeep:
-    """Of one topic's schedule. `freeze` pauses firing, takes the core's table and says how far
-    the records are in it; `fired` is how far the log durably has the schedule, `oldest_ledger` the
-    first of its own ledgers that is kept."""
+    """Compacts one topic's schedule. `freeze` freezes the memtable and returns the last record it
+    covers, `fired` returns the last mark that is durable in the log, and `oldest_ledger` the
+    schedule's oldest ledger."""
 
     def __init__(
         self, core: ScheduleCore, store: RunStore, reader: RunReader, clock: Clock,
@@ -71,15 +71,15 @@ class Upkeep:
         self._flushing: asyncio.Task[None] | None = None
         self._merging: asyncio.Task[None] | None = None
         self._merged: set[LedgerId] = set()
-        """Runs of which one is being made."""
+        """The inputs of the running merge."""
         self.flushes = 0
         self.merges = 0
         self.blocked_reason: str | None = None
 
-    # -- what is due ---------------------------------------------------------------------------
+    # --- choosing work
 
     def flush(self) -> asyncio.Task[None]:
-        """Write what waits in memory to a run; once begun it goes on until that is done."""
+        """Start flushing the memtable unless a flush is running; it retries until it succeeds."""
         if self._flushing is None:
             self._flushing = asyncio.get_running_loop().create_task(
                 self._flush(), name="schedule flush"
@@ -91,8 +91,7 @@ class Upkeep:
         return self._flushing is not None
 
     async def tidy(self) -> None:
-        """Drop runs of which nothing is needed any more, and begin a merge if one is worth it.
-        Raises LedgerFenced."""
+        """Delete spent runs, and start a merge if it is worthwhile. Raises LedgerFenced."""
         while spent := self._spent():
             self._core.replace_runs(spent, None)
             await self._store.drop(spent)
@@ -108,12 +107,12 @@ class Upkeep:
         if fired == core.logged:
             every = self._needless(core.handed)
             if len(every) == len(core.runs) and not core.buries_behind(fired):
-                return every  # what is behind `fired` is buried, and goes with its tombstones
+                return every  # all their messages after `fired` have tombstones
         return self._needless(fired)
 
     def _needless(self, passed: ScheduleMark) -> list[LedgerId]:
-        """Runs that were passed wholly, and without which neither the others nor the schedule's
-        ledgers mislead those who ask for messages that were cancelled or moved."""
+        """Runs that firing has passed, except those with cancellations or moves that override
+        another run or one of the schedule's ledgers."""
         oldest_ledger = self._oldest_ledger()
         needless: list[Run] = []
         kept: list[Run] = []
@@ -131,7 +130,7 @@ class Upkeep:
         return [run.ledger_id for run in needless]
 
     def merge(self, runs: Sequence[Run]) -> asyncio.Task[None]:
-        """Make one run of these."""
+        """Start merging these runs into one."""
         assert self._merging is None, "one merge at a time"
         self._merged = {run.ledger_id for run in runs}
         self._merging = asyncio.get_running_loop().create_task(
@@ -149,7 +148,7 @@ class Upkeep:
         messages = sum(run.messages.left for run in runs)
         all_live = sum(live.values())
         if buried * 2 > messages and all_live > limits.schedule_garbage_bytes:
-            return runs  # tombstones and what they bury meet only where all are
+            return runs  # only a full merge matches every tombstone with its message
         if sum(run.size_bytes for run in runs) < 2 * all_live + limits.schedule_garbage_bytes:
             return []
         runs.sort(key=lambda run: live[run.ledger_id] / max(run.foot.message_bytes, 1))
@@ -164,12 +163,12 @@ class Upkeep:
         return chosen
 
     def stop(self) -> None:
-        """The topic closes; what is unfinished the next owner throws away."""
+        """Cancel the tasks; the next owner deletes unfinished runs."""
         for task in (self._flushing, self._merging):
             if task is not None:
                 task.cancel()
 
-    # -- flushing ------------------------------------------------------------------------------
+    # --- flushing
 
     async def _flush(self) -> None:
         try:
@@ -191,7 +190,7 @@ class Upkeep:
             self._changed()
 
     async def write_table(self, frozen: Frozen) -> Run:
-        """The run of what was in memory, once it counts. Raises what writing raises."""
+        """Write the frozen memtable as a complete run. Write errors propagate."""
         builder = RunBuilder(self._limits.schedule_blocks)
         writer = await self._store.begin()
         try:
@@ -210,7 +209,8 @@ class Upkeep:
             raise
 
     def _names(self, frozen: Frozen) -> Iterator[Name]:
-        """Of all that waited, and of what was cancelled or moved since the last flush."""
+        """Index entries for the pending messages, and those cancelled or moved since the last
+        flush."""
         changed = {
             place: Name(place, batch.least, Fate.MOVED)
             for place, batch in frozen.table.moved.items() if not batch.was_withdrawn(0)
@@ -249,7 +249,7 @@ class Upkeep:
 
     @property
     def _busy(self) -> bool:
-        """Both tasks are at work, so that what is unfinished may be the other's."""
+        """Whether both tasks are running, so that an unfinished run may belong to the other."""
         return self._flushing is not None and self._merging is not None
 
     async def _completed(
@@ -262,14 +262,14 @@ class Upkeep:
         return Run(written.ledger_id, written.size_bytes, foot, self._core.handed)
 
     def _ended(self, what: str, error: Exception) -> None:
-        """With its topic, or by a defect, which ends the topic: it would go on unnoticed."""
+        """Log why a task ended. An unexpected error closes the topic, so that it is noticed."""
         if isinstance(error, LedgerFenced | SessionExpired | NotOwner):
             _log.info("a schedule's %s ends with its topic: %s", what, error)
             return
         _log.error("a schedule's %s failed", what, exc_info=error)
         self._failed(MagnetarError(f"the schedule's {what} failed: {error!r}"))
 
-    # -- merging -------------------------------------------------------------------------------
+    # --- merging
 
     async def _merge(self, runs: Sequence[Run]) -> None:
         try:
@@ -284,13 +284,12 @@ class Upkeep:
             self._changed()
 
     async def write_merged(self, runs: Sequence[Run]) -> Run:
-        """The run that takes the place of these, once it counts. Raises what reading and writing
-        raise."""
+        """Write the complete run that replaces these. Read and write errors propagate."""
         fired = self._fired()
         builder = RunBuilder(self._limits.schedule_blocks)
         writer = await self._store.begin()
         try:
-            dues_ms, sequences = array("q"), array("q")  # of tombstones, which come behind
+            dues_ms, sequences = array("q"), array("q")  # tombstones are written after the messages
             async for mark, due in scan.messages_and_tombstones(self._reader, runs, fired):
                 if due is None:
                     dues_ms.append(mark.due_ms)
@@ -312,7 +311,7 @@ class Upkeep:
     async def _kept_names(
         self, runs: Sequence[Run], fired: ScheduleMark
     ) -> AsyncIterator[Name]:
-        """Names of what waits, and those of changes without which other runs would mislead."""
+        """Index entries of pending messages, and of changes that override other runs or ledgers."""
         merged = {run.ledger_id for run in runs}
         others = [
             run.foot.names.every for run in self._core.runs.values()
@@ -332,13 +331,13 @@ class Upkeep:
 
 
 async def _put(writer: RunSink, block: bytes | None) -> None:
-    """Write the block, if there is one, and let others have their turn."""
+    """Write the block, if there is one, and yield to the event loop."""
     if block is not None:
         await writer.write(block)
         await asyncio.sleep(0)
 
 
 def _live_bytes(run: Run) -> int:
-    """Of the messages that are still to fire, roughly."""
+    """Estimated size of the run's pending messages."""
     count = run.foot.messages.count
     return run.foot.message_bytes * run.messages.left // count if count else 0

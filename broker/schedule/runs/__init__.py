@@ -1,8 +1,6 @@
-"""Sorted runs of a schedule: messages that are not due soon, on the bookies in the order in which
-they fire, so that memory holds only the next of each run.
+"""Sorted runs: delayed messages stored on the bookies in firing order, so that only the next blocks
+of each run need to be in memory.
 
-Start reading at `blocks`, the format; `builder` makes a run of what comes in order, `run` is one
-as it is read: where each block begins, and cursors on it. No I/O in any of them. `reader` looks
-things up in runs, `scan` reads them whole to merge them, `loading` has the next blocks at hand,
-and `store` is where they are kept, as a port.
+Start reading at `blocks`, the format. `builder` encodes a run, and `run` has its index and cursors;
+these three do no I/O. `reader` looks messages up, and `scan` reads whole runs to merge them.
 """

@@ -1,4 +1,4 @@
-"""What a run's ledger holds: one block an entry, little-endian.
+"""The format of a run's ledger: one block per entry, little-endian.
 
     u32 crc32c      over everything after it
     u8  version 1, u8 kind, u16 0, u32 count
@@ -12,7 +12,7 @@
         order of the names
     kind 4, foot: the last entry of every run, see `Foot`
 
-In a run the blocks of each kind follow each other, in the order of their kinds.
+A run's blocks are sorted by kind.
 """
 
 from __future__ import annotations
@@ -39,8 +39,6 @@ _PLACE: Final = struct.Struct("<qqi")
 
 
 class Kind(IntEnum):
-    """Of a block."""
-
     MESSAGES = 1
     TOMBSTONES = 2
     NAMES = 3
@@ -48,18 +46,18 @@ class Kind(IntEnum):
 
 
 class Fate(IntEnum):
-    """What a run's name says of a message."""
+    """The state of a message in a run's index of names."""
 
     SCHEDULED = 0
-    """It came in, and waits or waited under this mark."""
+    """The mark is the message's original one."""
     MOVED = 1
-    """It waits or waited under this mark, to which it was moved."""
+    """The message was moved to this mark."""
     CANCELLED = 2
-    """The mark says nothing."""
+    """The mark has no meaning."""
 
 
 class Name(NamedTuple):
-    """Which message, where it stands in the order, and what became of it."""
+    """An index entry that maps a message's place to its mark and state."""
 
     place: SchedulePlace
     mark: ScheduleMark
@@ -67,7 +65,7 @@ class Name(NamedTuple):
 
 
 class MarkBlock:
-    """Marks in order, and the messages under them if they are messages."""
+    """Sorted marks with their messages; `view` is None in a block of tombstones."""
 
     __slots__ = ("dues_ms", "sequences", "view")
 
@@ -84,20 +82,20 @@ class MarkBlock:
 
 @dataclass(frozen=True, slots=True)
 class Index:
-    """Where blocks of one kind begin: the first mark of each, and how many come before it."""
+    """For each block of one kind: its first mark, and the number of marks before it."""
 
     dues_ms: array[int]
     sequences: array[int]
     before: array[int]
     count: int
-    """Of all marks."""
+    """Total number of marks."""
 
     def __len__(self) -> int:
         return len(self.before)
 
 
 class NameRange(NamedTuple):
-    """From the first to the last."""
+    """A range that includes both ends."""
 
     first: SchedulePlace
     last: SchedulePlace
@@ -110,7 +108,7 @@ class NameRange(NamedTuple):
         return self.first <= place <= self.last
 
     def meets(self, other: NameRange) -> bool:
-        """Some name may be in both."""
+        """Whether the ranges overlap."""
         return (
             not self.is_empty and not other.is_empty
             and self.first <= other.last and other.first <= self.last
@@ -122,8 +120,8 @@ NO_NAMES: Final = NameRange(SchedulePlace(0, 0, 0), SchedulePlace(0, 0, -1))
 
 @dataclass(frozen=True, slots=True)
 class NameIndex:
-    """The first name of each block of names; between which names all lie, and between which those
-    of changed messages. A range without names ends before it begins."""
+    """The first name of each block of names, the range of all names, and the range of cancelled or
+    moved messages. An empty range ends before it begins."""
 
     ledger_ids: array[int]
     entry_ids: array[int]
@@ -137,8 +135,8 @@ class NameIndex:
 
 @dataclass(frozen=True, slots=True)
 class Foot:
-    """What is known of a run without reading the rest. `last`: the highest mark in it. Message
-    blocks are the ledger's first entries, then come tombstones, then names."""
+    """A run's footer: its indexes and its highest mark, `last`. The ledger has the blocks of
+    messages first, then tombstones, then names."""
 
     messages: Index
     tombstones: Index
@@ -184,7 +182,6 @@ def decode_messages(data: Buffer) -> MarkBlock:
 
 
 def encode_tombstones(marks: list[ScheduleMark]) -> bytes:
-    """A block of tombstones."""
     dues_ms = array("q", [mark.due_ms for mark in marks])
     sequences = array("q", [mark.sequence for mark in marks])
     return _sealed(Kind.TOMBSTONES, len(marks), column_bytes(dues_ms), column_bytes(sequences))
@@ -202,7 +199,6 @@ def decode_tombstones(data: Buffer) -> MarkBlock:
 
 
 def encode_names(names: list[Name]) -> bytes:
-    """A block of names."""
     columns = (
         column_bytes(array("q", [name.place.ledger_id for name in names])),
         column_bytes(array("q", [name.place.entry_id for name in names])),

@@ -1,4 +1,4 @@
-"""Makes the blocks of a run of what comes in order: messages, then tombstones, then names."""
+"""Builds the blocks of a run from sorted input: messages, then tombstones, then names."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from magnetar.entry import Codec, ScheduleMark, SchedulePlace, gather
 
 
 class _Marks:
-    """The index of one kind of blocks, as it grows."""
+    """Builds the index for one kind of block."""
 
     def __init__(self) -> None:
         self.dues_ms = array("q")
@@ -43,7 +43,8 @@ class _Marks:
 
 
 class RunBuilder:
-    """Every `add` may give back a block to be written; each `end` gives the rest."""
+    """Input must be sorted. Each `add` method may return a full block to write, and each `end`
+    method returns the unfinished block, if any."""
 
     def __init__(self, limits: BlockLimits | None = None) -> None:
         self._limits = limits or BlockLimits()
@@ -59,7 +60,6 @@ class RunBuilder:
         self._last = ScheduleMark(-1, -1)
 
     def add(self, mark: ScheduleMark, due: Due) -> bytes | None:
-        """A message behind all others."""
         codec, size = due.view.header.codec, due.view.message_bytes(due.batch_index)
         block = None
         if self._messages and (
@@ -73,7 +73,6 @@ class RunBuilder:
         return block
 
     def end_messages(self) -> bytes | None:
-        """No more messages come, or none that fits."""
         if not self._messages:
             return None
         marks = [mark for mark, _ in self._messages]
@@ -90,13 +89,11 @@ class RunBuilder:
         return block
 
     def add_tombstone(self, mark: ScheduleMark) -> bytes | None:
-        """A mark behind all others, under which a message in another run does not fire."""
         block = self.end_tombstones() if len(self._tombstones) >= self._limits.tombs else None
         self._tombstones.append(mark)
         return block
 
     def end_tombstones(self) -> bytes | None:
-        """No more tombstones come."""
         if not self._tombstones:
             return None
         marks, self._tombstones = self._tombstones, []
@@ -105,7 +102,6 @@ class RunBuilder:
         return encode_tombstones(marks)
 
     def add_name(self, name: Name) -> bytes | None:
-        """A name behind all others."""
         block = self.end_names() if len(self._names) >= self._limits.names else None
         self._names.append(name)
         every, changed = self._name_index.every, self._name_index.changed
@@ -116,7 +112,6 @@ class RunBuilder:
         return block
 
     def end_names(self) -> bytes | None:
-        """No more names come."""
         if not self._names:
             return None
         names, self._names = self._names, []
@@ -127,7 +122,7 @@ class RunBuilder:
         return encode_names(names)
 
     def foot(self) -> tuple[Foot, bytes]:
-        """Everything was added."""
+        """The footer and its encoding; call this last."""
         foot = Foot(
             self._message_index.index(), self._tombstone_index.index(), self._name_index,
             self._last, self._stored_bytes,
@@ -136,5 +131,5 @@ class RunBuilder:
 
 
 def _with(names: NameRange, place: SchedulePlace) -> NameRange:
-    """The range with a name behind all others."""
+    """Extend the range to end at `place`."""
     return NameRange(place if names.is_empty else names.first, place)

@@ -1,4 +1,4 @@
-"""A message of a schedule, in whatever entry it lies."""
+"""A reference to a scheduled message inside an entry."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from magnetar.entry import EntryView, SchedulePlace
 
 
 class Due(NamedTuple):
-    """`place`: what names it; None: the entry says so itself, in its provenance."""
+    """`place` identifies the message; if it is None, the entry's provenance does."""
 
     view: EntryView
     batch_index: int
@@ -16,7 +16,7 @@ class Due(NamedTuple):
 
     @property
     def name(self) -> SchedulePlace:
-        """What names it."""
+        """The place that identifies the message."""
         if self.place is not None:
             return self.place
         scheduled = self.view.origin(self.batch_index).scheduled

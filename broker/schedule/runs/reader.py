@@ -1,4 +1,4 @@
-"""Blocks of runs from the bookies, and what is looked for in them by name, mark or time."""
+"""Reads blocks of runs from the bookies, and finds messages by name, mark or time."""
 
 from __future__ import annotations
 
@@ -27,21 +27,21 @@ from magnetar.ids import LedgerId
 from metadata.topics import ScheduleRun
 
 NAME_BLOCKS: Final = 32
-"""Blocks of names kept for those who ask for neighbours."""
+"""Number of cached blocks of names; requests often concern neighbouring messages."""
 
 Told = TypeVar("Told")
 
 
 class RunReader:
-    """Every method raises what reading raises: EntryUnknown (try again), EntryNotFound,
-    LedgerNotFound, CorruptRecord."""
+    """Every method may raise EntryUnknown (try again), EntryNotFound, LedgerNotFound or
+    CorruptRecord."""
 
     def __init__(self, store: RunStore) -> None:
         self._store = store
         self._names: OrderedDict[tuple[LedgerId, int], list[Name]] = OrderedDict()
 
     async def open(self, run: ScheduleRun, after: ScheduleMark) -> Run:
-        """A finished run, its cursors behind `after` and `ready`."""
+        """Open a finished run, with its cursors `ready` at the first marks past `after`."""
         (foot,) = await self._store.read(run.ledger_id, run.entries - 1, 1, 1)
         opened = Run(run.ledger_id, run.size_bytes, decode_foot(foot), after)
         while not (opened.messages.ready and opened.tombstones.ready):
@@ -52,15 +52,12 @@ class RunReader:
         return opened
 
     async def messages(self, run: Run, number: int) -> MarkBlock:
-        """A block of messages."""
         return decode_messages(await self._entry(run, number))
 
     async def tombstones(self, run: Run, number: int) -> MarkBlock:
-        """A block of tombstones."""
         return decode_tombstones(await self._entry(run, run.first_tombstones + number))
 
     async def names(self, run: Run, number: int) -> list[Name]:
-        """A block of names."""
         key = run.ledger_id, number
         names = self._names.get(key)
         if names is None:
@@ -76,7 +73,7 @@ class RunReader:
         return (await self._store.read(run.ledger_id, entry_id, 1, 1))[0]
 
     async def find(self, runs: Iterable[Run], place: SchedulePlace) -> Name | None:
-        """What the runs know of a message: its newest mark, and whether it was cancelled."""
+        """A message's latest mark and state according to the runs."""
         found = await asyncio.gather(*(self._find(run, place) for run in runs))
         return resolved([name for name in found if name is not None])
 
@@ -89,7 +86,7 @@ class RunReader:
         return names[at] if at < len(names) and names[at].place == place else None
 
     async def message(self, runs: Iterable[Run], mark: ScheduleMark) -> Due | None:
-        """The message under a mark, buried or not; None when no run has it."""
+        """The message with this mark, ignoring tombstones; None if no run has it."""
         before = ScheduleMark(mark.due_ms, mark.sequence - 1)
         for run in runs:
             found = await self.page(run, before, 1, _itself)
@@ -100,8 +97,8 @@ class RunReader:
     async def page(
         self, run: Run, after: ScheduleMark, limit: int, tell: Callable[[ScheduleMark, Due], Told]
     ) -> list[tuple[ScheduleMark, Told]]:
-        """The run's first messages behind `after`, buried or not: what `tell` says of each, while
-        its block is there."""
+        """The run's first messages past `after`, ignoring tombstones. Each is mapped by `tell`, so
+        that its block need not stay in memory."""
         found: list[tuple[ScheduleMark, Told]] = []
         index = run.foot.messages
         for number in range(block_of(index, after), len(index)):
@@ -118,7 +115,7 @@ class RunReader:
     async def buried(
         self, run: Run, after: ScheduleMark, last: ScheduleMark
     ) -> set[ScheduleMark]:
-        """Marks behind `after`, up to `last`, for which the run has tombstones."""
+        """The run's tombstones, including at least those past `after` and up to `last`."""
         found: set[ScheduleMark] = set()
         index = run.foot.tombstones
         for number in range(block_of(index, after), len(index)):
@@ -132,10 +129,8 @@ class RunReader:
         self, runs: Sequence[Run], after: ScheduleMark, limit: int,
         tell: Callable[[ScheduleMark, Due], Told],
     ) -> tuple[list[tuple[ScheduleMark, Told]], ScheduleMark | None]:
-        """What `tell` says of messages of all runs behind `after` that no tombstone in a run
-        buries,
-        in order; complete up to the mark, behind which there are more; None: there are no
-        more."""
+        """The messages past `after` that have no tombstone in a run, sorted and mapped by `tell`.
+        Also returns the mark up to which the list is complete; None if it reaches the end."""
         pages = [await self.page(run, after, limit, tell) for run in runs]
         cut = [page[-1][0] for page in pages if len(page) == limit]
         bound = min(cut, default=None)
@@ -162,7 +157,7 @@ def _first(index: Index, number: int) -> ScheduleMark:
 
 
 def resolved(names: list[Name]) -> Name | None:
-    """Of one message in several runs: the newest word."""
+    """The latest of several index entries for one message."""
     for name in names:
         if name.fate is Fate.CANCELLED:
             return name

@@ -1,7 +1,6 @@
-"""A run as it is read: where its blocks begin, and a cursor on the next mark of each kind.
+"""A finished run: its index, and cursors over its messages and tombstones.
 
-Blocks are loaded by whoever drives; a cursor says which one it needs. What a cursor has passed
-is not kept.
+A cursor says which blocks it needs, and the caller loads them. It drops the blocks it has passed.
 """
 
 from __future__ import annotations
@@ -15,11 +14,11 @@ from magnetar.entry import ScheduleMark, SchedulePlace
 from magnetar.ids import LedgerId
 
 BLOCKS_AHEAD: Final = 2
-"""Loaded of one cursor: the one it is in, and the next."""
+"""A cursor holds its current block and the next one."""
 
 
 class MarkCursor:
-    """The marks of a run behind some mark, in their order."""
+    """Iterates over the marks of a run that are past `after`."""
 
     __slots__ = ("_after", "_at", "_blocks", "_index", "_number")
 
@@ -28,13 +27,13 @@ class MarkCursor:
         self._after = after
         self._number = block_of(index, after)
         self._at = -1
-        """Within the block; -1: not looked for yet."""
+        """The position in the current block; -1 until that is loaded."""
         self._blocks: dict[int, MarkBlock] = {}
         self._settle()
 
     @property
     def head(self) -> tuple[int, int] | None:
-        """The next mark; while `ready` is false it may also be a later one. None: no more."""
+        """The next mark, or a lower bound while not `ready`; None at the end."""
         if self._number >= len(self._index):
             return None
         block = self._blocks.get(self._number)
@@ -44,18 +43,18 @@ class MarkCursor:
 
     @property
     def ready(self) -> bool:
-        """The next mark's block is loaded; also when there is none."""
+        """Whether the next mark's block is loaded, or the cursor is at the end."""
         return self._number >= len(self._index) or self._at >= 0
 
     @property
     def left(self) -> int:
-        """Marks that are still to come; exact while `ready`."""
+        """Number of remaining marks; exact while `ready`."""
         if self._number >= len(self._index):
             return 0
         return self._index.count - self._index.before[self._number] - max(self._at, 0)
 
     def wanted(self, until_ms: int) -> list[int]:
-        """Numbers of the blocks that are needed for what is due until then."""
+        """The numbers of the blocks to load next for firing until `until_ms`."""
         head = self.head
         if head is None or head[0] > until_ms:
             return []
@@ -69,17 +68,17 @@ class MarkCursor:
         return found
 
     def loaded(self, number: int, block: MarkBlock) -> None:
-        """A block that was wanted."""
+        """Supply a block that `wanted` asked for."""
         if self._number <= number < self._number + BLOCKS_AHEAD:
             self._blocks[number] = block
             self._settle()
 
     def current(self) -> tuple[MarkBlock, int]:
-        """The block and place of the head; only while `ready` and there is one."""
+        """The head's block and its position in it. Requires `ready` and a head."""
         return self._blocks[self._number], self._at
 
     def advance(self) -> None:
-        """Past the head; only while `ready`."""
+        """Move past the head. Requires `ready`."""
         block = self._blocks[self._number]
         self._at += 1
         if self._at >= len(block):
@@ -92,7 +91,7 @@ class MarkCursor:
         self._at = -1
 
     def _settle(self) -> None:
-        """Find the place in the block, once it is there."""
+        """Find the position in the current block, if it is loaded."""
         while self._at < 0:
             block = self._blocks.get(self._number)
             if block is None:
@@ -103,7 +102,7 @@ class MarkCursor:
 
 
 def block_of(index: Index, mark: ScheduleMark) -> int:
-    """The block in which the first mark behind `mark` is looked for."""
+    """The block in which to start searching for the first mark after `mark`."""
     at = bisect_right(range(len(index)), (*mark,), key=lambda number: _first(index, number))
     return max(at - 1, 0)
 
@@ -113,14 +112,14 @@ def _first(index: Index, number: int) -> tuple[int, int]:
 
 
 def place_behind(block: MarkBlock, mark: ScheduleMark) -> int:
-    """The place of the block's first mark behind `mark`."""
+    """The position of the block's first mark after `mark`."""
     return bisect_right(
         range(len(block)), (*mark,), key=lambda at: (block.dues_ms[at], block.sequences[at])
     )
 
 
 class Run:
-    """A finished run and its two cursors, behind what has fired."""
+    """A finished run, with two cursors that start after the fired messages."""
 
     __slots__ = ("_retired", "foot", "ledger_id", "messages", "size_bytes", "tombstones")
 
@@ -135,32 +134,28 @@ class Run:
         self._retired = False
 
     def retire(self) -> None:
-        """Nothing fires from here any more."""
+        """Stop firing from this run."""
         self._retired = True
 
-    # As a source of messages that fire.
+    # --- the `Source` protocol
 
     @property
     def head(self) -> tuple[int, int] | None:
-        """The next mark, or less while not `ready`; None: no more."""
         return None if self._retired else self.messages.head
 
     @property
     def ready(self) -> bool:
-        """The next message is at hand, or there is none."""
         return self.messages.ready
 
     def current(self) -> Due:
-        """The next message; only while `ready` and there is one."""
         block, at = self.messages.current()
         assert block.view is not None
         return Due(block.view, at, None)
 
     def advance(self) -> None:
-        """Past it."""
         self.messages.advance()
 
-    # Where things are in the ledger.
+    # --- positions in the ledger
 
     @property
     def first_tombstones(self) -> int:
@@ -173,13 +168,13 @@ class Run:
         return len(self.foot.messages) + len(self.foot.tombstones)
 
     def names_block_of(self, place: SchedulePlace) -> int | None:
-        """Which block of names may hold this one; None: none does."""
+        """The block of names that may contain this place, if any."""
         number = last_not_behind(self.foot.names, place)
         return number if number >= 0 else None
 
 
 def last_not_behind(names: NameIndex, place: SchedulePlace) -> int:
-    """The last block that does not begin behind `place`; -1: all do."""
+    """The last block that begins at or before `place`; -1 if there is none."""
     return bisect_right(
         range(len(names)), (*place,), key=lambda number: (
             names.ledger_ids[number], names.entry_ids[number], names.batch_indexes[number]

@@ -1,4 +1,4 @@
-"""Reads whole runs from front to back, merged: for making one run of several."""
+"""Reads several runs as one sorted stream, to merge them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from magnetar.entry import ScheduleMark
 
 
 class _Scan:
-    """One run's marks of one kind behind some mark."""
+    """Iterates over one run's messages or tombstones past `after`."""
 
     def __init__(self, reader: RunReader, run: Run, after: ScheduleMark, tombstones: bool) -> None:
         self._reader = reader
@@ -64,9 +64,8 @@ async def _merged(
 async def messages_and_tombstones(
     reader: RunReader, runs: Sequence[Run], after: ScheduleMark
 ) -> AsyncIterator[tuple[ScheduleMark, Due | None]]:
-    """All behind `after`, in order: messages, and tombstones (None) of messages in other runs.
-    Where
-    both are here they are gone."""
+    """All messages and tombstones (None) past `after`, sorted. A message and its tombstone cancel
+    out."""
     tombstones = _merged(reader, runs, after, tombstones=True)
     tombstone = await anext(tombstones, None)
     async for mark, scan in _merged(reader, runs, after, tombstones=False):
@@ -93,7 +92,7 @@ async def _beyond(
 
 
 async def names(reader: RunReader, runs: Sequence[Run]) -> AsyncIterator[Name]:
-    """All names of the runs, each once with the newest word, in order."""
+    """The latest index entry of each message in the runs, sorted."""
     heap: list[tuple[Name, int, AsyncIterator[Name]]] = []
     for number, run in enumerate(runs):
         stream = _names_of(reader, run)
