@@ -14,7 +14,7 @@ _log = logging.getLogger(__name__)
 
 
 class Cut(NamedTuple):
-    """What a Delivery says of the entry: its bytes, and either bitmap."""
+    """An entry's bytes for a `Delivery`, with a bitmap of either skipped or picked messages."""
 
     body: bytes
     skip: bytes
@@ -22,14 +22,13 @@ class Cut(NamedTuple):
 
 
 CUT_MESSAGE_COST_BYTES = 250
-"""What taking a message out of its entry costs beside its bytes, as bytes that would cost as much
-to send."""
+"""The cost of extracting one message, expressed as bytes that cost as much to send."""
 WHOLE_BYTES = 4_096
 """An entry is sent whole rather than cut to save fewer bytes than this."""
 
 
 def cutting_cost_bytes(entry: StoredEntry, messages: int) -> int:
-    """What cutting an entry to so many messages costs."""
+    """The cost of cutting an entry down to this many messages."""
     header = parse_header(parse_prefix(entry.body)[1])
     decompressed = 0 if header.codec is Codec.NONE else header.uncompressed_bytes
     return decompressed + messages * CUT_MESSAGE_COST_BYTES
@@ -43,23 +42,22 @@ def cutting_pays(entry: StoredEntry, mask: int) -> bool:
 
 
 def bitmap(bits: int, count: int) -> bytes:
-    """As the wire has it."""
+    """Encode a mask for the wire."""
     return bits.to_bytes((count + 7) // 8, "little")
 
 
 def whole_entry(entry: StoredEntry, mask: int) -> Cut:
-    """The bytes as stored, with word of which messages are meant."""
+    """The stored bytes, with the messages outside `mask` marked as skipped."""
     everything = full_mask(entry.count)
     skip = b"" if mask == everything else bitmap(everything & ~mask, entry.count)
     return Cut(entry.body, skip, b"")
 
 
 def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) -> Cut:
-    """Only the messages of `mask`, with the producer's checksums.
+    """An entry with only the messages of `mask`, which keep their producer's checksums.
 
-    What cannot be opened goes out as stored, and its reader is told what is wrong with it:
-    nothing gets lost for being unreadable here. Costs a decompression of at most
-    MAX_UNCOMPRESSED_BYTES, whatever the entry claims, unless it is `opened` already.
+    An entry that cannot be decoded is sent whole, so that the consumer sees the error. At most
+    MAX_UNCOMPRESSED_BYTES are decompressed, and nothing if the entry is already `opened`.
     """
     if mask == full_mask(entry.count):
         return Cut(entry.body, b"", b"")
@@ -75,7 +73,7 @@ def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) 
 
 
 class OpenedEntry:
-    """The entry that was looked into last, so that many looks at one cost one decompression."""
+    """Caches the last decoded entry, so that cutting it repeatedly decompresses it once."""
 
     __slots__ = ("_entry", "_view")
 
@@ -91,5 +89,4 @@ class OpenedEntry:
         return self._view
 
     def forget(self) -> None:
-        """Give the memory back."""
         self._entry = self._view = None

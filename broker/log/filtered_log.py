@@ -1,8 +1,7 @@
-"""A subscription's walk through the log, past what its consumers' filter does not want.
+"""Reads the log for a subscription, and skips the messages that its filter rejects.
 
-What is passed over counts as acknowledged, so it never holds back the backlog or comes again.
-Deciding is bounded: a turn looks at `TURN_STEPS` steps of filters, then lets others run, in the
-middle of a batch if it must.
+Skipped messages count as acknowledged. After `TURN_STEPS` steps of filtering, a turn yields to the
+event loop, even in the middle of a batch.
 """
 
 from __future__ import annotations
@@ -23,9 +22,9 @@ TURN_STEPS = 5_000
 properties, and costs about 1 µs on a busy core."""
 PROPERTY_BYTES_A_STEP = 16
 COMPARISONS_A_STEP = 1_600
-"""Characters of a text held against those of a pattern with `_`."""
+"""Character comparisons per step, for LIKE patterns with `_`."""
 ENTRY_COST_BYTES = 100
-"""What handing out an entry costs beside its bytes."""
+"""The fixed cost of dispatching an entry, in addition to its bytes."""
 
 
 class FilterHost(Protocol):
@@ -34,11 +33,11 @@ class FilterHost(Protocol):
     cursor: Cursor
 
     def passed_over(self, entry: StoredEntry, mask: int) -> None:
-        """These messages of the entry are not wanted, and so need not be delivered."""
+        """Acknowledge messages that the filter rejected."""
 
 
 class FilteredLog:
-    """Reads as LogReader does; `filter` None lets everything pass."""
+    """A `LogReader` with an optional filter."""
 
     def __init__(self, reader: LogReader, host: FilterHost, wake: Callable[[], None]) -> None:
         self._reader = reader
@@ -53,7 +52,7 @@ class FilteredLog:
 
     @property
     def problem(self) -> str | None:
-        """Why nothing can be read, if so."""
+        """Why reading is stuck, or None."""
         return self._reader.problem
 
     @problem.setter
@@ -61,7 +60,7 @@ class FilteredLog:
         self._reader.problem = problem
 
     def seek(self, after: Position) -> None:
-        """Go on with what comes after `after`."""
+        """Continue reading after this position."""
         self._forget()
         self._reader.seek(after)
 
@@ -72,15 +71,15 @@ class FilteredLog:
 
     @property
     def at_end(self) -> bool:
-        """Everything stored was handed out."""
+        """Whether all stored entries have been returned."""
         return self._entry is None and self._reader.at_end
 
     def begin_turn(self) -> None:
-        """So much may be looked at before others run."""
+        """Reset the budget of filter steps."""
         self._steps = TURN_STEPS
 
     def next(self) -> StoredEntry | None:
-        """The next entry of which something is wanted, or None; see LogReader.next."""
+        """The next entry with a matching message, or None; see `LogReader.next`."""
         if self.filter is None:
             return self._reader.next()
         while True:
@@ -109,7 +108,7 @@ class FilteredLog:
         return True
 
     def _decide(self, wanted: MessageFilter) -> bool:
-        """Go through the entry; False when the turn ended before it did."""
+        """Filter the current entry; returns False if the turn's budget ran out first."""
         entry, view = self._entry, self._view
         assert entry is not None and view is not None
         if self._steps <= 0:
@@ -123,7 +122,7 @@ class FilteredLog:
                 if not wanted.wants(view, index):
                     unwanted[index - start] = 49
         except InvalidFrame:
-            # Texts that cannot be read: the consumer is told, as it would be without a filter.
+            # Deliver the undecodable entry, so that the consumer sees the error.
             self._unwanted = 0
             self._index = entry.count
             return True
@@ -134,7 +133,7 @@ class FilteredLog:
 
 
 def _texts_cost(view: EntryView, wanted: MessageFilter) -> int:
-    """Steps, for all messages of the entry."""
+    """The steps needed to read and match the strings of the whole entry."""
     header = view.header
     texts_bytes = header.properties_bytes + header.columns_bytes
     return (

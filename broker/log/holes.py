@@ -17,14 +17,15 @@ from magnetar.ids import EntryId
 from metadata.topics import LedgerInfo
 
 LOST: Final = (EntryDamaged, EntryNotFound, LedgerNotFound)
-"""What reading raises when asking again does not help."""
+"""Read errors that a retry does not cure."""
 TRIED_ONE_BY_ONE: Final = 64
-"""After that, entries are tried at growing distances: mostly a whole piece of a file is lost."""
+"""After this many lost entries the search takes growing steps, since losses are usually
+contiguous."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hole:
-    """`following` is the first entry after it that can be read; None: there is none yet."""
+    """A range of lost entries. `following` is the next readable entry, if there is one yet."""
 
     first: Position
     following: StoredEntry | None
@@ -39,8 +40,8 @@ class Hole:
 
 
 async def hole_at(log: AnyLog, first: Position, error: MagnetarError) -> Hole:
-    """The hole that begins where reading raised this error. Raises what reading raises when it is
-    not certain what follows."""
+    """Find the extent of the hole at `first`, where reading raised `error`. Transient read errors
+    propagate."""
     ledgers = [info for info in log.record.ledgers if info.ledger_id >= first.ledger_id]
     at, entries = first.entry_id, 0
     for info in ledgers:

@@ -1,9 +1,9 @@
-"""Where ordinals stand in a topic's ledgers, in bytes, without reading anything.
+"""Estimates the byte offsets of ordinals in a topic's ledgers, without I/O.
 
-Of each ledger this owner wrote, or read at its start, some entries are remembered: every one of a
-short ledger, and never more than `MAX_SAMPLES`, evenly spread. Between two of them, and in the
-ledgers of earlier owners, messages are taken to be of equal size. So the size of a backlog is
-exact to the entry for short ledgers, and to a fraction of a percent of a ledger for long ones.
+For each ledger that this owner wrote or replayed, up to `MAX_SAMPLES` evenly spaced entries are
+sampled. Between samples, and in other ledgers, messages are assumed to be of equal size. So a
+backlog's size is exact to the entry for short ledgers, and to a fraction of a percent of a ledger
+for long ones.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from magnetar.ids import LedgerId
 from metadata.topics import LedgerInfo
 
 MAX_SAMPLES = 256
-"""Remembered entries of a ledger; 4 KiB."""
+"""Samples per ledger; 4 KiB."""
 MAX_SAMPLED_LEDGERS = 64
-"""The newest ones; of older ledgers only the first ordinal and the size are known."""
+"""For older ledgers, only the first ordinal and the size are known."""
 
 
 class _Samples:
-    """Some entries of a ledger: the ordinal of the first message, the bytes before it."""
+    """The first ordinal and the byte offset of each sampled entry of a ledger."""
 
     __slots__ = ("bytes_before", "end_bytes", "end_ordinal", "entries", "ordinals", "stride")
 
@@ -36,7 +36,6 @@ class _Samples:
         self.end_bytes = 0
 
     def add(self, first_ordinal: int, end_ordinal: int, size_bytes: int) -> None:
-        """The next entry."""
         if self.entries % self.stride == 0:
             if len(self.ordinals) == MAX_SAMPLES:
                 self.ordinals, self.bytes_before = self.ordinals[::2], self.bytes_before[::2]
@@ -50,26 +49,24 @@ class _Samples:
 
 
 class LogIndex:
-    """Of one topic's log."""
-
     def __init__(self, log: AnyLog) -> None:
         self._log = log
         self._samples: dict[LedgerId, _Samples] = {}
         self._first_ordinals: dict[LedgerId, int] = {}
         self._learned_from: object = None
-        """The list of ledgers whose recorded ordinals are known here."""
+        """The ledger list from which first ordinals were last copied."""
         self.end_ordinal = 0
 
     def stored(
         self, ledger_id: LedgerId, entry_id: int, first_ordinal: int, end_ordinal: int,
         size_bytes: int,
     ) -> None:
-        """An entry, in the order of the log; one told before changes nothing."""
+        """Record the next entry of the log; duplicates are not sampled."""
         self.end_ordinal = end_ordinal
         samples = self._samples.get(ledger_id)
         if samples is None:
             if entry_id:
-                return  # what comes before it is not known
+                return  # the earlier entries of this ledger are unknown
             self.begins(ledger_id, first_ordinal)
             samples = self._samples[ledger_id] = _Samples()
             if len(self._samples) > MAX_SAMPLED_LEDGERS:
@@ -78,7 +75,7 @@ class LogIndex:
             samples.add(first_ordinal, end_ordinal, size_bytes)
 
     def begins(self, ledger_id: LedgerId, first_ordinal: int) -> None:
-        """A ledger's first message has this ordinal."""
+        """Record the ordinal of a ledger's first message."""
         self._first_ordinals[ledger_id] = first_ordinal
         self._log.note_first_ordinal(ledger_id, first_ordinal)
 
@@ -86,7 +83,7 @@ class LogIndex:
         self, ledger_id: LedgerId, entries: int, first_ordinal: int, end_ordinal: int,
         size_bytes: int,
     ) -> None:
-        """So many entries and bytes of the newest ledger are not told one by one."""
+        """Record the first entries of the newest ledger by their totals, without replaying them."""
         self.begins(ledger_id, first_ordinal)
         samples = _Samples()
         samples.add(first_ordinal, end_ordinal, size_bytes)
@@ -106,18 +103,18 @@ class LogIndex:
         return known
 
     def told_of(self, ledger_id: LedgerId) -> tuple[int, int] | None:
-        """(first ordinal, bytes up to the newest entry told) of a ledger."""
+        """A sampled ledger's first ordinal, and its bytes up to the last recorded entry."""
         samples = self._samples.get(ledger_id)
         first = self._first_ordinals.get(ledger_id)
         return None if samples is None or first is None else (first, samples.end_bytes)
 
     def is_whole(self, info: LedgerInfo) -> bool:
-        """Every entry of a closed ledger was told."""
+        """Whether every entry of a closed ledger was recorded."""
         samples = self._samples.get(info.ledger_id)
         return samples is not None and samples.entries == info.entries
 
     def forget(self, present: Iterable[LedgerId]) -> None:
-        """Other ledgers are gone."""
+        """Forget all ledgers except these."""
         kept = set(present)
         for ledger_id in [one for one in self._first_ordinals if one not in kept]:
             del self._first_ordinals[ledger_id]
@@ -125,15 +122,15 @@ class LogIndex:
             del self._samples[ledger_id]
 
     def unknown_first(self) -> LedgerId | None:
-        """The newest ledger of which not even the first ordinal is known."""
+        """The newest non-empty ledger whose first ordinal is unknown."""
         for info in reversed(self._log.record.ledgers):
             if self.first_ordinal_of(info.ledger_id) is None and self._log.entries_of(info):
                 return info.ledger_id
         return None
 
     def bytes_from(self, ordinal: int) -> int:
-        """Bytes of entries from the one that holds `ordinal` to the end, about. A ledger of
-        which too little is known counts whole."""
+        """Estimated bytes from `ordinal` to the end of the log. A ledger whose first ordinal is
+        unknown counts in full."""
         found = 0
         end = self.end_ordinal
         for info in reversed(self._log.record.ledgers):
@@ -148,7 +145,7 @@ class LogIndex:
         return found
 
     def ordinal_with_bytes(self, size_bytes: int) -> int:
-        """The lowest ordinal from which on there are at most so many bytes, about."""
+        """Estimate the lowest ordinal that is at most `size_bytes` from the end of the log."""
         left, end = size_bytes, self.end_ordinal
         for info in reversed(self._log.record.ledgers):
             in_ledger = self._log.bytes_of(info)
@@ -159,7 +156,7 @@ class LogIndex:
         return end
 
     def bytes_consumed(self, info: LedgerInfo, ordinal: int) -> int:
-        """Bytes of the ledger's entries below `ordinal`, about."""
+        """Estimated bytes of the ledger before `ordinal`."""
         first = self.first_ordinal_of(info.ledger_id)
         if first is None or ordinal <= first:
             return 0
@@ -187,7 +184,7 @@ class LogIndex:
         )
 
     def _ordinal_at(self, info: LedgerInfo, size_bytes: int, end: int) -> int:
-        """The first ordinal with at least so many bytes of the ledger before it."""
+        """The first ordinal whose offset in the ledger is at least `size_bytes`."""
         first = self.first_ordinal_of(info.ledger_id)
         assert first is not None
         ordinals, bytes_before = self._curve(info, first, end)
@@ -203,7 +200,7 @@ class LogIndex:
     def _curve(
         self, info: LedgerInfo, first: int, end: int
     ) -> tuple[Sequence[int], Sequence[int]]:
-        """Ordinals and the bytes of the ledger before each, both growing, to the ledger's end."""
+        """Increasing ordinals and their byte offsets, up to the end of the ledger."""
         samples = self._samples.get(info.ledger_id)
         if samples is None or not samples.ordinals:
             return (first, end), (0, self._log.bytes_of(info))

@@ -1,4 +1,4 @@
-"""Walks a topic's log for one subscription: from the tail cache, else by range reads ahead."""
+"""Reads a topic's log for one subscription, from the tail cache or by reading ahead."""
 
 from __future__ import annotations
 
@@ -20,9 +20,8 @@ LOST_AGAIN_S = 10.0
 
 
 class LogReader:
-    """`next()` hands out confirmed entries in order, or None; then `wake` is called once more
-    can be had. One read is under way at a time, and at most `read_ahead_bytes` are held.
-    """
+    """`next()` returns confirmed entries in order. If it returns None because it must read, `wake`
+    is called afterwards. One read runs at a time, of up to `read_ahead_bytes`."""
 
     def __init__(
         self, log: TopicLog, limits: BrokerLimits, clock: Clock, wake: Callable[[], None],
@@ -46,14 +45,14 @@ class LogReader:
         self.problem: str | None = None
 
     def seek(self, after: Position) -> None:
-        """Go on with what comes after `after`."""
+        """Continue reading after this position."""
         self.close()
         self._ledger_id, self._entry_id = after.ledger_id, after.entry_id
         self._next_ordinal = 0
 
     @property
     def at_end(self) -> bool:
-        """Everything stored was handed out."""
+        """Whether all stored entries have been returned."""
         last = self._log.last_position
         return not self._buffer and (self._ledger_id, self._entry_id) >= (
             last.ledger_id, last.entry_id)
@@ -67,7 +66,7 @@ class LogReader:
         self._buffered_bytes = 0
 
     def next(self) -> StoredEntry | None:
-        """The next entry, which then counts as handed out."""
+        """Take the next entry, if it is in memory."""
         if self._buffer:
             entry = self._buffer.popleft()
             self._buffered_bytes -= len(entry.body)
@@ -105,7 +104,7 @@ class LogReader:
                 if behind is not None:
                     after = behind
             except MagnetarError as error:
-                # Unknown is not no: the entries are there, only nobody could give them now.
+                # The entries are unavailable, not lost: retry, and never skip them.
                 self.problem = f"cannot read after {after}: {error}"
                 await self._clock.sleep(self._limits.read_retry_s)
         self._task = None
@@ -119,8 +118,8 @@ class LogReader:
             self._ledger_id, self._entry_id = after.ledger_id, after.entry_id
 
     async def _behind_hole(self, after: Position, error: MagnetarError) -> Position | None:
-        """Wait until the lost entries are given up; answers where to continue. None: read them
-        again, since a sound copy may be back."""
+        """Wait until an operator skips the lost entries, and return where to continue. None means
+        read again, since an intact copy may be back."""
         try:
             hole = await self._log.hole_after(after, error)
         except MagnetarError as unknown:

@@ -1,8 +1,8 @@
-"""A topic's log in memory: what `ledger.managed_log` is for one on bookies, with nothing durable.
+"""The log of a non-persistent topic: an in-memory replacement for `ledger.managed_log`.
 
-Entries stand in segments, which take the place of ledgers: the same positions, the same list in a
-record, so that all that is built on a log works on it. An append is confirmed before it returns.
-The oldest segments can be dropped at any time, and everything goes with the topic.
+Segments take the place of ledgers, with the same positions and the same record, so the rest of the
+broker works unchanged. Appends are confirmed at once. The oldest segments may be dropped at any
+time, and everything is lost when the topic closes.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from magnetar.runtime.clock import Clock
 from metadata.topics import LedgerInfo, Owner, ScheduleRun, TopicRecord
 
 ENTRY_OVERHEAD_BYTES = 48
-"""What an entry costs beside its body; without it many tiny ones would exceed the bounds."""
+"""Memory per entry in addition to its body, so that tiny entries count towards the limits."""
 
 
 @dataclass(slots=True)
@@ -46,7 +46,7 @@ class _Segment:
 
 
 class MemoryState:
-    """Remembers nothing: the topic's state lives as long as the topic."""
+    """A state log that stores nothing."""
 
     size_bytes = 0
     blocked_reason: str | None = None
@@ -56,11 +56,10 @@ class MemoryState:
         self._written = 0
 
     async def replay(self) -> list[bytes]:
-        """Nothing is left of another owner's."""
         return []
 
     def append(self, record: bytes, on_done: OnAppended) -> None:
-        """Done in the next turn of the loop."""
+        """Calls `on_done` in the next iteration of the event loop."""
         self._written += 1
         error = self._log.error
         done = Position(LedgerId(0), EntryId(self._written)) if error is None else error
@@ -71,13 +70,12 @@ class MemoryState:
 
 
 class NoRuns:
-    """Of a schedule that is always empty."""
+    """An empty `RunStore`."""
 
     finished: tuple[ScheduleRun, ...] = ()
     covered = Covered(BEFORE_FIRST, 0)
 
     async def begin(self) -> RunSink:
-        """Raises NotSupported; there is never anything to write."""
         raise NotSupported("a non-persistent topic delays no messages")
 
     async def drop(self, ledger_ids: Sequence[LedgerId]) -> None:
@@ -89,12 +87,11 @@ class NoRuns:
     async def read(
         self, ledger_id: LedgerId, first: int, max_entries: int, max_bytes: int
     ) -> list[bytes]:
-        """Raises LedgerNotFound."""
         raise LedgerNotFound(f"a non-persistent topic has no run {ledger_id}")
 
 
 class MemorySchedule:
-    """Always empty: what waits for its time is to be durable."""
+    """An empty schedule log: delayed messages need a persistent topic."""
 
     ledger_ids: tuple[LedgerId, ...] = ()
     pending_bytes = size_bytes = 0
@@ -104,34 +101,30 @@ class MemorySchedule:
         self.runs = NoRuns()
 
     def append(self, record: bytes, on_done: OnAppended) -> None:
-        """Raises NotSupported; publishing asks before it comes to that."""
+        """Not reached: publishing rejects delayed messages earlier."""
         raise NotSupported("a non-persistent topic delays no messages")
 
     async def roll(self) -> None:
         """There is nothing to end."""
 
     async def trim(self, last_unneeded: Position) -> int:
-        """There is nothing to free."""
         return 0
 
     def oldest_behind(self, last_unneeded: Position) -> int:
-        """The first ledger that there could be."""
         return last_unneeded.ledger_id + 1
 
     async def read_after(
         self, after: Position, max_entries: int, max_bytes: int
     ) -> list[LogEntry]:
-        """There is nothing to read."""
         return []
 
     async def entry_at(self, position: Position) -> bytes | None:
-        """There is no entry."""
         return None
 
 
 class MemoryLog(LogPositions):
-    """See the module. `on_segment` is called when a segment begins; `added` is told the bytes of
-    memory that were taken, or given back if below 0."""
+    """Calls `on_segment` when a segment begins, and `added` with each change in memory use, in
+    bytes."""
 
     persistent: ClassVar[bool] = False
     doomed_ledgers: ClassVar[tuple[LedgerId, ...]] = ()
@@ -156,31 +149,30 @@ class MemoryLog(LogPositions):
         self.held_bytes = 0
         """Memory that the entries take."""
         self.error: LedgerError | None = None
-        """Why nothing is appended any more."""
+        """Why appends are rejected, or None."""
         self.last_confirmed = BEFORE_FIRST
         self.last_append_ms = 0
         self.state = MemoryState(self)
         self.schedule = MemorySchedule()
 
-    # -- what is known -------------------------------------------------------------------------
+    # --- queries
 
     @property
     def record(self) -> TopicRecord:
-        """As a durable log's, but for what is durable."""
         return self._record
 
     def bytes_of(self, info: LedgerInfo) -> int:
-        """Bytes of a segment's entries; 0 of one that is gone."""
+        """Bytes of a segment's entries; 0 if it was dropped."""
         segment = self._segments.get(info.ledger_id)
         return 0 if segment is None else segment.size_bytes
 
     def note_first_ordinal(self, ledger_id: LedgerId, ordinal: int) -> None:
-        """Of a segment; whoever asks remembers it."""
+        """There is nothing to store: the caller remembers the ordinal."""
 
     def learn_bytes(self, ledger_id: LedgerId, size_bytes: int) -> None:
-        """They are known already."""
+        """The sizes of segments are always known."""
 
-    # -- writing -------------------------------------------------------------------------------
+    # --- writing
 
     def append(self, body: bytes, on_done: OnAppended) -> None:
         """Append in order; `on_done` gets the position at once. After the end of the topic it
@@ -222,11 +214,11 @@ class MemoryLog(LogPositions):
         self._record = replace(self._record, ledgers=(*self._record.ledgers[:-1], ended))
 
     async def roll(self) -> None:
-        """The next append begins a segment."""
+        """End the current segment."""
         self._end()
 
     async def trim(self, keep_from: Position) -> int:
-        """Drop the closed segments whose entries all lie before `keep_from`; answers how many."""
+        """Drop the closed segments that end before `keep_from`; returns how many."""
         count = 0
         for info in self._record.ledgers:
             end = Position(info.ledger_id, EntryId(info.entries))
@@ -237,7 +229,7 @@ class MemoryLog(LogPositions):
         return count
 
     def drop_oldest(self) -> bool:
-        """Drop the oldest segment, also the one being written; False when there is none."""
+        """Drop the oldest segment, even the open one; returns False if there is none."""
         if not self._record.ledgers:
             return False
         if self._record.ledgers[0].entries == UNKNOWN_ENTRIES:
@@ -258,31 +250,29 @@ class MemoryLog(LogPositions):
         self._added(-freed_bytes)
 
     async def tidy(self) -> None:
-        """Nothing is left to be written down."""
+        """There is nothing to write."""
 
     async def terminate(self) -> None:
-        """Raises NotSupported."""
         raise NotSupported(f"{self._record.name} is not persistent: nothing would keep its end")
 
     async def mark_deleting(self) -> None:
-        """Raises NotSupported."""
         raise NotSupported(f"{self._record.name} is not persistent: it ends with its last user")
 
     async def close(self) -> None:
-        """Take no more appends; what is kept can be read until the topic is abandoned."""
+        """Reject further appends. Entries stay readable until `abandon`."""
         self.error = self.error or LedgerClosed(f"{self._record.name} is closed")
 
     def abandon(self, reason: str) -> None:
-        """Forget everything."""
+        """Reject further appends, and drop all entries."""
         self.error = LedgerFenced(f"{self._record.name} is given up: {reason}")
         self._end()
         self._drop(len(self._record.ledgers))
 
-    # -- reading -------------------------------------------------------------------------------
+    # --- reading
 
     async def read(self, start: Position, max_entries: int, max_bytes: int) -> list[LogEntry]:
-        """Entries from `start` on, within the bounds but at least one if there is any; goes
-        across segments; [] at the end. `start` may be dropped."""
+        """Read from `start`, or from the oldest entry if that was dropped. Returns at least one
+        entry unless the end is reached."""
         found: list[LogEntry] = []
         size_bytes = 0
         position = self.resolve(start)
@@ -304,4 +294,3 @@ class MemoryLog(LogPositions):
 
 
 AnyLog = ManagedLog | MemoryLog
-"""What a topic may be built on."""

@@ -1,4 +1,4 @@
-"""Where runs are kept, as the schedule needs it: `ledger.schedule_runs` on bookies."""
+"""The schedule's interface to stored runs; `ledger.schedule_runs` implements it."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ class RunSink(Protocol):
     async def complete(
         self, replaced: Sequence[LedgerId], covered: Covered | None
     ) -> ScheduleRun:
-        """It counts from now on, and those it replaces no more."""
+        """Commit the run, which atomically replaces the given runs."""
 
     def abandon(self, reason: str) -> None:
-        """Write no more."""
+        """Stop writing, and leave the run unfinished."""
 
 
 class RunStore(Protocol):
@@ -33,20 +33,20 @@ class RunStore(Protocol):
 
     @property
     def finished(self) -> tuple[ScheduleRun, ...]:
-        """Those that count."""
+        """The committed runs."""
 
     @property
     def covered(self) -> Covered:
-        """How far they have what came in."""
+        """The last schedule record that the runs cover."""
 
     async def begin(self) -> RunSink:
-        """A new run."""
+        """Start writing a run."""
 
     async def drop(self, ledger_ids: Sequence[LedgerId]) -> None:
-        """These do not count any more."""
+        """Delete these runs."""
 
     async def drop_unfinished(self) -> None:
-        """What was begun and never completed."""
+        """Delete the runs that were never completed."""
 
     async def read(
         self, ledger_id: LedgerId, first: int, max_entries: int, max_bytes: int

@@ -9,7 +9,7 @@ from magnetar.ids import EntryId, LedgerId
 
 
 class StoredEntry:
-    """Where an entry stands, which ordinals it has, and its bytes: one object, shared by all."""
+    """An entry's position, ordinals and bytes. All subscriptions share one instance."""
 
     __slots__ = ("append_time_ms", "body", "count", "entry_id", "first_ordinal", "ledger_id")
 
@@ -35,12 +35,12 @@ class StoredEntry:
 
     @property
     def expires(self) -> bool:
-        """Some message of it has a time to live of its own."""
+        """Whether any of its messages has its own time to live."""
         return bool(batch_flags(self.body) & Flag.EXPIRES)
 
 
 def parse_stored(position: Position, body: bytes) -> StoredEntry:
-    """From the log; raises CorruptRecord, since nothing malformed was ever appended."""
+    """Parse an entry read from the log. Raises CorruptRecord: only valid entries are appended."""
     try:
         prefix, batch = parse_prefix(body)
         header = parse_header(batch)

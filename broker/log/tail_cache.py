@@ -7,11 +7,11 @@ from collections import deque
 from broker.log.stored_entry import StoredEntry
 
 ENTRY_OVERHEAD_BYTES = 300
-"""What an entry costs beside its body; without it a million tiny ones would exceed the limit."""
+"""Memory per entry in addition to its body, so that tiny entries count towards the limit."""
 
 
 class TailCache:
-    """Bounded in bytes, oldest out first. Ledger ids are unique, so topics need no part of it."""
+    """A FIFO cache limited in bytes. Ledger ids are unique, so keys need no topic name."""
 
     def __init__(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
@@ -23,7 +23,7 @@ class TailCache:
         return len(self._entries)
 
     def put(self, entry: StoredEntry) -> None:
-        """Keep the entry, at the cost of the oldest ones."""
+        """Add the entry, evicting the oldest ones if necessary."""
         key = (entry.ledger_id, entry.entry_id)
         if key in self._entries:
             return

@@ -1,4 +1,4 @@
-"""A topic's log in terms of messages: ordinals, append times, and where both are found."""
+"""A topic's log in terms of messages: assigns ordinals and append times, and searches by them."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ OnStored = Callable[[StoredEntry | MagnetarError], None]
 
 
 class _Appended(NamedTuple):
-    """On its way to the bookies."""
+    """An append that is not confirmed yet."""
 
     first_ordinal: int
     messages: int
@@ -57,13 +57,13 @@ class TopicLog:
         self.end_ordinal = 0
         self.append_time_ms = 0
         self.fired = ScheduleMark(-1, -1)
-        """How far the schedule is in what is confirmed."""
+        """The schedule's last mark in the confirmed entries."""
         self.pending_bytes = 0
         self.appended_bytes = 0
-        """Of all that was appended here, stored or not."""
+        """Total appended by this owner, including unconfirmed entries."""
         self.index = LogIndex(log)
         self._hole: Hole | None = None
-        """Met last; several ask for it in turn."""
+        """The last hole found, cached because other readers will reach it too."""
 
     @property
     def last_position(self) -> Position:
@@ -77,7 +77,7 @@ class TopicLog:
     def resume(
         self, next_ordinal: int, append_time_ms: int, mark: ScheduleMark | None = None
     ) -> None:
-        """Go on from what a checkpoint and the entries after it say."""
+        """Restore the counters from a checkpoint or a replayed entry."""
         if mark is not None:
             self.fired = max(self.fired, mark)
         self.next_ordinal = self.end_ordinal = max(self.next_ordinal, next_ordinal)
@@ -85,7 +85,7 @@ class TopicLog:
         self.index.end_ordinal = self.end_ordinal
 
     def learn_lengths(self) -> None:
-        """What was read back tells how long the ledgers are that the last owner left open."""
+        """After replay, report the sizes of the ledgers that the previous owner left open."""
         for info in self.managed.record.ledgers:
             known = self.index.told_of(info.ledger_id)
             if known is not None and self.index.is_whole(info):
@@ -94,11 +94,10 @@ class TopicLog:
     def append(
         self, batch: Buffer, count: int, on_stored: OnStored, mark: ScheduleMark | None = None
     ) -> None:
-        """Append one batch; `on_stored` is called in the order of the appends. With a `mark` it
-        is what the schedule fires up to there.
+        """Append one batch; `on_stored` is called in append order. Batches fired by the schedule
+        have a `mark`.
 
-        The append time never falls, also when the clock does or an owner with a slower one
-        takes over.
+        Append times never decrease, even if the clock does or the new owner's is behind.
         """
         now_ms = self._clock.wall_ms()
         if now_ms > self.append_time_ms:
@@ -135,7 +134,7 @@ class TopicLog:
         on_stored(entry)
 
     def cached(self, ledger_id: int, entry_id: int) -> StoredEntry | None:
-        """The entry, if it is among the newest."""
+        """The entry, if it is in the tail cache."""
         return self._cache.get(ledger_id, entry_id)
 
     async def read(self, after: Position, max_entries: int, max_bytes: int) -> list[StoredEntry]:
@@ -146,7 +145,7 @@ class TopicLog:
     async def read_bodies(
         self, after: Position, max_entries: int, max_bytes: int
     ) -> list[LogEntry]:
-        """As `read`, not parsed."""
+        """Like `read`, without parsing."""
         start = max(
             Position(after.ledger_id, EntryId(after.entry_id + 1)), self.managed.first_position
         )
@@ -155,8 +154,8 @@ class TopicLog:
         return await self.managed.read(start, max_entries, max_bytes)
 
     async def entry_at(self, ledger_id: int, entry_id: int) -> StoredEntry:
-        """The entry a client named. Raises InvalidArgument when this topic has no such entry:
-        the ledger is looked for in the topic's own list before anything is read."""
+        """Read an entry that a client named. Raises InvalidArgument unless it belongs to this
+        topic, so that ids give no access to other topics' ledgers."""
         cached = self._cache.get(ledger_id, entry_id)
         if not self.has_ledger(ledger_id):
             raise InvalidArgument(f"{ledger_id}:{entry_id} is no message of this topic")
@@ -181,23 +180,23 @@ class TopicLog:
         return any(info.ledger_id == ledger_id for info in self.managed.record.ledgers)
 
     def was_trimmed(self, ledger_id: int) -> bool:
-        """The ledger may once have been this topic's: it is below all that it has now."""
+        """Whether the ledger is older than all of the topic's, and so may have been trimmed."""
         record = self.managed.record
         oldest = record.ledgers[0].ledger_id if record.ledgers else record.last_ledger_id + 1
         return ledger_id < oldest
 
     async def before_ordinal(self, ordinal: int) -> Position:
-        """The position after which the entry holding `ordinal`, or the first later one, comes."""
+        """The position just before the entry that holds `ordinal`, or the next existing one."""
         if ordinal >= self.end_ordinal:
             return self.last_position
         return await self._before(lambda entry: entry.end_ordinal <= ordinal)
 
     async def before_time(self, time_ms: int) -> Position:
-        """The position after which the first entry appended at or after `time_ms` comes."""
+        """The position just before the first entry appended at or after `time_ms`."""
         return await self._before(lambda entry: entry.append_time_ms < time_ms)
 
     async def ordinal_after(self, position: Position) -> int:
-        """The first ordinal of what comes after `position` and can be read."""
+        """The first readable ordinal after `position`."""
         following = await self.next_readable(position)
         return self.end_ordinal if following is None else following.first_ordinal
 
@@ -210,7 +209,7 @@ class TopicLog:
         return found[0] if found else None
 
     async def hole_after(self, position: Position, error: MagnetarError) -> Hole:
-        """What is lost right after `position`, where reading raised this error."""
+        """The hole right after `position`, where reading raised `error`."""
         first = self.managed.position_after(position)
         known = self._hole
         if known is None or known.first != first or known.following is None:
@@ -218,8 +217,8 @@ class TopicLog:
         return known
 
     async def first_ordinal_of(self, ledger_id: LedgerId) -> int | None:
-        """The ordinal of a ledger's first message; None while it has none. Where its beginning is
-        lost, that of the next message which is not."""
+        """The ordinal of a ledger's first message, or of the next readable one if that is lost.
+        None while the ledger is empty."""
         known = self.index.first_ordinal_of(ledger_id)
         if known is None:
             entry = await self._entry(ledger_id, 0)
@@ -231,11 +230,11 @@ class TopicLog:
         return known
 
     def forget_ledgers(self) -> None:
-        """Drop what is remembered of ledgers that are trimmed."""
+        """Remove trimmed ledgers from the index."""
         self.index.forget(info.ledger_id for info in self.managed.record.ledgers)
 
     async def _before(self, earlier: Callable[[StoredEntry], bool]) -> Position:
-        """Before the first entry that is not `earlier`; entries that are come first."""
+        """Binary search for the position before the first entry that is not `earlier`."""
         while True:
             trimmed = self.managed.record.trimmed_ledgers
             try:
@@ -298,8 +297,8 @@ class TopicLog:
         self, position: MessagePosition | None, initial: InitialPosition, publish_time_ms: int,
         *, inclusive: bool = True,
     ) -> tuple[Position, int]:
-        """Where to read on, and the first ordinal that is meant. A message that was trimmed
-        stands for the first one still there; another topic's raises InvalidArgument."""
+        """Resolve a start or seek target to the position to read after, and the first ordinal. A
+        trimmed message means the oldest remaining one; another topic's raises InvalidArgument."""
         if position is not None and not self.was_trimmed(position.ledger_id):
             entry = await self.entry_at(position.ledger_id, position.entry_id)
             mask = position.mask_of(entry.count)
