@@ -1,7 +1,7 @@
-"""What a topic remembers beside its messages, and how that is written down.
+"""A topic's durable state apart from its messages, and the format in which it is stored.
 
-`state_records` has every record of the state ledger, encoded with `record_fields`. The rest is what
-they are read into, without I/O: per subscription the `cursor` (what is acknowledged), `redelivery`
-(what failed, how often and why) and `suspects` (what a lost consumer had); per topic
-`deduplication`, `producer_access` and `schedule_positions`.
+`state_records` defines the records of the state ledger, encoded with `record_fields`. The other
+modules hold the state in memory, without I/O. Each subscription has a `cursor` (acknowledged
+messages), `redelivery` (failed messages) and `suspects` (messages of lost consumers). Each topic
+has `deduplication`, `producer_access` and `schedule_positions`.
 """

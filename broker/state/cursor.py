@@ -60,7 +60,7 @@ def _range_pieces(first: int, end: int) -> Iterator[tuple[int, int]]:
 
 
 class OrdinalBitmap:
-    """A sparse set of ordinals; also what is new since the last write of a cursor."""
+    """A sparse set of ordinals, such as those acknowledged since a cursor was last written."""
 
     __slots__ = ("chunks",)
 
@@ -80,7 +80,7 @@ class OrdinalBitmap:
             chunks[chunk] = chunks.get(chunk, 0) | bits
 
     def above(self, floor: int) -> list[tuple[int, int]]:
-        """(chunk, bits) of what is not below `floor`, ascending, empty ones left out."""
+        """The non-empty (chunk, bits) pairs at or above `floor`, ascending."""
         found = []
         for chunk in sorted(self.chunks):
             bits = self.chunks[chunk]
@@ -93,7 +93,7 @@ class OrdinalBitmap:
 
 
 class Cursor:
-    """The acknowledged ordinals of one subscription. `floor` never falls but by `reset`."""
+    """The acknowledged ordinals of one subscription. Only `reset` lowers `floor`."""
 
     __slots__ = ("_above", "_chunks", "_floor")
 
@@ -207,7 +207,7 @@ class Cursor:
             self._chunks[chunk] = bits
 
     def _settle(self) -> None:
-        """Move the floor over what is acknowledged right above it."""
+        """Raise the floor to the first unacknowledged ordinal."""
         while True:
             chunk, offset = self._floor >> CHUNK_BITS, self._floor & CHUNK_MASK
             bits = self._chunks.get(chunk)

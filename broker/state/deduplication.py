@@ -1,15 +1,14 @@
-"""Recognises batches that were stored before: one map from source to its last positions.
+"""Recognises batches that were already stored.
 
-A source is a producer name. For each the newest batches are kept with their ids, so that a
-resend of any batch that could still have been in flight is answered with the id it got first.
-Batches of a source arrive in order within one stream, hence the last sequence id alone tells new
-from old; the remembered batches tell a resend from an overlap.
+A source is a producer name. Its batches arrive in order, so the last sequence id tells new from
+old. Its latest batches are also remembered with their positions, to answer a resend with the
+original message id, and to tell a resend from an overlap.
 
-A topic has one such map for its log and one for its schedule because order holds
-only within one chain of ledgers. Who a producer is, and since when it is gone, the log's knows.
+A topic has separate maps for its log and its schedule, because order holds only within one chain of
+ledgers. The log's map also tracks producer epochs and idle times.
 
-The map is written to the state ledger piecewise (`take_changes`) and after a change of owner is
-read back and brought up to date with the log's tail (`replay`), before anything is published.
+Changes are written to the state ledger (`take_changes`). A new owner reads them back and replays
+the log's tail (`replay`) before anything is published.
 """
 
 from __future__ import annotations
@@ -22,13 +21,13 @@ from ledger.position import Position
 from magnetar.errors import InvalidArgument, ProducerFenced, SequenceOverlap
 
 CERTAIN_BATCHES = 1_024
-"""With fewer batches read back from the state ledger than this, none was ever left out."""
+"""If fewer batches than this are restored for a source, its history is complete."""
 AUTOMATIC_PREFIX = "~"
-"""Names given by brokers begin so; names that do are not to be chosen."""
+"""Reserved for producer names that brokers generate."""
 
 
 class BatchInFlight:
-    """A batch on its way to the bookies; `waiting` hear where it is stored."""
+    """A batch that is being written. The callbacks in `waiting` get its position."""
 
     __slots__ = ("first", "last", "waiting")
 
@@ -39,7 +38,7 @@ class BatchInFlight:
 
 
 class Source:
-    """What is known of one producer name."""
+    """The deduplication state of one producer name."""
 
     __slots__ = (
         "automatic", "changed", "confirmed", "epoch", "forgetful", "idle_since_ms", "in_flight",
@@ -57,17 +56,16 @@ class Source:
         self.changed: list[StoredBatch] = []
         self.idle_since_ms = 0
         self.forgetful = False
-        """There were batches before the first of `confirmed`, no longer remembered."""
+        """Whether batches older than those in `confirmed` were forgotten."""
 
     def check(
         self, first: int, last: int, ids: Iterable[int] | None = None
     ) -> BatchInFlight | StoredBatch | None:
-        """None for a new batch, else where an equal or covering one stands.
+        """Return None for a new batch, or the earlier batch that covers it.
 
-        A batch stored so long ago that its id is forgotten comes back with entry id -1. `ids` are
-        the batch's own where they do not follow each other. Raises SequenceOverlap when only its
-        first part is stored, InvalidArgument when later batches are stored and this is not: it
-        was refused, and is not to be taken for one that was stored.
+        The entry id is -1 if the position is no longer known. Pass `ids` if the sequence ids have
+        gaps. Raises SequenceOverlap if only the first part is stored, and InvalidArgument if later
+        batches are stored but this one was rejected.
         """
         pushed = self.last_pushed
         if first > pushed:
@@ -83,13 +81,13 @@ class Source:
                 return stored
         self._expect_all(range(first, last + 1) if ids is None else ids)
         if self.in_flight and last >= self.in_flight[0].first:
-            # Cut differently than the first time and partly in flight: it counts as stored only
-            # once its last part is, so that a lost owner cannot make the receipt a lie.
+            # Batched differently than before, and partly in flight: the receipt must wait until the
+            # last part is stored.
             return next(flying for flying in self.in_flight if last <= flying.last)
         return StoredBatch(first, last, 0, -1)
 
     def _expect_all(self, ids: Iterable[int]) -> None:
-        """Raise unless all of these up to the last one pushed stand in some batch."""
+        """Raise InvalidArgument if an id up to `last_pushed` is in no known batch."""
         ranges = sorted([
             *((one.first_sequence_id, one.last_sequence_id) for one in self.confirmed),
             *((one.first, one.last) for one in self.in_flight),
@@ -109,14 +107,14 @@ class Source:
                 )
 
     def push(self, first: int, last: int) -> BatchInFlight:
-        """A new batch goes to the log."""
+        """Record that a new batch is being written."""
         self.last_pushed = last
         flying = BatchInFlight(first, last)
         self.in_flight.append(flying)
         return flying
 
     def store(self, first: int, last: int, ledger_id: int, entry_id: int, keep: int) -> None:
-        """The oldest batch in flight, or one read back from the log, stands at this entry."""
+        """Remember the position of a batch that was stored or replayed."""
         batch = StoredBatch(first, last, ledger_id, entry_id)
         self.confirmed.append(batch)
         self.changed.append(batch)
@@ -142,7 +140,7 @@ class Deduplication:
         return len(self._sources)
 
     def open(self, name: str, epoch: int, *, new_name: bool = False) -> Source:
-        """A producer opens: the source, with the epoch this producer is to use.
+        """Open a producer; returns its source, which has the epoch to use.
 
         `epoch` 0 is a first open, which takes the name over; a higher one is a reconnect. Raises
         ProducerFenced when a newer producer has the name, InvalidArgument for reserved names.
@@ -163,41 +161,39 @@ class Deduplication:
         return source
 
     def get(self, name: str) -> Source | None:
-        """The source, if something is known of it."""
         return self._sources.get(name)
 
     def counterpart(self, of: Source) -> Source:
-        """The positions here of a producer that is open in the topic's log."""
+        """This map's source for a producer of the log's map; created if missing."""
         source = self._sources.get(of.name)
         if source is None:
             source = self._sources[of.name] = Source(of.name, of.automatic)
         return source
 
     def know(self, names: Iterable[str]) -> None:
-        """These producers have positions in another chain: forget them here, and there, in time."""
+        """Add the producers of the other map, so that they expire from both."""
         for name in names:
             if name not in self._sources:
                 self._sources[name] = Source(name, name.startswith(AUTOMATIC_PREFIX))
 
     @property
     def names(self) -> list[str]:
-        """Of all sources."""
         return [*self._sources]
 
     def closed(self, source: Source, now_ms: int) -> None:
-        """The producer's session ended; automatic names are on their way to be forgotten."""
+        """Record that a producer's session ended; a generated name can now expire."""
         if self._sources.get(source.name) is source:
             source.idle_since_ms = max(now_ms, 1)
             self._dirty[source.name] = source
 
     def stored(self, source: Source, batch: BatchInFlight, ledger_id: int, entry_id: int) -> None:
-        """The log holds the oldest batch in flight of `source`."""
+        """Record that the source's oldest batch in flight is stored."""
         assert source.in_flight.popleft() is batch, "a source's batches are stored in order"
         source.store(batch.first, batch.last, ledger_id, entry_id, self._keep)
         self._dirty[source.name] = source
 
     def replay(self, name: str, first: int, last: int, ledger_id: int, entry_id: int) -> None:
-        """An entry read back from the log; harmless when the source knows it already."""
+        """Apply an entry read from the log, unless the source already knows it."""
         source = self._sources.get(name)
         if source is None:
             source = self._sources[name] = Source(name, name.startswith(AUTOMATIC_PREFIX))
@@ -207,7 +203,7 @@ class Deduplication:
             self._dirty[name] = source
 
     def restore(self, progress: SourceProgress) -> None:
-        """A record of the state ledger, in order."""
+        """Apply the next record of the state ledger."""
         source = self._sources.get(progress.name)
         if source is None:
             source = self._sources[progress.name] = Source(progress.name, progress.automatic)
@@ -226,13 +222,12 @@ class Deduplication:
         source.changed.clear()
 
     def nobody_is_connected(self, now_ms: int) -> None:
-        """After a change of owner: sessions that ended with the last one, unrecorded, end now."""
+        """After a change of owner, mark as idle the generated names that were still connected."""
         for source in self._sources.values():
             if source.automatic and not source.idle_since_ms:
                 self.closed(source, now_ms)
 
     def forget(self, names: Iterable[str]) -> None:
-        """As a record of the state ledger says."""
         for name in names:
             self._sources.pop(name, None)
             self._dirty.pop(name, None)
@@ -255,7 +250,7 @@ class Deduplication:
         return names
 
     def take_changes(self) -> list[SourceProgress]:
-        """What is stored and changed since the last call."""
+        """The sources that changed since the last call, with their newly stored batches."""
         changes = [self._progress(source, source.changed) for source in self._dirty.values()]
         for source in self._dirty.values():
             source.changed = []
@@ -263,7 +258,7 @@ class Deduplication:
         return changes
 
     def snapshot(self) -> list[SourceProgress]:
-        """Everything that is stored."""
+        """All sources, with all remembered batches."""
         return [self._progress(source, source.confirmed) for source in self._sources.values()]
 
     @staticmethod

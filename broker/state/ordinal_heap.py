@@ -1,4 +1,4 @@
-"""Finds what is remembered of acknowledged entries without looking at all that is remembered."""
+"""A heap of ordinals, to drop the state of acknowledged entries without scanning all of it."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from heapq import heapify, heappop, heappush
 
 SPARE_ORDINALS = 64
-"""The heap is rebuilt when it holds so many more than twice the entries that are remembered."""
+"""The heap is rebuilt when it exceeds twice the number of live entries by this much."""
 
 
 class OrdinalHeap:
@@ -19,7 +19,7 @@ class OrdinalHeap:
         self._order: list[int] = []
 
     def add(self, first_ordinal: int) -> None:
-        """The entry is remembered from now on."""
+        """Call after adding an entry to `remembered`."""
         heappush(self._order, first_ordinal)
         if len(self._order) > 2 * len(self._remembered) + SPARE_ORDINALS:
             self._order = list(self._remembered)
@@ -39,5 +39,4 @@ class OrdinalHeap:
             heappop(order)
 
     def clear(self) -> None:
-        """Nothing is remembered."""
         self._order.clear()

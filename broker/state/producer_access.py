@@ -1,10 +1,10 @@
 """Who may publish to a topic: any number of shared producers, or one exclusive one.
 
-Every exclusive producer gets a topic epoch above all before it. As long as nobody else came since
-its link broke, it may come back with it; as soon as somebody did, it is fenced. That much is
-durable, as a record that is written before anybody is told; this class does no I/O.
+Each exclusive producer gets a higher topic epoch. It may reconnect with that epoch unless another
+producer was admitted meanwhile; then it is fenced. The caller makes `record` durable before it
+answers; this module does no I/O.
 
-`OPENINGS` is the whole of the rule for who comes, `AFTER` says what that makes of the topic.
+`OPENINGS` maps the state and the request to an answer, and `AFTER` the answer to the next state.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from magnetar.errors import (
 
 
 class Seat(Enum):
-    """What a topic's producers are."""
+    """The topic's state with regard to producers."""
 
     FREE = "free"
     """Nobody is connected, and nobody may come back as the exclusive one."""
@@ -40,25 +40,25 @@ class Seat(Enum):
 
 
 class Coming(Enum):
-    """Who asks to be let in."""
+    """The kind of a producer's request."""
 
     SHARED = "shared"
     EXCLUSIVE = "exclusive"
     WAITING = "waiting"
     FENCING = "fencing"
     BACK = "back"
-    """The exclusive producer of the newest epoch, again."""
+    """The exclusive producer of the latest epoch reconnects."""
 
 
 class Answer(Enum):
-    """What it gets."""
+    """The outcome of a producer's request."""
 
     ADMITTED = "admitted"
-    """Beside the other shared ones."""
+    """Shared access."""
     GRANTED = "granted"
-    """The topic, under a new epoch; whoever else is connected or waits is fenced."""
+    """Exclusive access with a new epoch; all other connected or waiting producers are fenced."""
     REGAINED = "regained"
-    """The topic, under the epoch it had."""
+    """Exclusive access with the producer's previous epoch."""
     QUEUED = "queued"
     BUSY = "busy"
     FENCED = "fenced"
@@ -105,44 +105,44 @@ _COMING = {
 
 @dataclass(eq=False, slots=True)
 class Admission:
-    """One opening of a producer, from its asking to its leaving."""
+    """One producer's request for access, which lives until the producer leaves."""
 
     name: str
     mode: AccessMode
     topic_epoch: int = 0
-    """As it was told before; then as it is to be told. 0 for shared ones."""
+    """The epoch that the producer presents, and later the one granted; 0 if shared."""
     fenced: MagnetarError | None = None
-    """Why it is out again."""
+    """Why the producer lost its access, or None."""
 
 
 @dataclass(frozen=True, slots=True)
 class Entered:
-    """The answer, and whom it puts out."""
+    """The answer, and the producers that it fences."""
 
     answer: Answer
     fenced: tuple[Admission, ...] = ()
 
 
 class ProducerAccess:
-    """The seat of one topic, its newest epoch, and who waits for it."""
+    """One topic's state, its latest epoch, and the producers waiting for exclusive access."""
 
     def __init__(self, waiting_limit: int) -> None:
         self._waiting_limit = waiting_limit
         self.seat = Seat.FREE
         self.epoch = 0
         self.claimant = ""
-        """Who may come back with the newest epoch; empty: nobody."""
+        """The producer that may reconnect with the latest epoch; empty if there is none."""
         self._shared: set[Admission] = set()
         self._holder: Admission | None = None
         self._waiting: deque[Admission] = deque()
 
     @property
     def record(self) -> TopicEpoch:
-        """What is to be durable before anybody hears of it."""
+        """The state that must be durable before a producer is answered."""
         return TopicEpoch(self.epoch, self.claimant, self.seat in (Seat.HELD, Seat.EXPECTED))
 
     def restore(self, record: TopicEpoch) -> None:
-        """A record of the state ledger, in order."""
+        """Apply the next record of the state ledger."""
         self.epoch, self.claimant = record.epoch, record.claimant
         if not record.claimant:
             self.seat = Seat.FREE
@@ -156,15 +156,15 @@ class ProducerAccess:
 
     @property
     def waiting(self) -> int:
-        """How many wait to be exclusive."""
+        """Number of producers waiting for exclusive access."""
         return len(self._waiting)
 
     def enter(self, admission: Admission) -> Entered:
-        """Somebody asks. Raises ProducerBusy, ProducerFenced, InvalidArgument."""
+        """Decide on a request. Raises ProducerBusy, ProducerFenced or InvalidArgument."""
         coming = self._coming(admission)
         answer = OPENINGS[self.seat][coming]
         if coming is Coming.SHARED and self._waiting:
-            answer = Answer.BUSY  # else they would wait for ever
+            answer = Answer.BUSY  # otherwise the waiting producers could starve
         match answer:
             case Answer.ADMITTED:
                 self._shared.add(admission)
@@ -188,8 +188,8 @@ class ProducerAccess:
         return Entered(answer)
 
     def leave(self, admission: Admission, *, for_good: bool) -> Admission | None:
-        """It is gone, `for_good` or with its link; answers with who waited and has the topic
-        now. Anybody may leave twice, and after having been fenced."""
+        """Remove a producer that closed (`for_good`) or lost its connection. Returns the waiting
+        producer that gets the topic, if any. Harmless if repeated, or after fencing."""
         if admission in self._shared:
             self._shared.discard(admission)
             if not self._shared:
@@ -204,13 +204,13 @@ class ProducerAccess:
         return self._promote()
 
     def expect_no_more(self) -> Admission | None:
-        """The exclusive producer had its time to come back; answers as `leave`."""
+        """End the exclusive producer's grace period for reconnecting; returns as `leave` does."""
         if self.seat is Seat.EXPECTED:
             self.seat = Seat.LEFT
         return self._promote()
 
     def _coming(self, admission: Admission) -> Coming:
-        """How it comes; raises for an epoch that is not the newest, or whose chance is gone."""
+        """Classify a request. Raises ProducerFenced if its epoch is no longer valid."""
         if not admission.topic_epoch:
             return _COMING[admission.mode]
         if admission.mode is AccessMode.SHARED:
@@ -234,7 +234,7 @@ class ProducerAccess:
         return tuple(out)
 
     def _regain(self, admission: Admission) -> tuple[Admission, ...]:
-        """Its own older stream may not have ended yet."""
+        """Readmit the exclusive producer, and end its older stream if that is still open."""
         before, self._holder = self._holder, admission
         self.seat = AFTER[Answer.REGAINED]
         if before is None:

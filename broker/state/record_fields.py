@@ -34,7 +34,7 @@ class Writer:
         self.blob(value.encode())
 
     def bitmap(self, bits: int) -> None:
-        """Low bits first; the length's lowest bit tells a compressed one."""
+        """Little-endian; the lowest bit of the length says whether it is compressed."""
         raw = bits.to_bytes((bits.bit_length() + 7) // 8, "little")
         if len(raw) >= COMPRESS_FROM_BYTES:
             packed = zlib.compress(raw, 1)
@@ -46,7 +46,7 @@ class Writer:
         self.out += raw
 
     def bitmaps(self, numbered: Sequence[tuple[int, int]]) -> None:
-        """How many there are, then each behind its number."""
+        """A count, followed by (number, bitmap) pairs."""
         self.number(len(numbered))
         for number, bits in numbered:
             self.number(number)

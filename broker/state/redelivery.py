@@ -1,6 +1,6 @@
-"""What is remembered of messages that failed: how often, why, and when they are due again.
+"""Tracks failed messages: how often and why they failed, and when they are due again.
 
-All of it outlives the owner of the topic. Messages that never failed cost nothing here.
+This state survives a change of owner. Messages that never failed cost nothing here.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ from broker.state.suspects import Suspects
 from magnetar.dead_letter import MAX_REASON_BYTES
 
 REASONS_BYTES = 4 << 20
-"""Different reasons of one subscription that are kept whole; of what is above, only the first
-`SHORT_REASON_BYTES` outlive the owner."""
+"""Limit on the distinct failure reasons of one subscription. Beyond it, new reasons are stored
+truncated to `SHORT_REASON_BYTES`."""
 SHORT_REASON_BYTES = 64
 RECORD_BYTES = 256 * 1024
-"""About as large as one state record becomes."""
+"""Approximate maximum size of a state record."""
 COUNT_BYTES = 24
-"""What a count takes in it, about, without its bitmap and its reason."""
+"""Approximate size of one count in a record, without its bitmap and reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """Of messages that went out before; see `RedeliveryCount`."""
+    """The failures of a message so far; see `RedeliveryCount`."""
 
     count: int = 0
     due_ms: int = 0
@@ -35,7 +35,7 @@ class History:
     holds: bool = False
 
     def left_s(self, now_ms: int) -> float:
-        """What is left of the delay; no more than all of it, whatever clock `due_ms` is of."""
+        """The remaining delay; capped at `delay_ms`, since `due_ms` may be from another clock."""
         return max(0, min(self.due_ms - now_ms, self.delay_ms)) / 1000
 
 
@@ -48,7 +48,7 @@ class RedeliveryCounts:
     __slots__ = ("_changes", "_histories", "_order", "_reasons", "_recorded", "suspects")
 
     def __init__(self, recorded: bool = True) -> None:
-        """`recorded` False: nobody asks for the changes, so they are not kept."""
+        """Changes are tracked for `take_changes` only if `recorded` is true."""
         self._recorded = recorded
         self._histories: dict[int, dict[History, int]] = {}
         self._changes: dict[int, int] = {}
@@ -64,28 +64,28 @@ class RedeliveryCounts:
 
     @property
     def changed(self) -> bool:
-        """There is something that `take_changes` did not answer yet."""
+        """Whether there are changes to write."""
         return bool(self._changes) or self.suspects.changed
 
     @property
     def reasons_full(self) -> bool:
-        """There is no room for another long reason."""
+        """Whether another long reason would be truncated."""
         return self._reasons.full
 
     @property
     def shortened_reasons(self) -> int:
-        """How often one was cut short, since this broker has the topic."""
+        """Number of reasons truncated since the topic was loaded."""
         return self._reasons.shortened
 
     def set(self, first_ordinal: int, mask: int, history: History) -> None:
-        """Messages `mask` of the entry failed; those that hold their keys go on doing so."""
+        """Record a failure of the messages in `mask`. Those that hold their keys keep doing so."""
         for part, before in self.split(first_ordinal, mask):
             self._put(first_ordinal, part, replace(history, holds=history.holds or before.holds))
         if self._recorded:
             self._changes[first_ordinal] = self._changes.get(first_ordinal, 0) | mask
 
     def restore(self, counted: RedeliveryCount) -> None:
-        """As a state record says; later ones win."""
+        """Apply a stored count; later ones replace earlier ones."""
         self._put(counted.first_ordinal, counted.mask, History(
             counted.count, counted.due_ms, counted.delay_ms, counted.reason, counted.holds))
 
@@ -100,7 +100,7 @@ class RedeliveryCounts:
         if history.reason:
             history = replace(history, reason=self._reasons.take(history.reason))
         if history in histories:
-            self._reasons.drop(history.reason)  # it has one already
+            self._reasons.drop(history.reason)  # this history already holds a reference
         histories[history] = histories.get(history, 0) | mask
 
     def _cut(self, histories: dict[History, int], history: History, left: int) -> None:
@@ -111,7 +111,7 @@ class RedeliveryCounts:
             self._reasons.drop(history.reason)
 
     def split(self, first_ordinal: int, mask: int) -> list[tuple[int, History]]:
-        """`mask` (not 0) in parts of equal histories, by their first messages."""
+        """Split a non-empty `mask` by history; the parts are sorted by their first message."""
         histories = self._histories.get(first_ordinal)
         if histories is None:
             return [(mask, NEVER_FAILED)]
@@ -125,14 +125,14 @@ class RedeliveryCounts:
         return sorted(parts, key=_first_message)
 
     def delivered_at_least(self, times: int) -> list[int]:
-        """The first ordinals of entries of which something was, ascending."""
+        """The sorted first ordinals of entries with a message delivered at least this often."""
         return sorted(
             ordinal for ordinal, histories in self._histories.items()
             if any(history.count >= times for history in histories)
         )
 
     def mask_delivered(self, first_ordinal: int, times: int) -> int:
-        """Those messages of the entry that were at least so often."""
+        """The entry's messages that were delivered at least this often."""
         mask = 0
         for history, messages in self._histories.get(first_ordinal, {}).items():
             if history.count >= times:
@@ -140,7 +140,7 @@ class RedeliveryCounts:
         return mask
 
     def forget(self, first_ordinal: int) -> None:
-        """The entry is acknowledged."""
+        """Forget an acknowledged entry."""
         self.suspects.forget(first_ordinal)
         self._drop(first_ordinal)
 
@@ -149,7 +149,7 @@ class RedeliveryCounts:
             self._reasons.drop(history.reason)
 
     def forget_acknowledged(self, cursor: Cursor) -> None:
-        """Above the cursor's floor too; looks at everything."""
+        """Forget all acknowledged entries, even above the floor; this is a full scan."""
         self.suspects.forget_acknowledged(cursor)
         for first, histories in list(self._histories.items()):
             acknowledged = cursor.mask(first, self._length_of(first))
@@ -157,13 +157,13 @@ class RedeliveryCounts:
                 self._drop(first)
 
     def forget_below(self, floor: int) -> None:
-        """Everything below is acknowledged."""
+        """Forget the entries below the cursor's floor."""
         if self.suspects:
             self.suspects.forget_below(floor)
         self._order.forget_below(floor, self._length_of, self._drop)
 
     def _length_of(self, first_ordinal: int) -> int:
-        """Of an entry, up to its last message that failed."""
+        """The number of an entry's messages up to its last failed one."""
         return max(map(int.bit_length, self._histories[first_ordinal].values()))
 
     def clear(self) -> None:
@@ -174,7 +174,7 @@ class RedeliveryCounts:
         self._reasons.clear()
 
     def take_changes(self) -> list[RedeliveryCount]:
-        """What was set since the last call, and is not acknowledged."""
+        """The counts of unacknowledged entries that changed since the last call."""
         changes, self._changes = self._changes, {}
         return [
             _record(ordinal, messages & mask, history)
@@ -192,7 +192,7 @@ class RedeliveryCounts:
 
 
 class _Reasons:
-    """How often each reason is in use; different ones take a bounded number of bytes."""
+    """Counts references to failure reasons, and limits their total size."""
 
     __slots__ = ("_bytes", "_uses", "shortened")
 
@@ -206,7 +206,7 @@ class _Reasons:
         return self._bytes + MAX_REASON_BYTES > REASONS_BYTES
 
     def take(self, reason: str) -> str:
-        """The reason, in as many bytes as there is room for, is used once more."""
+        """Add a reference. Returns the reason, truncated if there is no room for it."""
         if reason not in self._uses:
             size = len(reason.encode())
             if self._bytes + size > REASONS_BYTES:
@@ -219,7 +219,7 @@ class _Reasons:
         return reason
 
     def drop(self, reason: str) -> None:
-        """It is used once less."""
+        """Remove a reference."""
         uses = self._uses.get(reason, 0)
         if uses > 1:
             self._uses[reason] = uses - 1
@@ -247,7 +247,7 @@ def records_of(name: str, counts: Iterable[RedeliveryCount]) -> Iterator[Redeliv
 
 
 def first_bytes(text: str, most: int) -> str:
-    """So much of a text, at most."""
+    """Truncate a text to `most` bytes of UTF-8."""
     raw = text.encode()
     return text if len(raw) <= most else raw[:most].decode(errors="ignore")
 

@@ -1,6 +1,4 @@
-"""What the topic's state ledger remembers of its schedule: how far the log has it, and the last
-positions of the producers in it, which are of their own because order holds within one chain of
-ledgers only."""
+"""The schedule's part of a topic's state: how far it has fired, and its deduplication map."""
 
 from __future__ import annotations
 
@@ -19,19 +17,19 @@ from magnetar.ids import EntryId, LedgerId
 
 
 class SchedulePositions:
-    """`position`: the last record that `sources` and `next_sequence` know of."""
+    """`position` is the last schedule record reflected in `sources` and `next_sequence`."""
 
     def __init__(self, limits: BrokerLimits) -> None:
         self.sources = Deduplication(limits.remembered_batches, limits.automatic_sources)
         self.position = BEFORE_FIRST
         self.next_sequence = 0
         self.restored_mark = ScheduleMark(-1, -1)
-        """As far as the log had the schedule at the last checkpoint."""
+        """The last fired mark as of the restored checkpoint."""
         self.durable_position = BEFORE_FIRST
-        """Older records are not needed any more to know the sources."""
+        """Deduplication no longer needs the schedule records up to here."""
 
     def restore(self, record: ScheduleProgress | ScheduleSourcesAdvanced) -> None:
-        """A record of the state ledger, in order."""
+        """Apply the next record of the state ledger."""
         match record:
             case ScheduleSourcesAdvanced():
                 for progress in record.sources:
@@ -44,11 +42,11 @@ class SchedulePositions:
                 self.restored_mark = ScheduleMark(record.fired_due_ms, record.fired_sequence)
 
     def changes(self, fired: ScheduleMark) -> list[StateRecord]:
-        """What is to be written before the next checkpoint; nothing for an unused schedule."""
+        """The records to write before the next checkpoint; none if the schedule was never used."""
         return self._records(self.sources.take_changes(), fired)
 
     def snapshot(self, fired: ScheduleMark) -> list[StateRecord]:
-        """Everything, as records."""
+        """The whole state as records."""
         return self._records(self.sources.snapshot(), fired)
 
     def _records(self, sources: list[SourceProgress], fired: ScheduleMark) -> list[StateRecord]:
@@ -64,5 +62,5 @@ class SchedulePositions:
         return records
 
     def checkpointed(self, position: Position) -> None:
-        """What `changes` said when it was here is durable."""
+        """Record that the changes up to this position are durable."""
         self.durable_position = max(self.durable_position, position)

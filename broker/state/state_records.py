@@ -54,7 +54,7 @@ class CursorReset:
 
 @dataclass(frozen=True, slots=True)
 class FilterSet:
-    """What the subscription's consumers want from now on; both empty: everything."""
+    """The subscription's new filter; there is none if both texts are empty."""
 
     name: str
     tags: str
@@ -63,10 +63,13 @@ class FilterSet:
 
 @dataclass(frozen=True, slots=True)
 class OptionsSet:
-    """How failed messages are treated from now on. `hold_failed_keys` 0: as the type of the
-    subscription does, 1: later ones of their keys wait, 2: those pass. `max_deliveries` 0: no
-    bound. An empty `dead_letter_topic`: the default one. `roles` are those of the client that
-    named it, written only while all brokers read them."""
+    """The subscription's new options for failed messages.
+
+    `hold_failed_keys` is 0 for the subscription type's default, 1 to hold later messages of the
+    same key, and 2 to let them pass. `max_deliveries` is 0 for no limit, and `dead_letter_topic`
+    empty for the default. `roles` are those of the client that chose this topic; they are written
+    only if all brokers can read them.
+    """
 
     name: str
     hold_failed_keys: int
@@ -77,10 +80,12 @@ class OptionsSet:
 
 @dataclass(frozen=True, slots=True)
 class RedeliveryCount:
-    """Messages of the entry beginning at `first_ordinal` (`mask`) went out `count` times again.
-    `due_ms`: not again before that time of the wall clock, `delay_ms` after they failed.
-    `reason`: why they did the last time. `holds`: later messages of their keys wait for them,
-    where the subscription says so."""
+    """The messages `mask` of the entry at `first_ordinal` have the redelivery count `count`.
+
+    They are due again at the wall-clock time `due_ms`, which is `delay_ms` after their last
+    failure, caused by `reason`. With `holds`, later messages of their keys wait for them, if the
+    subscription's options say so.
+    """
 
     first_ordinal: int
     mask: int
@@ -120,7 +125,8 @@ class StoredBatch:
 
 @dataclass(frozen=True, slots=True)
 class SourceProgress:
-    """`last_sequence_id` -1: none yet. `idle_since_ms` 0: its session lives or is not counted."""
+    """A source's state. `last_sequence_id` is -1 if nothing is stored yet, and `idle_since_ms` is 0
+    unless the producer is known to have left."""
 
     name: str
     automatic: bool
@@ -165,8 +171,7 @@ class PlannedPart:
 
 @dataclass(frozen=True, slots=True)
 class ForwardPlanned:
-    """The batch that goes to the topic `target` next, as the only one: which messages it holds,
-    and the sequence id of its first."""
+    """The one batch about to be forwarded to `target`: its messages and its first sequence id."""
 
     name: str
     target: str
@@ -175,15 +180,16 @@ class ForwardPlanned:
 
     @property
     def count(self) -> int:
-        """Of messages."""
+        """Number of messages."""
         return sum(part.mask.bit_count() for part in self.parts)
 
 
 @dataclass(frozen=True, slots=True)
 class TopicEpoch:
-    """The newest epoch given to an exclusive producer, and who may come back with it.
+    """The latest epoch given to an exclusive producer.
 
-    `claimant` empty: nobody may. `connected`: it had the topic when this was written.
+    `claimant`, unless empty, may reconnect with it. `connected` says whether that producer held the
+    topic when this was written.
     """
 
     epoch: int
@@ -193,9 +199,8 @@ class TopicEpoch:
 
 @dataclass(frozen=True, slots=True)
 class ScheduleProgress:
-    """How far the schedule is: the record up to which its sources are as earlier records of the
-    state say, the number that the next message takes, and the last mark that the log has at the
-    checkpoint which follows. Record (-1, -1) and mark (-1, -1) stand for "before the first"."""
+    """The schedule at the checkpoint that follows: the last record reflected in the stored sources,
+    the next sequence number, and the last fired mark. (-1, -1) means that there is none yet."""
 
     ledger_id: int
     entry_id: int
@@ -206,15 +211,15 @@ class ScheduleProgress:
 
 @dataclass(frozen=True, slots=True)
 class ScheduleSourcesAdvanced:
-    """As SourcesAdvanced, of the schedule; places are those of its ledgers."""
+    """`SourcesAdvanced` for the schedule; positions refer to the schedule's ledgers."""
 
     sources: tuple[SourceProgress, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class LogLength:
-    """So many bytes the entries of this ledger have, up to this one, which ends before
-    `end_ordinal`: what a recovery of the ledger cannot know."""
+    """A ledger's size and ordinals up to and including this entry, which ledger recovery cannot
+    determine."""
 
     ledger_id: int
     entry_id: int
@@ -253,7 +258,6 @@ class _Kind(IntEnum):
 
 
 def encode(record: StateRecord) -> bytes:
-    """The record as stored."""
     match record:
         case SubscriptionCreated():
             out = Writer(_Kind.SUBSCRIPTION_CREATED)
@@ -346,7 +350,7 @@ def _write_redelivered(record: Redelivered) -> Writer:
 
 
 def _write_failed(record: Redelivered) -> Writer:
-    """Each reason is stored once; of a message its place is, 0 for none."""
+    """Each reason is stored once; counts refer to it by index, with 0 for none."""
     out = Writer(_Kind.FAILED)
     out.text(record.name)
     reasons = dict.fromkeys(one.reason for one in record.counts if one.reason)
@@ -513,7 +517,7 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
 
 
 def decode(data: bytes) -> StateRecord:
-    """The record back; raises CorruptRecord on anything unknown, cut or too long."""
+    """Raises CorruptRecord if the record is unknown, truncated or too long."""
     if len(data) < 2 or data[0] != FORMAT_VERSION or data[1] not in _READERS:
         raise CorruptRecord(f"not a state record this version knows: {data[:2].hex()}")
     reader = Reader(data)
@@ -527,7 +531,7 @@ def decode(data: bytes) -> StateRecord:
 
 
 def in_parts(sources: Iterable[SourceProgress]) -> list[tuple[SourceProgress, ...]]:
-    """Sources cut so that no record becomes too large for an entry."""
+    """Split sources into groups that each fit into one record."""
     parts: list[tuple[SourceProgress, ...]] = []
     part: list[SourceProgress] = []
     batches = 0

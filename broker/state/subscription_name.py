@@ -1,7 +1,7 @@
-"""What subscriptions are called, and the members of a broadcast group among them.
+"""Names of subscriptions, including the members of broadcast groups.
 
-A member is a subscription of its own, named after its group and itself with a control character
-between, which no client may use in a name.
+Each member is a subscription of its own. Its name joins group and member with a control character,
+which clients may not use in names.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ def member_name(group: str, member: str) -> str:
 
 
 def group_of(name: str) -> str:
-    """The name a client knows the subscription by: of a member, its group."""
+    """The subscription name that clients use; for a member, that of its group."""
     return name.partition(SEPARATOR)[0]
 
 
 def member_of(name: str) -> str:
-    """The member's own name; empty when it is none."""
+    """The member's own name; empty for other subscriptions."""
     return name.partition(SEPARATOR)[2]

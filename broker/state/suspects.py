@@ -19,7 +19,7 @@ ENTRIES_A_RECORD = 10_000
 
 
 class Suspects:
-    """Of one subscription, by the first ordinal of an entry."""
+    """One subscription's suspects, as masks by the first ordinal of their entry."""
 
     __slots__ = ("_changes", "_masks", "_order", "_recorded")
 
@@ -37,7 +37,7 @@ class Suspects:
 
     @property
     def changed(self) -> bool:
-        """There is something that `take_changes` did not answer yet."""
+        """Whether there are changes to write."""
         return bool(self._changes)
 
     def of(self, first_ordinal: int) -> int:
@@ -53,7 +53,7 @@ class Suspects:
                 self._changes.add(first_ordinal)
 
     def restore(self, first_ordinal: int, mask: int) -> None:
-        """As a state record says."""
+        """Mark messages without recording a change."""
         if first_ordinal in self._masks:
             self._masks[first_ordinal] |= mask
         else:
@@ -61,15 +61,15 @@ class Suspects:
             self._order.add(first_ordinal)
 
     def forget(self, first_ordinal: int) -> None:
-        """The entry is acknowledged."""
+        """Forget an acknowledged entry."""
         self._masks.pop(first_ordinal, None)
 
     def forget_below(self, floor: int) -> None:
-        """Everything below is acknowledged."""
+        """Forget the entries below the cursor's floor."""
         self._order.forget_below(floor, lambda first: self._masks[first].bit_length(), self.forget)
 
     def forget_acknowledged(self, cursor: Cursor) -> None:
-        """Above the cursor's floor too; looks at everything."""
+        """Forget all acknowledged entries, even above the floor; this is a full scan."""
         for first, mask in list(self._masks.items()):
             if not mask & ~cursor.mask(first, mask.bit_length()):
                 self.forget(first)
@@ -80,12 +80,12 @@ class Suspects:
         self._order.clear()
 
     def take_changes(self, name: str) -> Iterator[Suspected]:
-        """Records of what came since the last call, and is not acknowledged."""
+        """Records for the unacknowledged entries that changed since the last call."""
         changes, self._changes = self._changes, set()
         return self._records(name, (first for first in changes if first in self._masks))
 
     def snapshot(self, name: str) -> Iterator[Suspected]:
-        """Records of all there are."""
+        """Records for all suspects."""
         return self._records(name, self._masks)
 
     def _records(self, name: str, ordinals: Iterable[int]) -> Iterator[Suspected]:
