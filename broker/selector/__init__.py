@@ -1,8 +1,7 @@
-"""Which messages a consumer wants: tags and property expressions, decided at the broker.
+"""Message filters: tags and property expressions, evaluated by the broker.
 
-Guards two things: text from a client is parsed within named limits and refused with the place of
-the mistake, and deciding about a message never raises and never takes longer than the size of
-the expression allows. Start reading at `message_filter`, then `expression`.
+Parsing is bounded, and errors point at the mistake. Evaluation never raises, and its cost is
+bounded by the size of the expression. Start reading at `message_filter`, then `expression`.
 """
 
 from broker.selector.lexer import FilterSyntaxError

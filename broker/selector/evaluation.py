@@ -1,13 +1,13 @@
-"""An expression to a function of a message, with SQL's three values: true, false, unknown.
+"""Compiles an expression to a function of a message, with SQL's three-valued logic.
 
-How an open value (a property, or a field that is a text) is read follows from the other side:
+An open value (a property or a string field) is converted according to the other operand:
 
 - beside a number and in arithmetic: as a decimal number, else unknown
 - beside TRUE or FALSE, and where a condition stands: as `true` or `false` in any case, else unknown
 - beside a string, IN strings and LIKE: as text, ordered by code point
 - beside another open value: both as numbers if both are, else both as text
 
-What is not there is unknown, and so is what depends on it; a division by zero is unknown too.
+Missing values, results that depend on them, and division by zero are unknown.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ Truth = bool | None
 
 
 class Fields(Protocol):
-    """What is asked of a message; None: it has none."""
+    """Access to a message's properties and fields; None if one is missing."""
 
     def property(self, name: str) -> str | None: ...
 
@@ -72,7 +72,7 @@ _CALCULATE: dict[Arithmetic, Callable[[Any, Any], Number]] = {
 
 
 def number_of(text: str) -> Number | None:
-    """The number a text says, in the form of a literal with a sign; None: it says none."""
+    """Parse a number literal with an optional sign; None if the text is not one."""
     if len(text) > MAX_NUMBER_CHARACTERS or not _NUMBER.fullmatch(text):
         return None
     if text.lstrip("+-").isdigit():
@@ -82,7 +82,7 @@ def number_of(text: str) -> Number | None:
 
 
 def truth_of(text: str) -> Truth:
-    """What a text says as a condition."""
+    """Parse `true` or `false` in any case; None for other text."""
     return _TRUTHS.get(text.lower()) if len(text) <= len("false") else None
 
 
@@ -223,7 +223,7 @@ def _like(expression: Like) -> Condition:
 
 
 def _converted(expression: Expression, kind: ValueKind) -> Evaluate:
-    """The value, an open one read as `kind`."""
+    """Compile a value, converting an open one to `kind`."""
     value = _value(expression)
     if kind_of(expression) is not ValueKind.OPEN or kind is ValueKind.TEXT:
         return value

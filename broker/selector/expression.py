@@ -1,6 +1,6 @@
-"""What a property expression consists of: frozen, comparable, without behaviour.
+"""The syntax tree of a filter expression.
 
-Two expressions are equal when they say the same, wherever in the text they said it.
+Nodes are frozen and hold no source positions, so formatting does not affect equality.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from enum import Enum
 
 
 class ValueKind(Enum):
-    """What is known of a value before there is a message. OPEN: a text that may be read as a
-    number or a truth value where one is wanted; every property is."""
+    """The static type of a value. OPEN is a string that is converted to a number or a boolean where
+    one is needed; all properties are OPEN."""
 
     TEXT = "a string"
     NUMBER = "a number"
@@ -21,7 +21,7 @@ class ValueKind(Enum):
 
 
 class FieldName(Enum):
-    """What can be asked of a message beside its properties."""
+    """The message fields that a filter can use besides properties."""
 
     KEY = "key"
     TAG = "tag"
@@ -37,8 +37,6 @@ class FieldName(Enum):
 
 
 class Comparison(Enum):
-    """The signs between two values."""
-
     EQUAL = "="
     UNEQUAL = "<>"
     BELOW = "<"
@@ -48,8 +46,6 @@ class Comparison(Enum):
 
 
 class Arithmetic(Enum):
-    """The signs between two numbers."""
-
     ADD = "+"
     SUBTRACT = "-"
     MULTIPLY = "*"
@@ -63,7 +59,7 @@ class Literal:
 
 @dataclass(frozen=True, slots=True)
 class TruthLiteral:
-    """Apart from the others, since 1 equals True in Python."""
+    """Separate from `Literal`, since 1 equals True in Python."""
 
     value: bool
 
@@ -72,7 +68,7 @@ class TruthLiteral:
 class Property:
     name: str
     otherwise: FieldName | None = None
-    """What is meant of a message without such a property."""
+    """The field to use if the message lacks this property."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +142,7 @@ Expression = (
 
 
 def kind_of(expression: Expression) -> ValueKind:
-    """What its value will be."""
+    """The static type of an expression."""
     match expression:
         case Literal(value=value):
             return ValueKind.TEXT if isinstance(value, str) else ValueKind.NUMBER
@@ -160,7 +156,7 @@ def kind_of(expression: Expression) -> ValueKind:
 
 
 def parts_of(expression: Expression) -> tuple[Expression, ...]:
-    """The expressions right below it."""
+    """The direct children of a node."""
     match expression:
         case Negative(operand=operand) | Not(operand=operand) | IsNull(operand=operand):
             return (operand,)
@@ -183,18 +179,17 @@ def _levels(expression: Expression) -> Iterator[list[Expression]]:
 
 
 def height_of(expression: Expression) -> int:
-    """How many expressions lie within each other at most."""
+    """The height of the tree."""
     return sum(1 for _ in _levels(expression))
 
 
 def size_of(expression: Expression) -> int:
-    """How many expressions it consists of, the options of IN left out."""
+    """The number of nodes, not counting the options of IN."""
     return sum(map(len, _levels(expression)))
 
 
 def wildcards_of(expression: Expression) -> int:
-    """Characters of all patterns with `_`, each of which may be held against every place of a
-    text."""
+    """The total length of the LIKE patterns with `_`; matching costs up to this per character."""
     return sum(
         len(one.pattern) for level in _levels(expression) for one in level
         if isinstance(one, Like) and "_" in one.pattern)

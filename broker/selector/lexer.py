@@ -1,4 +1,4 @@
-"""Text to tokens, and errors that point at their place."""
+"""Splits a filter into tokens; errors point at the mistake."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from magnetar.errors import InvalidArgument
 MAX_FILTER_CHARACTERS = 4_096
 MAX_NUMBER_CHARACTERS = 40
 SHOWN_CHARACTERS = 60
-"""Of the line with the mistake, to each side of it."""
+"""Context shown on each side of a mistake."""
 
 
 class FilterSyntaxError(InvalidArgument):
-    """The filter cannot be read. `offset` is from 0, `line` and `column` are from 1."""
+    """The filter is invalid. `offset` counts from 0, `line` and `column` from 1."""
 
     def __init__(self, problem: str, text: str, offset: int) -> None:
         start = text.rfind("\n", 0, offset) + 1
@@ -34,8 +34,6 @@ class FilterSyntaxError(InvalidArgument):
 
 
 class Kind(Enum):
-    """What a token is."""
-
     KEYWORD = "keyword"
     NAME = "name"
     TEXT = "text"
@@ -81,7 +79,7 @@ _ADVICE = {
 
 
 def tokens_of(text: str) -> list[Token]:
-    """All tokens and the end; raises FilterSyntaxError."""
+    """All tokens, followed by END. Raises FilterSyntaxError."""
     if len(text) > MAX_FILTER_CHARACTERS:
         raise FilterSyntaxError(
             f"{len(text)} characters; a filter has at most {MAX_FILTER_CHARACTERS}", text,

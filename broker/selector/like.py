@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass
 
 MAX_WILDCARD_TEXT = 8_192
-"""Characters of a text in which a piece with _ is looked for; a longer text is unknown."""
+"""Longest text that is matched against a pattern with _; for longer ones the result is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +25,7 @@ class _Piece:
         return self.pattern.match(text, start) is not None
 
     def find(self, text: str, start: int, end: int) -> int:
-        """Where it ends, or -1."""
+        """The end of the first match, or -1."""
         if self.pattern is None:
             at = text.find(self.text, start, end)
             return -1 if at < 0 else at + self.length
@@ -34,7 +34,7 @@ class _Piece:
 
 
 class LikePattern:
-    """% is any text, _ any one character, the escape character takes their meaning away."""
+    """% matches any text and _ any one character, unless they follow the escape character."""
 
     __slots__ = ("_pieces", "_wildcards")
 
@@ -43,7 +43,7 @@ class LikePattern:
         self._wildcards = any(piece.pattern is not None for piece in self._pieces)
 
     def matches(self, text: str) -> bool | None:
-        """None: the text is too long to look at."""
+        """None (unknown) if the text is too long for a pattern with _."""
         if self._wildcards and len(text) > MAX_WILDCARD_TEXT:
             return None
         first, last = self._pieces[0], self._pieces[-1]
@@ -61,7 +61,7 @@ class LikePattern:
 
 
 def _split(pattern: str, escape: str) -> list[list[str | None]]:
-    """The pieces as characters, None for any."""
+    """Split at % into lists of characters, with None for _."""
     pieces: list[list[str | None]] = [[]]
     at = 0
     while at < len(pattern):

@@ -1,4 +1,4 @@
-"""Tags and an expression together, and what they make of a batch."""
+"""A consumer's filter: tags and an expression."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from magnetar.entry import EntryView
 
 @dataclass(frozen=True, slots=True)
 class MessageFilter:
-    """Equal filters want the same messages, however they are written.
+    """Filters compare equal regardless of formatting.
 
-    A message is wanted when its tag is among `tags` (None: any, even none) and the expression
-    is true of it; false and unknown are the same here.
+    A message matches if its tag is in `tags` (None allows any tag or none) and the expression is
+    true. Unknown counts as false.
     """
 
     tags: frozenset[str] | None
@@ -25,7 +25,7 @@ class MessageFilter:
     expression_text: str = field(compare=False)
     condition: Condition | None = field(compare=False, repr=False)
     steps: int = field(compare=False)
-    """What a decision about one message costs at most, but for its texts."""
+    """The maximum cost per message, not counting the length of its strings."""
     wildcards: int = field(compare=False)
     """See `wildcards_of`."""
 
@@ -38,14 +38,14 @@ class MessageFilter:
         return " and ".join(parts)
 
     def wants(self, view: EntryView, index: int) -> bool:
-        """Whether message `index` is to be delivered; raises InvalidFrame, by the view only."""
+        """Whether message `index` matches. Raises InvalidFrame if it cannot be decoded."""
         if self.tags is not None and view.tag(index) not in self.tags:
             return False
         return self.condition is None or self.condition(_MessageFields(view, index)) is True
 
 
 def parse_filter(tags: str, expression: str) -> MessageFilter | None:
-    """None: every message is wanted. Raises FilterSyntaxError."""
+    """Returns None if there is no filter. Raises FilterSyntaxError."""
     wanted = parse_tags(tags)
     parsed = parse_expression(expression) if expression.strip() else None
     if wanted is None and parsed is None:

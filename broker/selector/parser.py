@@ -36,7 +36,7 @@ from broker.selector.expression import (
 from broker.selector.lexer import FilterSyntaxError, Kind, Token, tokens_of
 
 MAX_DEPTH = 48
-"""Of parentheses, NOTs, signs and calculations within each other."""
+"""Maximum nesting of parentheses, NOT, signs and arithmetic."""
 MAX_NODES = 256
 MAX_PATTERN_CHARACTERS = 256
 
@@ -46,7 +46,7 @@ _SUMS = {one.value: one for one in (Arithmetic.ADD, Arithmetic.SUBTRACT)}
 _PRODUCTS = {one.value: one for one in (Arithmetic.MULTIPLY, Arithmetic.DIVIDE)}
 _FIELDS = {one.value: one for one in FieldName}
 _OF_ROCKETMQ = {"TAGS": FieldName.TAG, "KEYS": FieldName.KEY}
-"""Its reserved names. Properties may be called so here: they go first."""
+"""RocketMQ's reserved names. A property of the same name takes precedence."""
 _CONDITION = (ValueKind.TRUTH, ValueKind.OPEN)
 _NUMBER = (ValueKind.NUMBER, ValueKind.OPEN)
 _TEXT = (ValueKind.TEXT, ValueKind.OPEN)
