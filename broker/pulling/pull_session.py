@@ -1,8 +1,7 @@
-"""One puller of a subscription: a consumer that has permits only while somebody waits for an
-answer, and leases on what it handed out.
+"""A pull consumer: it has permits only while a call is waiting, and leases the messages it returns.
 
-A lease ends by being settled, or by time: then the messages are delivered again, counted, to
-whoever comes. What was collected for a call that nobody waits for any more goes back uncounted.
+When a lease expires, its messages count as failed and are redelivered to any consumer. Messages
+collected for a cancelled call are redelivered without counting as failed.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ from magnetar.runtime.clock import Clock
 Key = tuple[int, int]
 
 CROWDED = 1 << 62
-"""As a backlog in bytes: send nothing more."""
+"""A backlog size that makes the dispatcher stop sending."""
 
 LEASE_OVER = "not settled within its lease"
 
 READING_S = 0.05
-"""A call that does not want to wait waits so long, at most, for messages to be read from the
+"""Even a call without a wait time waits up to this long for a backlog to be read from the
 bookies."""
 
 
@@ -38,7 +37,7 @@ class Lease:
 
 
 class PullSession:
-    """`leased` is told of every new lease: the entry's key and when it ends."""
+    """`leased` is called for each new lease, with the entry's key and the expiry time."""
 
     def __init__(self, clock: Clock, leased: Callable[[PullSession, Key, float], None]) -> None:
         self._clock = clock
@@ -53,20 +52,20 @@ class PullSession:
         self._epoch = 0
         self._ended: MagnetarError | None = None
         self.calls = 0
-        """Waiting, or at work."""
+        """Number of calls in progress."""
         self.last_used_s = clock.monotonic_s()
 
-    # --- towards the subscription
+    # --- called by the subscription
 
     def attached(self, consumer: ConsumerSession) -> None:
-        """The consumer whose `deliver`, `ended` and `backlog_bytes` are this session's."""
+        """Set the consumer that was opened with this session's callbacks."""
         consumer.exact = True
         self._consumer = consumer
 
     def deliver(self, deliveries: list[Delivery]) -> None:
         """Take messages from the dispatcher."""
         if deliveries[-1].epoch != self._epoch:
-            # A seek: whatever went out before it is out no more.
+            # A seek invalidates all earlier deliveries and leases.
             self._epoch = deliveries[-1].epoch
             self._take()
             self._leases.clear()
@@ -75,7 +74,7 @@ class PullSession:
         self._answer(None)
 
     def backlog_bytes(self) -> int:
-        """Above every limit once the answer is full."""
+        """`CROWDED` once the answer is full, otherwise 0."""
         coming = 0 if self._consumer is None else self._consumer.outgoing_bytes
         return CROWDED if self._collected_bytes + coming >= self._most_bytes else 0
 
@@ -98,7 +97,7 @@ class PullSession:
 
     @property
     def idle(self) -> bool:
-        """No call is waiting and no message is leased."""
+        """Whether no call is waiting and no message is leased."""
         return not self.calls and not self._leases
 
     @property
@@ -107,7 +106,7 @@ class PullSession:
         return len(self._leases)
 
     def holds(self, key: Key, ends_s: float) -> bool:
-        """Something of this entry is out until then."""
+        """Whether this entry still has a lease that ends at `ends_s`."""
         return any(lease.ends_s == ends_s for lease in self._leases.get(key, ()))
 
     def close(self) -> None:
@@ -126,10 +125,10 @@ class PullSession:
         assert self._consumer is not None, "used before it was attached"
         return self._consumer
 
-    # --- towards the puller
+    # --- called for the client
 
     async def receive(self, request: PullRequest) -> list[Delivery]:
-        """At most so many messages, waiting for the first; raises what ended the session."""
+        """Wait for messages and lease them. Raises the error that ended the session, if any."""
         deadline_s = self._clock.monotonic_s() + request.wait_s
         self.calls += 1
         try:
@@ -137,7 +136,7 @@ class PullSession:
                 async with asyncio.timeout(request.wait_s):
                     await self._turn.acquire()
             except TimeoutError:
-                return []  # others of the same name waited for all that time
+                return []  # other calls of this consumer held the lock all that time
             try:
                 return await self._receive(request, deadline_s)
             finally:
@@ -158,7 +157,7 @@ class PullSession:
                 async with asyncio.timeout(max(left_s, least_s)):
                     await self._arrived
             except TimeoutError:
-                pass  # something may have come all the same
+                pass  # messages may have arrived anyway
         except BaseException:
             consumer.give_back([meant_position(one) for one in self._take()])
             raise
@@ -189,19 +188,19 @@ class PullSession:
     # --- leases
 
     def _hold(self, key: Key, mask: int, lease_s: float) -> None:
-        """These are out for so long."""
+        """Lease these messages."""
         ends_s = self._clock.monotonic_s() + lease_s
         self._leases.setdefault(key, []).append(Lease(mask, ends_s))
         self._leased(self, key, ends_s)
 
     def settled(self, positions: Sequence[MessagePosition]) -> None:
-        """These leases are over: acknowledged, or given back."""
+        """End the leases of messages that were acknowledged or given back."""
         self.last_used_s = self._clock.monotonic_s()
         for position in positions:
             self._cut((position.ledger_id, position.entry_id), bits_of(position))
 
     def give_back(self, positions: Sequence[MessagePosition]) -> None:
-        """Deliver those of these that are out again, uncounted."""
+        """Redeliver these messages if they are leased, without counting a failure."""
         given = self._cut_all(positions)
         if given:
             self._attached().give_back(given)
@@ -209,7 +208,7 @@ class PullSession:
     def fail(
         self, positions: Sequence[MessagePosition], delay_ms: int = 0, reason: str = ""
     ) -> None:
-        """Deliver those of these that are out again after a delay, counted."""
+        """Redeliver these messages after a delay if they are leased, and count a failure."""
         failed = self._cut_all(positions)
         if failed:
             self._attached().negative(failed, delay_ms, reason)
@@ -225,15 +224,14 @@ class PullSession:
         return cut
 
     def settled_through(self, position: MessagePosition) -> None:
-        """As `settled`, for everything up to and with a message."""
+        """End the leases up to and including this message."""
         key = (position.ledger_id, position.entry_id)
         for earlier in [one for one in self._leases if one < key]:
             del self._leases[earlier]
         self._cut(key, -1 if bits_of(position) == -1 else (1 << bits_of(position).bit_length()) - 1)
 
     def extend(self, positions: Sequence[MessagePosition], lease_s: float) -> None:
-        """Begin these leases anew; raises InvalidArgument, having done nothing, when one is not
-        this session's any more."""
+        """Renew these leases. If one has ended, raises InvalidArgument and renews none."""
         self.last_used_s = self._clock.monotonic_s()
         for position in positions:
             held = 0
@@ -250,7 +248,7 @@ class PullSession:
             self._hold(key, self._cut(key, bits_of(position)), lease_s)
 
     def _cut(self, key: Key, mask: int) -> int:
-        """End the leases of these messages; answers with those that were out."""
+        """End the leases of these messages; returns the mask of those that had one."""
         cut, kept = 0, []
         for lease in self._leases.get(key, ()):
             cut |= lease.mask & mask
@@ -279,7 +277,7 @@ def position_of(key: Key, mask: int) -> MessagePosition:
 
 
 def bits_of(position: MessagePosition) -> int:
-    """The messages meant; -1: all, however many they are."""
+    """The position's message mask; -1 for the whole entry."""
     if position.batch_mask:
         return position.batch_mask
     return -1 if position.batch_index < 0 else 1 << position.batch_index

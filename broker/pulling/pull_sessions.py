@@ -1,7 +1,7 @@
-"""The pullers of one topic: a session for each subscription and consumer name, while it is used.
+"""The pull consumers of one topic: one session per subscription and consumer name.
 
-A session begins with the first call of its name and ends when nothing is out and nobody has
-called for a while. What it handed out can be settled at any time, here or at the next owner.
+A session begins with its first call, and ends after some idle time without leases. Its messages can
+still be acknowledged afterwards, also at the next owner.
 """
 
 from __future__ import annotations
@@ -31,21 +31,21 @@ from magnetar.runtime.clock import Clock
 
 MAX_NAME_BYTES = 1024
 SWEEP_S = 1.0
-"""Longest pause between two looks at leases and idle sessions."""
+"""Longest interval between checks for expired leases and idle sessions."""
 
 LEAST_DEADLINES = 1_000
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a call gets. `end_of_topic`: there are no more messages, and will be none."""
+    """The result of a pull. With `end_of_topic`, no more messages will ever come."""
 
     session: PullSession
     deliveries: list[Delivery]
     end_of_topic: bool
 
     def unanswered(self) -> None:
-        """It does not reach its puller: its messages go back uncounted."""
+        """Give the messages back, because the answer did not reach the client."""
         self.session.unanswered(self.deliveries)
 
 
@@ -57,7 +57,7 @@ class PullHost(Protocol):
 
     @property
     def terminated(self) -> bool:
-        """It takes no more messages."""
+        """Whether the topic is terminated."""
 
     def refuse_if_closing(self) -> None:
         """Raises NotOwner."""
@@ -74,8 +74,6 @@ Name = tuple[str, str]  # subscription, consumer
 
 
 class PullSessions:
-    """One for each topic."""
-
     def __init__(self, host: PullHost, clock: Clock, limits: PullLimits | None = None) -> None:
         self._host = host
         self._clock = clock
@@ -88,20 +86,20 @@ class PullSessions:
         self._looked_for_idle_s = 0.0
         self._sweeper: asyncio.Task[None] | None = None
         self.calls = 0
-        """Waiting, or at work."""
+        """Number of calls in progress."""
 
     def __len__(self) -> int:
         return len(self._sessions)
 
     @property
     def leased_entries(self) -> int:
-        """Entries that are out, of all sessions."""
+        """Entries with leased messages, in all sessions."""
         return sum(session.leased_entries for _, session in self._sessions.values())
 
     async def receive(self, opening: OpenConsumer, asked: PullRequest) -> Answer:
-        """Messages, waiting for the first for as long as was asked for.
+        """Pull messages, waiting up to the requested time for the first.
 
-        Raises what opening a consumer raises, ConsumerBusy at a limit, InvalidArgument.
+        Raises InvalidArgument, ConsumerBusy at a limit, and the errors of opening a consumer.
         """
         self._host.refuse_if_closing()
         self._check(opening, asked)
@@ -124,15 +122,15 @@ class PullSessions:
         return Answer(session, deliveries, not deliveries and self._at_end(opening))
 
     def _at_end(self, opening: OpenConsumer) -> bool:
-        """The topic takes no more messages, and all are acknowledged."""
+        """Whether the topic is terminated and all its messages are acknowledged."""
         subscription = self._host.subscription_named(
             opening.subscription, opening.consumer_name)
         return self._host.terminated and (
             subscription is not None and not subscription.backlog_messages)
 
     async def settle(self, told: Settlement) -> None:
-        """Returns once the acknowledgements are durable; raises SubscriptionNotFound,
-        InvalidArgument, or what prevents it. Works without a session as well."""
+        """Acknowledge, fail or extend; returns once the acknowledgements are durable. These need no
+        session. Raises SubscriptionNotFound, InvalidArgument or a write error."""
         self._host.refuse_if_closing()
         subscription = self._host.subscription_named(told.subscription, told.consumer_name)
         if subscription is None:
@@ -163,7 +161,6 @@ class PullSessions:
             self._sessions.pop((told.subscription, told.consumer_name), None)
 
     def close(self) -> None:
-        """The topic ends here."""
         if self._sweeper is not None:
             self._sweeper.cancel()
         self._sessions.clear()
@@ -218,9 +215,9 @@ class PullSessions:
     def _opened(self, name: Name, task: asyncio.Task[PullSession]) -> None:
         del self._opening[name]
         if not task.cancelled():
-            task.exception()  # whoever still waits is told; it may be that nobody does
+            task.exception()  # mark it as retrieved, since all waiters may be gone
 
-    # --- time
+    # --- expiry
 
     def _leased(self, session: PullSession, key: Key, ends_s: float) -> None:
         self._deadline_number += 1
@@ -229,7 +226,7 @@ class PullSessions:
             self._drop_settled()
 
     def _drop_settled(self) -> None:
-        """Long leases are settled long before their deadlines."""
+        """Remove the deadlines of settled leases, which would pile up if leases are long."""
         self._deadlines = [
             deadline for deadline in self._deadlines if deadline[2].holds(deadline[3], deadline[0])
         ]
@@ -245,7 +242,7 @@ class PullSessions:
             await self._clock.sleep(max(pause_s, 0.001))
 
     def look_at_time(self) -> None:
-        """End the leases that are over, and the sessions that nobody uses."""
+        """End expired leases and idle sessions."""
         now_s = self._clock.monotonic_s()
         while self._deadlines and self._deadlines[0][0] <= now_s:
             _, _, session, key = heapq.heappop(self._deadlines)

@@ -1,4 +1,4 @@
-"""Cuts what was collected for a pull to the bytes it asked for."""
+"""Trims the messages collected for a pull to the requested size."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from magnetar.errors import InvalidFrame, NotSupported
 
 
 def meant_mask(delivery: Delivery) -> int:
-    """Which messages of its entry a delivery is about."""
+    """The mask of the delivered messages within their entry."""
     if delivery.picked:
         return int.from_bytes(delivery.picked, "little")
     count = parse_header(parse_prefix(delivery.entry)[1]).count
@@ -19,7 +19,7 @@ def meant_mask(delivery: Delivery) -> int:
 
 
 def meant_position(delivery: Delivery) -> MessagePosition:
-    """As `meant_mask`, as clients name them."""
+    """`meant_mask` as a message position."""
     return MessagePosition(
         delivery.ledger_id, delivery.entry_id, batch_mask=meant_mask(delivery))
 
@@ -27,7 +27,7 @@ def meant_position(delivery: Delivery) -> MessagePosition:
 def keep_bytes(
     deliveries: Sequence[Delivery], max_bytes: int
 ) -> tuple[list[Delivery], list[MessagePosition]]:
-    """What fits, in order, and what is to be given back. One message fits in any case."""
+    """Split into the deliveries that fit (at least one message) and the messages to give back."""
     left = max_bytes
     for number, delivery in enumerate(deliveries):
         if len(delivery.entry) > left:
@@ -41,8 +41,8 @@ def keep_bytes(
 def keep_alone(
     deliveries: Sequence[Delivery], max_deliveries: int
 ) -> tuple[list[Delivery], list[MessagePosition]]:
-    """What goes out together, and what is to be given back: a message that failed, and is given up
-    when it fails once more, goes alone, so that no other is given up with it."""
+    """Split into deliveries to send and messages to give back, so that a failed message on its last
+    attempt goes alone. If it crashes the worker, no other message is dead-lettered with it."""
     for number, delivery in enumerate(deliveries):
         if delivery.redelivery_count > 0 and 0 < max_deliveries <= delivery.redelivery_count + 1:
             later = [*map(meant_position, deliveries[number + 1:])]
@@ -62,9 +62,9 @@ def _split(
     indexes = indexes_of(mask)
     try:
         view = EntryView(batch, verify=False)
-        # In a cut entry the messages meant are all there are, in their order.
+        # A cut entry contains only the picked messages, in order.
         places = list(range(len(indexes))) if delivery.picked else indexes
-        # As if it would not compress: how well a part of it does is not known before.
+        # Use uncompressed sizes, since the compression ratio of a part is unknown.
         size_bytes = len(delivery.entry) - view.header.stored_bytes
         fitting = 0
         for place in places:
@@ -79,7 +79,7 @@ def _split(
             return [delivery], []
         part = select(view, places[:fitting])
     except (InvalidFrame, NotSupported):
-        # What does not read here goes out whole: its reader is told what is wrong with it.
+        # Send an undecodable entry whole, so that the client sees the error.
         return ([delivery], []) if at_least_one else ([], [meant_position(delivery)])
     prefix = bytes(prefix_view[:len(delivery.entry) - len(batch)])
     kept_mask = mask & ((2 << indexes[fitting - 1]) - 1)
