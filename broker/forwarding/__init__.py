@@ -1,7 +1,6 @@
-"""Publishing from one broker to topics that any broker of the cluster may own.
+"""Publishes dead letters and redriven messages to topics that any broker may own.
 
-Guards one thing: what a broker derives for another topic (a dead letter) goes there as any
-client's message would, through lookup, resends and deduplication, and is known to be durable
-before the original is let go. `port` is all that the broker's core knows; `sdk_forwarder` is the
-only module that loads the SDK, and only the node imports it.
+A copy travels like a client's message, with lookup, resends and deduplication, and is durable
+before the original is acknowledged. Start reading at `lane`. The rest of the broker depends only on
+`port`; `sdk_forwarder` implements it with the SDK, and only the node imports that.
 """

@@ -18,12 +18,12 @@ class ByteBudget:
 
     @property
     def waiting(self) -> int:
-        """How many claims wait."""
+        """Number of waiting claims."""
         return len(self._waiting)
 
     @asynccontextmanager
     async def claim(self, size_bytes: int) -> AsyncIterator[None]:
-        """Wait until so many bytes are free, and hold them."""
+        """Wait until this many bytes are free, and hold them."""
         if self._waiting or not self._fits(size_bytes):
             granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiting.append((size_bytes, granted))

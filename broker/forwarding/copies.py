@@ -22,8 +22,7 @@ Value = TypeVar("Value")
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """A message on its way to another topic. When it is to be delivered, and how long it may
-    wait, was a matter of the topic it comes from."""
+    """A message to forward. Its delivery time and time to live are not copied."""
 
     payload: bytes
     checksum: int | None
@@ -33,33 +32,33 @@ class Copy:
     event_time_ms: int
     properties: dict[str, str]
     origin: Provenance
-    """Its first producer, who is told to whoever receives the copy."""
+    """The original producer, which consumers of the copy see."""
 
     @property
     def key(self) -> str | None:
-        """What orders the message."""
+        """The key that orders the message."""
         return self.partition_key if self.ordering_key is None else self.ordering_key
 
     @property
     def size_bytes(self) -> int:
-        """About what it adds to a batch."""
+        """The approximate size in a batch."""
         texts = sum(len(key) + len(value) + 8 for key, value in self.properties.items())
         return len(self.payload) + texts + OVERHEAD_BYTES
 
 
 class Labels(Protocol):
-    """What the copies of an entry's messages say of themselves."""
+    """Supplies the properties of the copies of an entry's messages."""
 
     @property
     def withdrawn(self) -> bool:
-        """They need not go any more."""
+        """Whether forwarding was cancelled."""
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
         """All the properties of a copy."""
 
 
 def copy_of(view: EntryView, entry: StoredEntry, index: int, labels: Labels) -> Copy:
-    """One message of an entry; raises InvalidFrame, NotSupported for bytes that do not read."""
+    """Copy one message. Raises InvalidFrame or NotSupported if it cannot be decoded."""
     name, sequence_id, time_ms, _ = view.origin(index)
     return Copy(
         view.payload(index), view.checksum(index), view.partition_key(index),
@@ -77,7 +76,7 @@ def opened(entry: StoredEntry) -> EntryView:
 def encode_copies(
     producer_name: str, first_sequence_id: int, copies: Sequence[Copy], now_ms: int
 ) -> bytes:
-    """One batch of them. The checksums are the producers' own wherever all have one."""
+    """Encode copies as one batch. The original checksums are kept if all copies have one."""
     checksums = [copy.checksum for copy in copies]
     known = [checksum for checksum in checksums if checksum is not None]
     return encode_batch(

@@ -1,4 +1,4 @@
-"""What subscriptions give up: copied to their dead-letter topics, then acknowledged."""
+"""Copies messages that a subscription gave up to its dead-letter topic, then acknowledges them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class GivingSubscription(LaneHost, Protocol):
     """What dead letters need of a subscription."""
 
     dead_lettered_messages: int
-    """Counted here, since the topic was loaded."""
+    """Counted since the topic was loaded."""
 
     @property
     def dead_letter_target(self) -> str:
@@ -56,7 +56,7 @@ class DeadLetterLabels:
     withdrawn: bool = False
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
-        """The message's own, and what makes it a dead letter."""
+        """The message's own properties, plus those of a dead letter."""
         producer_name, sequence_id, time_ms, _ = view.origin(index)
         message_id = MessageId(self.partition, entry.ledger_id, entry.entry_id, index)
         told = DeadLetter(
@@ -67,7 +67,7 @@ class DeadLetterLabels:
 
 
 class TopicDeadLetters:
-    """See `DeadLetters`, which this is."""
+    """Implements `DeadLetters`."""
 
     def __init__(self, host: DeadLetterHost, lanes: TopicLanes) -> None:
         self._host = host
@@ -97,7 +97,7 @@ class TopicDeadLetters:
             topic.full, topic.partition, group_of(subscription), attempts, reason,
             self._lanes.office.clock.wall_ms(),
         )
-        # Only a former target that a plan names can tell whether it has a message.
+        # Messages planned for a former target go there: only it knows whether they arrived.
         former = planned(
             host.forward_plans, entry, mask, lambda other: not _belongs(other, target))
         for other, part in former.items():
@@ -107,7 +107,7 @@ class TopicDeadLetters:
             self._lane(subscription).give(entry, mask, labels, settled)
 
     def _lane(self, subscription: str) -> ForwardLane:
-        """The lane to the present target; what waits in a lane to a former one comes along."""
+        """The lane to the current target. A new lane takes over the queues of former targets."""
         target = self._host.lane_hosts()[subscription].dead_letter_target
         known = target in self._lanes.of(subscription)
         lane = self._lane_to(subscription, target)
@@ -128,14 +128,14 @@ class TopicDeadLetters:
         return lane
 
     def _former(self, subscription: str, target: str) -> list[ForwardLane]:
-        """The lanes to other targets than that one and its partitions."""
+        """The lanes to targets other than this one and its partitions."""
         return [
             lane for other, lane in self._lanes.of(subscription).items()
             if not _belongs(other, target)
         ]
 
     def _in_trouble(self, subscription: str) -> None:
-        """A lane fails: it may be that its target or its roles are no longer the subscription's."""
+        """After a lane fails, check whether the subscription's target or roles have changed."""
         host = self._host.lane_hosts().get(subscription)
         if host is None:
             return
@@ -154,5 +154,5 @@ def _renew_roles(lane: ForwardLane, host: GivingSubscription) -> None:
 
 
 def _belongs(target: str, topic: str) -> bool:
-    """It is the topic, or a partition of it."""
+    """Whether `target` is the topic or one of its partitions."""
     return target == topic or is_partition_of(target, topic)

@@ -1,11 +1,9 @@
-"""The way of one subscription's messages to one other topic: planned, published, acknowledged,
-one parcel at a time.
+"""Forwards one subscription's messages to one other topic: plan, publish, acknowledge.
 
-A parcel is one batch, stored wholly or not at all. Which messages it holds, and under which
-sequence ids, is durable in the state ledger before it is sent; so whoever serves the topic next
-takes the producer's name over, reads its last sequence id, and knows whether they arrived: no
-message is lost, and none is written twice by a crash. A former owner cannot write the plan, and
-so sends nothing.
+One parcel (an atomic batch) is in flight at a time. Its plan, which lists its messages and sequence
+ids, is durable in the state ledger before it is sent. So the next owner can take over the producer
+name, and tell from its last sequence id whether the parcel arrived: a crash neither loses nor
+duplicates a message. A former owner cannot write a plan, and so sends nothing.
 """
 
 from __future__ import annotations
@@ -55,7 +53,7 @@ UNREADABLE = (CorruptRecord, InvalidFrame, NotSupported)
 """A message that cannot be copied, as opposed to a topic that cannot be reached."""
 
 GONE = (TopicNotFound, ResourceNotFound, InvalidTopicName, TopicTerminated, Unauthorized)
-"""A topic that will not tell what it has."""
+"""Errors after which the target cannot be asked whether a parcel arrived."""
 
 
 @dataclass(slots=True)
@@ -74,13 +72,13 @@ class LaneHost(Protocol):
     cursor: Cursor
     epoch: int
     forward_plans: dict[str, ForwardPlanned]
-    """By target: what is on its way, of which only the target knows whether it has it."""
+    """The plans whose outcome is still unknown, by target."""
 
     @property
     def topic_name(self) -> str: ...
 
     async def write(self, record: ForwardPlanned) -> None:
-        """Returns once the record is durable; raises what prevents it."""
+        """Returns once the record is durable. Write errors propagate."""
 
     def acknowledge(
         self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None,
@@ -109,7 +107,7 @@ class LaneOffice:
 
 
 class ForwardLane:
-    """Its task ends when there is nothing to do."""
+    """A queue to one target, with a task that runs only while there is work."""
 
     def __init__(
         self, host: LaneHost, target: str, entries: EntrySource, office: LaneOffice,
@@ -124,11 +122,11 @@ class ForwardLane:
         self.in_trouble: Callable[[], None] = lambda: None
         """Called after each failure."""
         self.keep_for = ""
-        """A subscription that is made at the target before the first message ever goes there."""
+        """A subscription to create at the target before the first message is sent."""
         self.roles: tuple[str, ...] = ()
         """If there are any, each parcel needs their permission to publish to the target."""
         self.routes: PartitionRoutes | None = None
-        """By these the messages go on to the lanes of the target's partitions, if it has any."""
+        """Routes messages to the lanes of the target's partitions, if it has any."""
         self._backoff = Backoff(office.random, limits.retry_first_s, limits.retry_most_s)
         self._aside_backoff = Backoff(office.random, limits.retry_first_s, limits.retry_most_s)
         self._aside_due_s = 0.0
@@ -137,43 +135,42 @@ class ForwardLane:
         self._sending = 0
         self._outlet: Outlet | None = None
         self._released = False
-        """The last outlet was given back in good order, and is still this lane's."""
+        """Whether the last outlet was released without an error, and so may be reused."""
         self._news = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._closed = False
         self._never_tells = False
-        """The target is gone, and with it the fate of the plan."""
+        """Whether the target is gone, so that the plan's outcome cannot be learned."""
         self.problem: str | None = None
-        """Why the newest attempt failed; None while all goes well."""
+        """Why the last attempt failed, or None."""
         self.problem_aside: str | None = None
-        """Why messages are set aside; None while none is."""
+        """Why messages are set aside, or None."""
 
     @property
     def waiting_messages(self) -> int:
-        """Given, and not yet durable in the target."""
+        """Number of messages not yet durable in the target."""
         return self._waiting.messages + self._sending
 
     @property
     def messages_aside(self) -> int:
-        """Those among them that cannot be sent as things are, though others can."""
+        """Number of waiting messages that cannot be sent for now, although others can."""
         return self._waiting.messages_aside
 
     @property
     def idle(self) -> bool:
-        """Nothing waits and nothing is on its way."""
+        """Whether nothing is queued or in flight."""
         return self._task is None or self._task.done()
 
     @property
     def plan(self) -> ForwardPlanned | None:
-        """The parcel whose fate is not known."""
+        """The plan whose outcome is unknown, if any."""
         return self._host.forward_plans.get(self.target)
 
     def give(
         self, entry: StoredEntry, mask: int, labels: Labels, on_settled: OnSettled
     ) -> None:
-        """Send the messages `mask` of an entry, then acknowledge them, then tell `on_settled`.
-
-        What cannot be sent is tried for as long as the lane is open."""
+        """Forward the messages `mask` of an entry, acknowledge them, and call `on_settled`.
+        Failures are retried until the lane closes."""
         keep = self._kept_bytes + len(entry.body) <= self._limits.kept_bytes
         if keep:
             self._kept_bytes += len(entry.body)
@@ -181,14 +178,14 @@ class ForwardLane:
         self.add([Piece(given, mask)])
 
     def add(self, pieces: Sequence[Piece]) -> None:
-        """What was given to another lane."""
+        """Queue pieces, which may come from another lane."""
         for piece in pieces:
             self._waiting.add(piece)
         self.resume()
 
     def take_all(self) -> list[Piece]:
-        """What waits is another lane's from now on, except what may be on its way, unless the
-        target will never tell."""
+        """Remove the queued pieces for another lane. Returns none while a plan's outcome is
+        unknown, unless the target is gone."""
         plan = self.plan
         if plan is not None:
             if not self._never_tells:
@@ -201,14 +198,14 @@ class ForwardLane:
         return taken
 
     def resume(self) -> None:
-        """Work, if there is work: something waits, or a plan of before is to be looked after."""
+        """Start or wake the task, which handles queued messages and unresolved plans."""
         self._news.set()
         if not self._closed and (self._task is None or self._task.done()):
             self._task = asyncio.get_running_loop().create_task(
                 self._run(), name=f"lane from {self._host.name} to {self.target}")
 
     def close(self) -> None:
-        """Stop at once; what is on its way is found again by whoever serves the topic next."""
+        """Stop at once; the next owner resolves a parcel in flight from its plan."""
         self._closed = True
         if self._task is not None:
             self._task.cancel()
@@ -286,7 +283,7 @@ class ForwardLane:
 
     async def _open(self) -> Outlet:
         if self._outlet is None:
-            # Only an outlet of this lane's own, which ended well, knows the last sequence id.
+            # Only an outlet that this lane released cleanly knows the last sequence id.
             fresh = not self._released or self.plan is not None
             self._outlet = await self._office.forwarder.open(
                 self.target, producer_name(self._host.topic_name, self._host.name), fresh=fresh)
@@ -295,7 +292,7 @@ class ForwardLane:
         return self._outlet
 
     async def _look_after(self, plan: ForwardPlanned) -> None:
-        """Did a parcel arrive whose fate is not known? Then its messages are acknowledged."""
+        """Find out whether a planned parcel arrived, and if so acknowledge its messages."""
         try:
             outlet = await self._open()
         except GONE as error:
@@ -306,7 +303,7 @@ class ForwardLane:
             return
         self._never_tells = False
         if self.plan is not plan:
-            return  # a seek came between
+            return  # a seek intervened
         if outlet.last_sequence_id >= plan.first_sequence_id + plan.count - 1:
             await self._acknowledge(plan)
             self._office.counters.forwarded_messages += plan.count
@@ -323,7 +320,7 @@ class ForwardLane:
             del self._host.forward_plans[self.target]
 
     async def _spread(self, routes: PartitionRoutes, partitions: int) -> None:
-        """Hand what waits to the lanes of the target's partitions."""
+        """Distribute the queue to the lanes of the target's partitions."""
         while self._waiting:
             piece = self._waiting.pop()
             given, left = piece.given, self._unacknowledged(piece)
@@ -373,7 +370,7 @@ class ForwardLane:
         try:
             await outlet.publish(batch)
         except TopicTerminated:
-            self._settle_plan(plan)  # refused for good, and there is nobody to ask later
+            self._settle_plan(plan)  # definitely rejected, and the target cannot be asked later
             raise
         self._office.counters.forwarded_messages += plan.count
         if epoch == self._host.epoch:
@@ -393,8 +390,8 @@ class ForwardLane:
     # --- collecting
 
     async def _collect(self) -> Parcel:
-        """Copies of what waits, up to the limits of a parcel; skips what is acknowledged. What
-        was given twice, such as what failed too often and then expired, is copied once."""
+        """Fill a parcel from the queue, skipping acknowledged messages. A message queued twice (it
+        failed too often and then expired, say) is copied once."""
         parcel, twice = Parcel(), []
         try:
             while self._waiting and not self._full(parcel):
@@ -419,7 +416,7 @@ class ForwardLane:
         )
 
     def _unacknowledged(self, piece: Piece) -> int:
-        """What of a piece is still to be sent: others may have acknowledged some, or sought."""
+        """The piece's messages that still need sending, after acknowledgements and seeks."""
         given, cursor = piece.given, self._host.cursor
         if given.epoch != self._host.epoch or given.labels.withdrawn:
             self._forget(given)
@@ -430,7 +427,7 @@ class ForwardLane:
         return piece.mask & ~done
 
     async def _copy(self, piece: Piece, parcel: Parcel) -> None:
-        """Copies of a piece's messages into the parcel; what does not fit is put back."""
+        """Copy a piece's messages into the parcel, and put back those that do not fit."""
         given = piece.given
         try:
             entry = given.body or await self._entries.entry_at(given.ledger_id, given.entry_id)
@@ -474,14 +471,14 @@ class ForwardLane:
             self._kept_bytes -= len(body.body)
 
     def _forget(self, given: Given) -> None:
-        """Its entry is not kept here any more."""
+        """Drop the cached entry."""
         if given.body is not None:
             self._kept_bytes -= len(given.body.body)
             given.body = None
 
 
 def producer_name(topic: str, subscription: str) -> str:
-    """The name under which a subscription's messages go to other topics; nobody else's."""
+    """The unique producer name under which a subscription forwards messages."""
     name = f"from {topic} by {subscription!r}"
     if len(name.encode()) <= MAX_PRODUCER_NAME_BYTES:
         return name
@@ -489,7 +486,7 @@ def producer_name(topic: str, subscription: str) -> str:
 
 
 def _key_of(view: EntryView, index: int) -> str | None:
-    """The key of a message that does not read, if that does."""
+    """The key of a damaged message, if that can still be decoded."""
     with contextlib.suppress(InvalidFrame):
         return view.key(index)
     return None

@@ -21,8 +21,6 @@ class LanesHost(Protocol):
 
 
 class TopicLanes:
-    """Closed with its topic."""
-
     def __init__(self, host: LanesHost, entries: EntrySource, office: LaneOffice) -> None:
         self._host = host
         self._entries = entries
@@ -38,7 +36,8 @@ class TopicLanes:
         self, subscription: str, target: str, in_trouble: Callable[[], None] | None = None,
         keep_for: str = "", pass_on: Callable[[str, Piece], None] | None = None,
     ) -> ForwardLane:
-        """The one lane, made or, after `resume`, completed now. `pass_on`: see PartitionRoutes."""
+        """Get or create a lane, and set the given callbacks. See `PartitionRoutes` for
+        `pass_on`."""
         lanes = self._lanes.setdefault(subscription, {})
         host, office = self._host.lane_hosts()[subscription], self._office
         lane = lanes.get(target)
@@ -58,7 +57,7 @@ class TopicLanes:
         return self._lanes.get(subscription, {})
 
     def resume(self) -> None:
-        """After a change of owner: find out what became of the parcels on their way then."""
+        """After a change of owner, resolve the parcels that were in flight."""
         for name, host in self._host.lane_hosts().items():
             for target, plan in list(host.forward_plans.items()):
                 open_parts = any(
@@ -71,18 +70,17 @@ class TopicLanes:
                     del host.forward_plans[target]
 
     def forget(self, subscription: str) -> None:
-        """The subscription is deleted: what it gave is nobody's any more."""
+        """Close the lanes of a deleted subscription."""
         for lane in self._lanes.pop(subscription, {}).values():
             lane.close()
 
     def drop_idle(self, subscription: str) -> None:
-        """Forget the lanes that have nothing to do, for one that had many."""
+        """Close a subscription's idle lanes."""
         lanes = self._lanes.get(subscription, {})
         for target in [target for target, lane in lanes.items() if lane.idle]:
             lanes.pop(target).close()
 
     def close(self) -> None:
-        """The topic ends here."""
         self._closed = True
         for lanes in self._lanes.values():
             for lane in lanes.values():
@@ -90,14 +88,14 @@ class TopicLanes:
 
     @property
     def waiting_messages(self) -> int:
-        """Given, and not yet durable in their targets."""
+        """Number of messages not yet durable in their targets."""
         return sum(
             lane.waiting_messages for lanes in self._lanes.values() for lane in lanes.values()
         )
 
     @property
     def problems(self) -> dict[str, str]:
-        """What keeps messages from going out, by subscription."""
+        """Why forwarding is stuck, by subscription."""
         return {
             name: problem for name, lanes in self._lanes.items()
             for lane in lanes.values()

@@ -1,4 +1,4 @@
-"""What a lane has been given, and the next parcel of it to send."""
+"""A lane's queue, and the parcel (batch) that it sends next."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from magnetar.entry import parse_header, parse_prefix
 from magnetar.errors import InvalidFrame
 
 OnSettled = Callable[[int], None]
-"""Told which messages of an entry are dealt with, each once."""
+"""Called with masks of messages that are done; each message is reported once."""
 
 
 class Given:
-    """Messages of one entry that are to go to another topic, until each is dealt with.
+    """The messages of one entry that a lane must forward.
 
-    `body` is None where so much is kept already that the entry is to be read again.
+    `body` is None if the lane's cache was full; the entry is then read again.
     """
 
     __slots__ = (
@@ -44,11 +44,10 @@ class Given:
 
     @property
     def key(self) -> tuple[int, int]:
-        """Of the entry."""
         return (self.ledger_id, self.entry_id)
 
     def settle(self, mask: int) -> None:
-        """These are dealt with."""
+        """Mark these messages as done."""
         mask &= self.left
         self.left &= ~mask
         if not self.left:
@@ -59,7 +58,7 @@ class Given:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """Messages of something given: they travel together or are cut further."""
+    """A subset of the messages of a `Given`."""
 
     given: Given
     mask: int
@@ -67,7 +66,7 @@ class Piece:
 
 @dataclass(slots=True)
 class Parcel:
-    """Pieces of one message each with their copies, in the order in which they are sent."""
+    """The copies for one batch, in order, each with a piece for its one message."""
 
     pieces: list[Piece] = field(default_factory=list)
     copies: list[Copy] = field(default_factory=list)
@@ -75,18 +74,17 @@ class Parcel:
     _masks: dict[tuple[int, int], int] = field(default_factory=dict)
 
     def add(self, piece: Piece, copy: Copy) -> None:
-        """One message more."""
         self.pieces.append(piece)
         self.copies.append(copy)
         self.size_bytes += copy.size_bytes
         self._masks[piece.given.key] = self.mask_of(piece.given) | piece.mask
 
     def mask_of(self, given: Given) -> int:
-        """Which messages of that entry it holds, whoever gave them."""
+        """The parcel's messages from the same entry as `given`."""
         return self._masks.get(given.key, 0)
 
     def cut(self) -> list[Piece]:
-        """Keep the first half; answers with the other."""
+        """Keep the first half, and return the rest."""
         middle = len(self.copies) // 2
         rest = self.pieces[middle:]
         del self.pieces[middle:], self.copies[middle:]
@@ -96,7 +94,7 @@ class Parcel:
 
     @property
     def parts(self) -> tuple[PlannedPart, ...]:
-        """Which messages it holds."""
+        """The parcel's messages, for its plan."""
         ordinals = {piece.given.key: piece.given.first_ordinal for piece in self.pieces}
         return tuple(
             PlannedPart(*key, first_ordinal, self._masks[key])
@@ -105,10 +103,9 @@ class Parcel:
 
 
 class Waiting:
-    """Pieces in the order in which they came, and those set aside because they cannot go.
+    """A FIFO queue of pieces, and those set aside because they cannot be sent.
 
-    A key whose message is set aside takes its later messages with it, so that they keep their
-    order; other keys go on.
+    Later messages with the same key are set aside too, to keep their order; other keys continue.
     """
 
     def __init__(self) -> None:
@@ -121,7 +118,7 @@ class Waiting:
 
     @property
     def messages(self) -> int:
-        """All of them, those set aside too."""
+        """Number of messages, including those set aside."""
         return sum(piece.mask.bit_count() for piece in (*self._pieces, *self._aside))
 
     @property
@@ -130,39 +127,37 @@ class Waiting:
 
     @property
     def first_bytes(self) -> int:
-        """What the oldest piece's entry takes, decompressed."""
+        """The decompressed size of the oldest piece's entry."""
         return self._pieces[0].given.size_bytes
 
     def add(self, piece: Piece) -> None:
-        """Behind all others."""
         self._pieces.append(piece)
 
     def pop(self) -> Piece:
-        """The oldest."""
         return self._pieces.popleft()
 
     def put_back(self, pieces: list[Piece]) -> None:
-        """They were taken, in this order, and could not be sent."""
+        """Return unsent pieces to the front, keeping their order."""
         self._pieces.extendleft(reversed(pieces))
 
     def set_aside(self, piece: Piece, key: str | None) -> None:
-        """It cannot go as things are."""
+        """Hold back a piece that cannot be sent now, and later messages of its key."""
         self._aside.append(piece)
         if key is not None:
             self._keys.add(key)
 
     def holds(self, key: str | None) -> bool:
-        """An earlier message of the key is set aside."""
+        """Whether an earlier message of this key is set aside."""
         return key in self._keys
 
     def try_aside_again(self) -> None:
-        """What was set aside comes before everything else."""
+        """Move the pieces that were set aside to the front of the queue."""
         self._pieces.extendleft(reversed(self._aside))
         self._aside.clear()
         self._keys.clear()
 
     def take_all(self) -> list[Piece]:
-        """Everything, in order; nothing waits any more."""
+        """Remove and return all pieces, in order."""
         self.try_aside_again()
         taken = list(self._pieces)
         self._pieces.clear()
@@ -172,5 +167,5 @@ class Waiting:
 def _opened_bytes(entry: StoredEntry) -> int:
     try:
         return parse_header(parse_prefix(entry.body)[1]).uncompressed_bytes
-    except InvalidFrame:  # told when its turn comes
+    except InvalidFrame:  # reported when the entry is copied
         return len(entry.body)

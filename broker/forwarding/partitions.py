@@ -1,4 +1,4 @@
-"""Where messages go whose target has partitions: by key, as those of a producer."""
+"""Routes forwarded messages to the partitions of their target by key, as a producer does."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 
 ASK_AGAIN_S = 60.0
-"""More partitions than before are used after so long at the latest."""
+"""How long a target's number of partitions is cached."""
 
 
 def partition_of(view: EntryView, entry: StoredEntry, index: int, partitions: int) -> int:
-    """The one for a message: its key's, or the next in turn. Raises InvalidFrame."""
+    """Choose a partition by key, or round-robin without one. Raises InvalidFrame."""
     key = view.partition_key(index)
     return (entry.first_ordinal + index if key is None else murmur3_32(key)) % partitions
 
 
 def is_partition_of(target: str, topic: str) -> bool:
-    """By their full names."""
+    """Both are full topic names."""
     return target.startswith(f"{topic}-partition-")
 
 
@@ -33,7 +33,7 @@ def planned(
     plans: Mapping[str, ForwardPlanned], entry: StoredEntry, mask: int,
     wanted: Callable[[str], bool],
 ) -> dict[str, int]:
-    """Those of these messages that may be in one of the wanted targets, as the plans say."""
+    """The messages of `mask` that have an unresolved plan, for each `wanted` target."""
     return {
         target: mask & part.mask
         for target, plan in plans.items() if wanted(target)
@@ -44,8 +44,8 @@ def planned(
 
 
 class PartitionRoutes:
-    """Of one lane. `pass_on` gives a piece to the lane of another target; what may be in one of
-    them already, since a plan says so, goes to that."""
+    """Routes one lane's messages; `pass_on` hands a piece to a partition's lane. A message with an
+    unresolved plan goes to the partition in that plan."""
 
     def __init__(
         self, target: str, plans: Mapping[str, ForwardPlanned], forwarder: Forwarder,
@@ -60,7 +60,7 @@ class PartitionRoutes:
         self._known_until_s = 0.0
 
     async def count(self) -> int:
-        """How many partitions there are; 0: the target is none of that kind."""
+        """The target's number of partitions; 0 if it is not partitioned."""
         now_s = self._clock.monotonic_s()
         if now_s >= self._known_until_s:
             self._count = await self._forwarder.partitions(self._topic.full)
@@ -70,7 +70,7 @@ class PartitionRoutes:
     def split(
         self, view: EntryView, entry: StoredEntry, mask: int, partitions: int
     ) -> dict[str, int]:
-        """The messages of an entry by their targets; one that does not read goes in turn."""
+        """Split `mask` by partition; messages that cannot be decoded go round-robin."""
         topic = self._topic.full
         masks = planned(
             self._plans, entry, mask, lambda target: is_partition_of(target, topic))

@@ -1,4 +1,4 @@
-"""What the broker's core asks of whoever publishes to other topics for it."""
+"""The interface through which a broker publishes to other topics."""
 
 from __future__ import annotations
 
@@ -9,46 +9,45 @@ from magnetar.errors import NotSupported
 
 
 class Outlet(Protocol):
-    """A producer under a name of its own at one topic; nobody else sends under that name."""
+    """A producer on one topic, with a name that nobody else uses."""
 
     @property
     def last_sequence_id(self) -> int:
-        """The highest one known to be durable under the name; -1: none."""
+        """The highest sequence id known to be durable under this name; -1 if there is none."""
 
     @property
     def max_batch_bytes(self) -> int:
-        """The largest batch the topic took when the outlet was opened."""
+        """The topic's batch size limit when the outlet was opened."""
 
     async def publish(self, batch: bytes) -> None:
-        """Returns once the batch, encoded under the outlet's name, is durable.
+        """Publish a batch encoded under the outlet's name; returns once it is durable.
 
-        A batch is stored wholly or not at all. ProducerFenced, ConnectionFailed, OperationTimeout
-        and NotOwner leave open which: open the outlet again, and `last_sequence_id` tells. All
-        other errors mean that it was refused.
+        A batch is atomic. After ProducerFenced, ConnectionFailed, OperationTimeout or NotOwner the
+        outcome is unknown: reopen the outlet and check `last_sequence_id`. Any other error means
+        that the batch was rejected.
         """
 
     def release(self) -> None:
-        """Not needed now; kept open for a while in case it is again. The last call."""
+        """Return the outlet to the pool; do not use it afterwards."""
 
     def discard(self) -> None:
-        """As `release`, after an error: it is closed."""
+        """Close the outlet after an error; do not use it afterwards."""
 
 
 class Forwarder(Protocol):
-    """Publishes to any topic of the cluster. Bounded in outlets; waits where the bound is met."""
+    """Publishes to any topic of the cluster. Opening waits while all outlets are in use."""
 
     async def partitions(self, topic: str) -> int:
         """How many partitions the topic has; 0: it is not partitioned."""
 
     async def keep(self, topic: str, subscription: str) -> None:
-        """See to it that the topic has such a subscription, from the topic's beginning on, so that
-        nothing in it is freed before somebody acknowledges it there."""
+        """Create the subscription at the earliest message unless it exists, so that the topic
+        retains its messages until they are acknowledged."""
 
     async def open(self, topic: str, producer_name: str, *, fresh: bool) -> Outlet:
-        """An outlet. A fresh one has taken the name over: whoever had it before can send no more,
-        and nothing of his is on its way. One that need not be fresh may be what the caller
-        released before. Of a partitioned topic it is partition 0, whatever their number. Raises
-        what opening a producer raises."""
+        """Open an outlet; for a partitioned topic, on partition 0. A `fresh` one fences earlier
+        producers of this name, so that none of their batches is in flight. Otherwise a released
+        outlet may be reused. Raises the errors of opening a producer."""
 
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:
         """Have the owners of a dead-letter topic move its messages back, all partitions, on behalf
@@ -56,20 +55,16 @@ class Forwarder(Protocol):
 
 
 class NoForwarder:
-    """For a broker that is given none."""
+    """The default for a broker without a forwarder; every method raises NotSupported."""
 
     async def partitions(self, topic: str) -> int:
-        """Raises NotSupported."""
         raise NotSupported(f"this broker cannot look up {topic}: it has no forwarder")
 
     async def keep(self, topic: str, subscription: str) -> None:
-        """Raises NotSupported."""
         raise NotSupported(f"this broker cannot keep {topic}: it has no forwarder")
 
     async def open(self, topic: str, producer_name: str, *, fresh: bool) -> Outlet:
-        """Raises NotSupported."""
         raise NotSupported(f"this broker cannot publish to {topic}: it has no forwarder")
 
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:
-        """Raises NotSupported."""
         raise NotSupported(f"this broker cannot redrive {request.topic}: it has no forwarder")

@@ -1,8 +1,8 @@
-"""Dead letters back to where they came from: one run over a dead-letter topic.
+"""Moves dead letters back to their original topics, in one pass over a dead-letter topic.
 
-The messages go through the lanes of the subscription `redrive`, so each is written once and only
-then acknowledged here, whatever crashes in between; a run that was cut off is gone on with by the
-next one. What a run does not want stays as it is.
+The messages go through the lanes of the subscription `redrive`, so each is written once and then
+acknowledged, even across crashes. The next run continues an interrupted one. Messages that the
+filter rejects stay where they are.
 """
 
 from __future__ import annotations
@@ -57,15 +57,15 @@ MAX_PERMITTED = 1_000
 READ_ENTRIES = 100
 READ_BYTES = 1 << 20
 GIVEN_MESSAGES = 4_000
-"""Messages that a run has in its lanes at a time."""
+"""Maximum number of messages that a run queues in its lanes."""
 GIVEN_BYTES = 4 << 20
 TELL_S = 0.5
-"""How often a run tells how far it is."""
+"""Interval between progress reports."""
 
 
 @dataclass(slots=True)
 class RedriveLabels:
-    """A message as it was, with word of where it was in between."""
+    """Restores a message's properties, and records where it was redriven from."""
 
     topic: str
     partition: int
@@ -73,7 +73,7 @@ class RedriveLabels:
     withdrawn: bool = False
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
-        """Without what made it a dead letter there, and since."""
+        """Removes the dead-letter properties added at the target topic and later."""
         kept = without_dead_letter(view.properties(index), self.to)
         before = kept.get(REDRIVEN_COUNT, "")
         count = int(before) if before.isascii() and before.isdigit() and len(before) < 10 else 0
@@ -101,7 +101,7 @@ class RedriveHost(Protocol):
 
 
 async def _anywhere(_: TopicName) -> None:
-    """Nobody has to be asked."""
+    """Permit every target."""
 
 
 class Redrive:
@@ -118,7 +118,7 @@ class Redrive:
         self._permit = permit
         self._told_s = clock.monotonic_s()
         self.progress = RedriveProgress()
-        """So far; also after a run that failed."""
+        """Also valid after a run that failed."""
         self._ended: MagnetarError | None = None
         self._moved = asyncio.Event()
         self._last_move_s = clock.monotonic_s()
@@ -132,16 +132,15 @@ class Redrive:
         """By target."""
 
     async def run(self) -> RedriveProgress:
-        """Raises InvalidArgument; ConsumerBusy when another run, or a consumer, has the
-        subscription; what ended the topic here; ConnectionFailed when nothing moved for
-        `patience_s`."""
+        """Raises InvalidArgument, ConsumerBusy if the subscription is in use, ConnectionFailed if
+        nothing moved for `patience_s`, or the error that closed the topic."""
         request = self._request
         if not request.subscription:
             raise InvalidArgument(
                 "a redrive needs the name of a subscription, which keeps its position")
         if request.to and TopicName.parse(request.to).base == TopicName.parse(request.topic).base:
             raise InvalidArgument(f"{request.to} is where the dead letters are; name another topic")
-        # Attached without permits, only so that nobody else is.
+        # An exclusive consumer without permits locks the subscription.
         session = await self._host.open_consumer(
             OpenConsumer(
                 request.topic, request.subscription, initial_position=InitialPosition.EARLIEST,
@@ -169,7 +168,7 @@ class Redrive:
         self._moved.set()
 
     async def _walk(self, subscription: Subscription) -> None:
-        """Over what is there now and not acknowledged, once."""
+        """Go once through the messages that are unacknowledged now."""
         log, end = self._host.log, self._host.log.end_ordinal
         after = await log.before_ordinal(subscription.cursor.floor)
         while not self._chosen_all:
@@ -190,7 +189,7 @@ class Redrive:
         return 0 < self._request.max_messages <= self._chosen
 
     async def _give(self, entry: StoredEntry, mask: int) -> None:
-        """Each message of `mask` that is wanted to the lane of its target."""
+        """Queue each matching message of `mask` in the lane of its target."""
         try:
             view = opened(entry)
             targets = [
@@ -245,7 +244,8 @@ class Redrive:
             entry, mask, labels, settled)
 
     async def _target(self, view: EntryView, entry: StoredEntry, index: int) -> str | None:
-        """The full name of the log it goes to; empty when nobody says where; None: not wanted."""
+        """The target topic or partition; empty if there is none, None if the filter rejects the
+        message."""
         wanted = self._request.filter
         if wanted is not None and not wanted.wants(view, index):
             return None
@@ -258,7 +258,7 @@ class Redrive:
         except InvalidTopicName:
             return ""
         if to not in self._permitted:
-            await self._permit(name)  # the message names it, which anybody may have written
+            await self._permit(name)  # the target may come from an untrusted message
             self._permitted.add(to)
         if name.partition >= 0:
             return name.full
@@ -276,7 +276,7 @@ class Redrive:
 
     @property
     def _aside(self) -> int:
-        """Messages that cannot go, though others can."""
+        """Number of messages that the lanes have set aside."""
         return sum(lane.messages_aside for lane in self._lanes())
 
     def _lanes(self) -> list[ForwardLane]:
@@ -284,7 +284,7 @@ class Redrive:
         return [lanes[target] for target in sorted(self._used)]
 
     async def _settled(self, most: int) -> None:
-        """Wait until at most so many messages are on their way, telling how far it is."""
+        """Wait until at most `most` messages are outstanding, and report progress meanwhile."""
         while self._given_messages - self._aside > most or (
             most and self._given_bytes > GIVEN_BYTES and self._given_messages > self._aside
         ):

@@ -1,7 +1,7 @@
-"""Publishes through the SDK, as any client of the cluster: the one place where a broker does.
+"""Implements `Forwarder` with the SDK, like any client of the cluster.
 
-Outlets are producers. One that is released rests, open, until its name is asked for again, it
-has rested for too long, or another outlet needs the room.
+Outlets are pooled producers. A released one stays open until it is reused, has been idle for too
+long, or is evicted for another.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ Name = tuple[str, str]  # topic, producer name
 
 
 class SdkForwarder:
-    """Speaks to the cluster by way of `broker`, this broker as the machine itself reaches it.
-    `authentication` is for whoever it is done for."""
+    """Connects through `broker`, this broker's local address. `authentication` returns the
+    credentials for acting on behalf of a principal."""
 
     def __init__(
         self, broker: Address, clock: Clock, random: Random,
@@ -67,13 +67,13 @@ class SdkForwarder:
     async def keep(self, topic: str, subscription: str) -> None:
         """See `Forwarder.keep`."""
         log = await self._log_of(topic)
-        with suppress(ConsumerBusy):  # somebody uses it, so it is there
+        with suppress(ConsumerBusy):  # it is in use, so it exists
             consumer = await self._speaker().subscribe(
                 log, subscription, initial_position=InitialPosition.Earliest)
             await consumer.close()
 
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:
-        """See `Forwarder.redrive`. What the broker itself may do does not count."""
+        """See `Forwarder.redrive`. The principal's permissions apply, not the broker's."""
         async with self._new_client(principal) as client:
             done = await client.redrive(
                 request.topic, subscription=request.subscription, to=request.to or None,
@@ -84,7 +84,7 @@ class SdkForwarder:
             done.targets, done=True)
 
     async def _log_of(self, topic: str) -> str:
-        """Of a partitioned topic one partition, always the same, however many there will be."""
+        """The topic itself, or partition 0 if it is partitioned."""
         name = TopicName.parse(topic)
         if name.partition < 0 and await self.partitions(topic):
             return name.with_partition(0).full
@@ -153,12 +153,12 @@ class SdkForwarder:
         self._busy += 1
 
     def left(self) -> None:
-        """An outlet is at work no more."""
+        """Record that an outlet is no longer in use."""
         self._busy -= 1
         self._wake()
 
     def rest(self, name: Name, producer: AnyProducer) -> None:
-        """Keep the producer for the next one who needs it."""
+        """Return a producer to the pool."""
         self.left()
         if self._closed or producer.closed or name in self._resting:
             self.drop(producer)
@@ -170,7 +170,7 @@ class SdkForwarder:
                 self._sweep(), name="forwarder sweep")
 
     def drop(self, producer: AnyProducer) -> None:
-        """Close the producer behind everybody's back."""
+        """Close the producer in the background."""
         task = asyncio.get_running_loop().create_task(self._close(producer))
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
