@@ -61,7 +61,7 @@ class Membership:
         return self.registration
 
     async def join(self) -> None:
-        """Raises ResourceInUse when another broker that lives has the id."""
+        """Register. Raises ResourceInUse if another live broker has the id."""
         registration = BrokerRegistration(
             self._settings.broker_id, f"{self._random.getrandbits(64):016x}", self._address,
             self._admin_address, machine=self._settings.machine,
@@ -72,7 +72,7 @@ class Membership:
         self.registration = registration
 
     def session_changed(self, state: SessionState) -> None:
-        """Without a session there is no registration, with a new one there is a new one."""
+        """Drop the registration when the session is lost, and register again with the next one."""
         if state is SessionState.LOST:
             self.registration = None
         elif state is SessionState.CONNECTED and self.registration is None:
@@ -110,7 +110,7 @@ class Membership:
                     " unless it replaces this broker, start one of them with another --id"))
 
     async def _take_name(self, mine: BrokerRegistration) -> None:
-        """Returns once nobody else has the id; a broker that died has it until its session ends."""
+        """Wait until the id is free; a dead broker may hold it until its session ends."""
         patience_s = NAME_PATIENCE * self._store.session_timeout_s
         give_up_s = self._clock.monotonic_s() + patience_s
         told = False
@@ -127,7 +127,7 @@ class Membership:
             await self._clock.sleep(LOOK_S)
 
     async def _other_holder(self, mine: BrokerRegistration) -> BrokerRegistration | None:
-        """None: nobody has the id, or only somebody who has ended."""
+        """The other broker that holds the id, unless it is known to have stopped."""
         try:
             found = await self.brokers.get(mine.broker_id)
         except NotFound:

@@ -1,9 +1,9 @@
-"""Who serves a non-persistent topic: the broker that rendezvous hashing names among the live ones.
+"""Assigns non-persistent topics to live brokers by rendezvous hashing.
 
-There is no record to claim, so every broker that asks computes the same from the same list. A
-broker whose port does not answer is passed over for a while, so that its topics need not wait
-for its session to end; two brokers may then serve a topic for a moment, each for its own clients,
-which costs messages that were never promised to be kept.
+There is no record to claim: all brokers compute the same result from the same list. A broker that
+does not respond is skipped for a while, so that its topics need not wait for its session to end.
+Two brokers may then briefly serve the same topic. That can lose messages, which non-persistent
+topics allow.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from metadata.brokers import BrokerRegistration
 
 
 class Brokers(Protocol):
-    """The live ones, as far as is known here."""
+    """This broker's view of the live brokers."""
 
     def all(self) -> tuple[BrokerRegistration, ...]: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where a topic is served; `broker` None: here. `relay`: by that broker, which the client
-    cannot reach."""
+    """The broker that serves a topic; None for this one. With `relay`, the client cannot reach it,
+    so this broker relays."""
 
     broker: BrokerRegistration | None
     relay: bool = False
@@ -39,14 +39,14 @@ HERE = Place(None)
 
 @dataclass(slots=True)
 class _Probed:
-    """What was found out about one life of a broker."""
+    """The last probe result for one incarnation of a broker."""
 
     alive: bool
     at_s: float
 
 
 class MemoryOwnership:
-    """Decides; touches no topic."""
+    """Decides where topics are served; does not load them."""
 
     def __init__(
         self, me: Callable[[], BrokerRegistration], brokers: Brokers, probe: Probe, clock: Clock,
@@ -61,7 +61,8 @@ class MemoryOwnership:
         self._probing = asyncio.Lock()
 
     def known(self, topic: str) -> BrokerRegistration | None:
-        """By what is known now; None: this broker."""
+        """The topic's owner according to the current view, without probing; None for this
+        broker."""
         me = self._me()
         candidates = (me, *(
             one for one in self._brokers.all()
@@ -80,22 +81,22 @@ class MemoryOwnership:
         return HERE
 
     async def for_opening(self, topic: str) -> BrokerRegistration | None:
-        """A client came here to be served; None: it is. Whoever sent it here may know of a death
-        that this broker does not."""
+        """The owner of a topic that a client opens here; None for this broker. Other candidates are
+        probed, since the broker that sent the client here may have seen them fail."""
         while (target := self.known(topic)) is not None:
             if await self._answers(target):
                 return target
         return None
 
     async def still_mine(self, topic: str) -> bool:
-        """Looked at from time to time: a broker that was passed over may be back."""
+        """Whether this broker still owns the topic; a broker that was skipped may be back."""
         while (target := self.known(topic)) is not None:
             if not self._is_doubtful(target) or await self._answers(target):
                 return False
         return True
 
     def forget_gone(self) -> None:
-        """Brokers came or went."""
+        """Drop the probe results of brokers that have left."""
         present = {one.incarnation for one in self._brokers.all()}
         for incarnation in [one for one in self._probed if one not in present]:
             del self._probed[incarnation]
@@ -108,12 +109,12 @@ class MemoryOwnership:
         return self._clock.monotonic_s() - probed.at_s < passed_over_s
 
     def _is_doubtful(self, broker: BrokerRegistration) -> bool:
-        """It was taken for dead, but that is long ago."""
+        """Whether the broker failed its last probe."""
         probed = self._probed.get(broker.incarnation)
         return probed is not None and not probed.alive
 
     async def _answers(self, broker: BrokerRegistration) -> bool:
-        """A sign of life, from a moment ago at most."""
+        """Whether the broker responds; a recent probe result is reused."""
         async with self._probing:
             probed = self._probed.get(broker.incarnation)
             if probed is not None and (

@@ -1,10 +1,10 @@
-"""Non-persistent topics of a broker: where they are, how they begin, when they leave.
+"""Looks up, creates and drops a broker's non-persistent topics.
 
     lookup ─▶ MemoryOwnership ─ here ─▶ TopicRegistry ─▶ a Topic over a MemoryLog
 
-No metadata are written and nothing lies on bookies. What happens to a topic's messages, its
-subscriptions and its producers' sequence ids happens in this broker's memory, and ends when the
-topic moves to another broker, when nobody uses it any more, or when the broker stops.
+Nothing is written to the metadata or to bookies. Messages, subscriptions and sequence ids live in
+this broker's memory. They are lost when the topic moves, when it is no longer used, or when the
+broker stops.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
 
 ID_SHIFT = 20
-"""Segments are numbered from the time in milliseconds, shifted by so many bits, so that no id of
-another owner's, or of an earlier life of the topic, is given twice."""
+"""Segment ids start at the time in milliseconds shifted by this many bits, so that they do not
+repeat those of earlier instances of the topic."""
 
 MakeTopic = Callable[[str, TopicLog, TopicPolicies], Topic]
 
 
 class MemoryTopics:
-    """`make` makes a topic over a log."""
+    """`make` builds a `Topic` on a log."""
 
     def __init__(
         self, me: Callable[[], BrokerRegistration], ownership: MemoryOwnership,
@@ -63,7 +63,8 @@ class MemoryTopics:
     async def lookup(
         self, name: TopicName, unreachable_address: str, *, create: bool
     ) -> LookupResult:
-        """Where the topic is served; made if that is here. Raises TopicNotFound."""
+        """Find the topic's owner, and load the topic if that is this broker. Raises
+        TopicNotFound."""
         place = await self._ownership.for_lookup(name.full, unreachable_address)
         if place.broker is not None:
             return LookupResult(str(place.broker.address), name.full, place.relay)
@@ -71,7 +72,7 @@ class MemoryTopics:
         return found_here(self._me().address, name.full, unreachable_address)
 
     async def owner_address(self, name: TopicName) -> Address | None:
-        """Of the broker that serves the topic, for a relay; None: it is to be served here."""
+        """The owner's address to relay to; None if this broker is the owner."""
         target = await self._ownership.for_opening(name.full)
         return None if target is None else target.address
 
@@ -94,7 +95,7 @@ class MemoryTopics:
     async def load(
         self, name: TopicName, log_policy: Callable[[TopicPolicies], LogPolicy]
     ) -> Topic:
-        """A new topic, empty. Raises TopicNotFound where topics may not come into being by use."""
+        """Create an empty topic. Raises TopicNotFound if automatic creation is off."""
         me = self._me()
         policies = await self._resolver.resolve(name)
         if not policies.auto_create_topics:
@@ -129,14 +130,14 @@ class MemoryTopics:
         return sum(topic.name.startswith(prefix) for topic in self._registry.all())
 
     def brokers_changed(self) -> None:
-        """Give up what is another broker's now."""
+        """Drop the topics that now belong to other brokers."""
         self._ownership.forget_gone()
         for topic in self._registry.all():
             if topic.memory is not None and self._ownership.known(topic.name) is not None:
                 topic.abandon()
 
     async def keep_or_leave(self, topic: Topic) -> bool:
-        """Looked at from time to time; False: the topic is another broker's, and is given up."""
+        """Periodic check: drop the topic and return False if it belongs to another broker now."""
         if await self._ownership.still_mine(topic.name):
             return True
         topic.abandon()

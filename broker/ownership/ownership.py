@@ -1,9 +1,9 @@
-"""Who serves a topic: the owner named in its record, while that incarnation lives.
+"""Decides who serves a topic: the owner in its record, as long as that incarnation lives.
 
-Safety is the log's business (fencing and compare-and-set); what is decided here is only where
-clients go. A client that cannot reach the owner makes its broker probe it, so that one client's
-bad network moves no topic: if the owner answers, the client's streams are relayed, and if it
-does not, the asked broker takes the topic over, at a limited rate.
+This only routes clients; safety comes from the log's fencing and compare-and-set. If a client
+cannot reach the owner, the broker that it asks probes the owner, so that one client's bad network
+moves no topic. If the owner responds, the client's streams are relayed. Otherwise the asked broker
+takes the topic over, at a limited rate.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ class Verdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """`former` is set when a live incarnation loses the topic: until it has let go, or for a
-    session timeout, exclusive dispatch waits, unless its port refused."""
+    """`former` is set if the topic is taken from a broker that is still registered. Unless its port
+    refused the probe, exclusive dispatch waits until it lets go or a session timeout passes."""
 
     verdict: Verdict
     broker: BrokerRegistration | None = None
@@ -59,7 +59,7 @@ HERE = Decision(Verdict.HERE)
 
 
 class TakeoverLimiter:
-    """A token bucket over all topics, and a pause for each."""
+    """Limits takeovers with a token bucket for all topics and a minimum interval per topic."""
 
     def __init__(self, limits: BrokerLimits, clock: Clock) -> None:
         self._limits = limits
@@ -85,8 +85,8 @@ class TakeoverLimiter:
 
 
 def preferred(topic: str, brokers: tuple[BrokerRegistration, ...]) -> BrokerRegistration | None:
-    """The broker an unowned topic goes to: the same for all who ask, spread over the brokers,
-    and changed for few topics when one comes or goes."""
+    """The broker for an unowned topic, by rendezvous hashing: all brokers agree on it, and few
+    topics move when a broker joins or leaves."""
     return max(
         brokers,
         key=lambda one: (zlib.crc32(f"{one.broker_id}\n{topic}".encode()), one.broker_id),
@@ -110,8 +110,8 @@ class Ownership:
         self.takeovers_total = 0
 
     async def owner_alive(self, owner: Owner) -> BrokerRegistration | None:
-        """The owner's registration while its incarnation lives. That it does not is believed
-        only after a certain read: the cached view may lag behind."""
+        """The owner's registration, if that incarnation is alive. A miss in the cached view is
+        confirmed in the store, since the cache may lag."""
         cached = self._directory.get(owner.broker_id)
         if cached is not None and cached.incarnation == owner.incarnation:
             return cached

@@ -1,9 +1,9 @@
-"""Finds topics whose scheduled messages wait while no broker has them loaded.
+"""Loads topics that have delayed messages but no owner.
 
-Messages fire at a topic's owner only. An owner that died, or gave the topic up, leaves them
-waiting until somebody loads the topic again, and perhaps no client ever asks. So each broker looks
-through its share of the topics that are marked for having a schedule: often, and at once when
-another broker goes. First those whose owner, as last seen, is gone; then, slowly, the others.
+Only a topic's owner fires messages, and after it dies or unloads the topic, no client may ever ask
+for it again. So each broker scans its share of the topics marked as having a schedule, periodically
+and whenever a broker leaves. Topics whose last known owner is gone come first; the others are
+checked slowly.
 """
 
 from __future__ import annotations
@@ -27,8 +27,6 @@ _log = logging.getLogger(__name__)
 
 
 class ScheduleRounds:
-    """Of one broker."""
-
     def __init__(
         self, store: MetadataStore, registry: TopicRegistry, ownership: Ownership,
         directory: BrokerDirectory, broker_id: str, is_serving: Callable[[], bool],
@@ -44,23 +42,23 @@ class ScheduleRounds:
         self._clock = clock
         self._limits = limits
         self._left: set[str] = set()
-        """Topics that closed here while messages waited, ours to look after if nobody else is."""
+        """Topics that closed here with pending messages; checked until they have an owner again."""
         self._owners: dict[str, Owner] = {}
-        """Of the marked topics of our share that live elsewhere, as last seen."""
+        """The last known owners of the topics in this broker's share that are loaded elsewhere."""
         self._soon = asyncio.Event()
         self.visits = 0
-        """Topics loaded because something waits in their schedule."""
+        """Number of topics loaded for their delayed messages."""
 
     def look_soon(self) -> None:
-        """A broker came or went."""
+        """Start a round now, because a broker joined or left."""
         self._soon.set()
 
     def left(self, name: str) -> None:
-        """This broker does not serve the topic any more, and messages wait in its schedule."""
+        """Record that a topic closed here with pending messages."""
         self._left.add(name)
 
     async def run(self) -> None:
-        """Look for ever."""
+        """Run rounds until cancelled."""
         while True:
             self._soon.clear()
             try:
@@ -77,7 +75,7 @@ class ScheduleRounds:
                 continue
 
     async def walk(self) -> None:
-        """One round, cut short when there is news. Raises what the metadata store raises."""
+        """Run one round; `look_soon` cuts its slow part short. Metadata errors propagate."""
         orphaned: list[tuple[str, list[LedgerId]]] = []
         others: list[tuple[str, list[LedgerId]]] = []
         owners: dict[str, Owner] = {}
@@ -113,7 +111,7 @@ class ScheduleRounds:
         return broker is not None and broker.incarnation == owner.incarnation
 
     async def _look_at_all(self, marked: Iterable[tuple[str, list[LedgerId]]]) -> None:
-        """Loading takes a while where bookies are slow, so some at a time."""
+        """Check several topics concurrently, since loading can be slow."""
         waiting = iter(marked)
 
         async def work() -> None:
@@ -135,7 +133,7 @@ class ScheduleRounds:
     async def _look(self, name: str, marks: list[LedgerId]) -> None:
         here = self._registry.get(name)
         if here is not None and here.log.managed.record.has_schedule:
-            await self._topics.scheduled.unmark(name, marks[:-1])  # the newest says enough
+            await self._topics.scheduled.unmark(name, marks[:-1])  # the newest mark is enough
             return
         try:
             record = await self._topics.look(name)

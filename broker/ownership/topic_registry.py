@@ -1,4 +1,4 @@
-"""The topics this broker serves: loaded on first use, one task a topic, unloaded when idle."""
+"""The topics that this broker serves: loaded on first use, and unloaded when idle."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class TopicRegistry:
         return None if topic is None or topic.closing else topic
 
     def is_busy_with(self, name: str) -> bool:
-        """The topic is being loaded, closed or deleted."""
+        """Whether the topic is being loaded, closed or deleted."""
         return name in self._loading or name in self._closing
 
     async def obtain(self, name: str, decision: Decision = HERE) -> Topic:
@@ -75,7 +75,7 @@ class TopicRegistry:
         return topic
 
     async def until_closed(self, name: str) -> None:
-        """Wait until the topic of that name has closed, if it is about to."""
+        """If the topic is closing, wait until it has closed."""
         closing = self._closing.get(name)
         if closing is not None:
             await asyncio.wait([closing])
@@ -83,16 +83,16 @@ class TopicRegistry:
     def _loaded(self, name: str, task: asyncio.Task[Topic]) -> None:
         self._loading.pop(name, None)
         if not task.cancelled():
-            task.exception()  # whoever waits has it; nobody may wait any more
+            task.exception()  # mark it as retrieved, since all waiters may be gone
 
     def remove(self, topic: Topic) -> None:
-        """The topic closed."""
+        """Forget a topic that has closed."""
         if self._topics.get(topic.name) is topic:
             del self._topics[topic.name]
 
     async def unload(self, topic: Topic) -> None:
-        """Close a topic in good order; loading it again waits for that. Raises what prevented
-        the good order; the topic is closed all the same."""
+        """Close a topic gracefully; loading it again waits for that. The topic is closed even if
+        this raises."""
         if topic.closing:
             return
         task = asyncio.get_running_loop().create_task(topic.close())
@@ -108,8 +108,8 @@ class TopicRegistry:
     def end(
         self, topic: Topic, work: Coroutine[Any, Any, None]
     ) -> asyncio.Task[None] | None:
-        """Let `work` close a topic, from now on; loading it again waits for that. Once begun it is
-        done, also when nobody waits for it. None: the topic is closing already."""
+        """Run `work`, which closes the topic, in its own task; loading the topic again waits for
+        it. Returns None if the topic is already closing."""
         if topic.closing:
             work.close()
             return None
@@ -122,7 +122,7 @@ class TopicRegistry:
             self._closing.pop(topic.name, None)
             self._ending.discard(done)
             if not done.cancelled():
-                done.exception()  # whoever waits has it; nobody may wait any more
+                done.exception()  # mark it as retrieved, since all waiters may be gone
 
         task.add_done_callback(ended)
         return task
@@ -137,8 +137,8 @@ class TopicRegistry:
             topic.abandon()
 
     async def unload_all(self) -> list[MagnetarError]:
-        """Close every topic in good order; answers with what went wrong. What `end` is at is
-        given some time, and then left to be gone on with elsewhere."""
+        """Close all topics gracefully, and return the errors. Tasks started by `end` get
+        `drain_timeout_s`; then they are cancelled and left to another broker."""
         for task in list(self._loading.values()):
             task.cancel()
         if self._ending:

@@ -1,9 +1,8 @@
-"""Visits topics that nobody uses and something is to be done for.
+"""Loads unused topics that need maintenance.
 
-A topic without users is unloaded, or lost its broker, and nobody loads it again; yet its retention
-and its messages' time to live go on, and what its last owner began may have to be finished. So
-each broker walks through its share of all topics, slowly, and loads those that are due; maintenance
-then does the rest, and unloads them again.
+Retention and message expiry also apply to topics that no broker has loaded, and their last owner
+may have left work unfinished. So each broker slowly scans its share of all topics and loads those
+that are due. Regular maintenance does the work and unloads them again.
 """
 
 from __future__ import annotations
@@ -28,9 +27,9 @@ from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 from tenants.resolver import PolicyResolver
 
 VISIT_AGAIN_MS = 24 * 3_600_000
-"""A topic of which a visit could free nothing is visited again after so long at the latest."""
+"""If a visit freed nothing, the topic is visited again after this time at the latest."""
 RELEASED = ""
-"""As an owner's incarnation: nobody's."""
+"""The owner's incarnation in the record of a released topic."""
 
 _log = logging.getLogger(__name__)
 
@@ -39,8 +38,6 @@ Visit = Callable[[str], Awaitable[object]]
 
 
 class TopicRounds:
-    """Of one broker."""
-
     def __init__(
         self, store: MetadataStore, resolver: PolicyResolver,
         registry: TopicRegistry, ownership: Ownership, directory: BrokerDirectory,
@@ -63,20 +60,20 @@ class TopicRounds:
         self._ending: set[str] = set()
         """Partitioned topics whose deletion was under way in the last round."""
         self.finish_partitioned: Visit = _nobody_can
-        """Goes on with such a deletion; set by who administers topics at other brokers too."""
+        """Resumes such a deletion. Injected, because it involves other brokers."""
         self._taken: set[str] = set()
-        """Topics this broker took: their records may name it although it has let go of them, and
-        no other broker looks after them then."""
+        """Topics that this broker claimed. Other brokers skip them while their records name this
+        one, even if it has dropped them."""
         self._visited: OrderedDict[str, tuple[int, int]] = OrderedDict()
         self.visits = 0
-        """Topics loaded for their maintenance alone."""
+        """Number of topics loaded only for maintenance."""
 
     def took(self, name: str) -> None:
-        """The topic's record is about to name this broker."""
+        """Record that this broker is about to claim the topic."""
         self._taken.add(name)
 
     async def run(self) -> None:
-        """Walk for ever."""
+        """Run rounds until cancelled."""
         while True:
             await self._clock.sleep(self._limits.topic_round_interval_s)
             try:
@@ -87,7 +84,7 @@ class TopicRounds:
                 _log.exception("checking unused topics failed")
 
     async def walk(self) -> None:
-        """One round. Raises what the metadata store raises."""
+        """Run one round. Metadata errors propagate."""
         seen, self._ending = self._ending, set()
         async for name in self._mine():
             await self._clock.sleep(1 / self._limits.topic_round_reads_a_second)
@@ -95,7 +92,7 @@ class TopicRounds:
                 record = await self._topics.look(name.full)
             except InvalidArgument:
                 await self._finish_if_ending(name, is_stuck=name.full in seen)
-                continue  # its partitions come by themselves
+                continue  # its partitions are listed separately
             except MagnetarError as error:
                 _log.info("%s was not checked; trying again in the next round: %s", name, error)
                 continue
@@ -106,7 +103,7 @@ class TopicRounds:
                 _log.info("%s was not loaded; trying again in the next round: %s", name, error)
 
     async def _finish_if_ending(self, name: TopicName, *, is_stuck: bool) -> None:
-        """Of a partitioned topic; whoever began its deletion gets a round's time to end it."""
+        """Resume the deletion of a partitioned topic if it was already unfinished a round ago."""
         try:
             record = await self._partitioned.read(name.full)
             if not isinstance(record, PartitionedTopicRecord) or not record.deleting:
@@ -119,7 +116,7 @@ class TopicRounds:
             _log.info("the deletion of %s was postponed: %s", name, error)
 
     async def _mine(self) -> AsyncIterator[TopicName]:
-        """This broker's share of all topics, and what it took, as far as it has not loaded it."""
+        """The unloaded topics that are in this broker's share or were claimed by it."""
         gone = set(self._taken)
         for tenant in await self._tenants.list():
             for namespace in await self._namespaces.list(tenant):
@@ -149,7 +146,7 @@ class TopicRounds:
         if alive is not None or not self._is_preferred(name.full):
             return False
         if owner is not None and has_ledgers:
-            return True  # it died with the topic, and may have left work
+            return True  # the owner died, and may have left work unfinished
         if record.deleting or record.doomed_ledgers or record.has_schedule:
             return True
         if record.oldest_ledger == NO_LEDGER_ID:
@@ -174,14 +171,14 @@ class TopicRounds:
 
 
 async def _nobody_can(_topic: str) -> None:
-    """Stays as it is until somebody asks for the deletion again."""
+    """Do nothing: the deletion resumes only when it is requested again."""
 
 
 def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
-    """When a visit may free something of a topic without users; none: nothing ever.
+    """The times at which a visit may free space in an unused topic.
 
-    What it had consumed, and need not keep, it gave up before it was unloaded; so this is about
-    time, and about policies that were changed since.
+    The topic freed what it could before it was unloaded, so only elapsed time and changed policies
+    matter.
     """
     oldest = record.ledgers[0]
     since_ms = oldest.last_append_ms or oldest.closed_ms
