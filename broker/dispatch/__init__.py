@@ -1,12 +1,12 @@
-"""How messages are spread over the consumers of a subscription.
+"""Distributes a subscription's messages to its consumers.
 
-Guards that a message is out at one consumer at a time, and that nothing which may go stays behind.
-`dispatcher` drives it: start there, then read `mode` (what decides how messages are spread) and
-`plain_turn` and `ordered_turn`, the two ways of a turn over one `sender`. What they use: the
-consumers (`consumer_session`) and whom to serve (`choice`, `ring`, `failover`), what is out
-(`in_flight`) and what becomes of it (`returns`), what is to go out again (`waiting`, `bodies`),
-what
-has waited too long (`expiry`), and what keeps the messages of a key in order (`key_order`, on top
-of `key_phase` and `sticky_slots`). `key_order`, `ring` and `failover` do no I/O and know nothing
-of the log.
+A message is in flight to at most one consumer, and no deliverable message is left behind. Start at
+`dispatcher`, which works in turns of limited size. The `mode` selects `plain_turn` or
+`ordered_turn`, and both deliver through the `sender`.
+
+`choice` picks the next `consumer_session`, with `ring` or `failover`. `in_flight` tracks
+unacknowledged messages, and `returns` handles their outcome. `waiting` and `bodies` hold messages
+for later delivery. `expiry` applies the time to live, and `throttle` the dispatch rates.
+`key_order` keeps each key in order, with `key_phase` and `sticky_slots`. `key_order`, `ring` and
+`failover` do no I/O and do not depend on the log.
 """

@@ -1,4 +1,4 @@
-"""The bytes of entries that wait: kept while there is room for them, else read again."""
+"""Caches the bytes of waiting entries, and reads them again after eviction."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 
 RUN_ENTRIES = 100
-"""Neighbours that wait as well are read together, up to so many."""
+"""Maximum number of consecutive waiting entries to read at once."""
 
 
 class Bodies:
-    """At most `read_ahead_bytes`, or one entry. `wake` is called when some could be read, `gone`
-    with the key of one that is not there any more."""
+    """Holds at most `read_ahead_bytes`, or one entry. Calls `wake` after a read, and `gone` for an
+    entry that no longer exists."""
 
     def __init__(
         self, log: TopicLog, limits: BrokerLimits, clock: Clock, waiting: Container[Key],
@@ -37,17 +37,18 @@ class Bodies:
         self._kept_bytes = 0
         self._task: asyncio.Task[None] | None = None
         self.problem: str | None = None
-        """Why nothing can be read, if so."""
+        """Why reading is stuck, or None."""
 
     def get(self, key: Key) -> StoredEntry | None:
-        """The entry if it is at hand; if not it is being read, or will be when asked again."""
+        """Return the entry if it is cached. Otherwise start reading it, unless a read is
+        running."""
         entry = self._kept.get(key) or self._log.cached(*key)
         if entry is None and self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._read(key))
         return entry
 
     def keep(self, entry: StoredEntry) -> None:
-        """It is at hand, and is going to be asked for."""
+        """Cache an entry that will be needed."""
         key = (entry.ledger_id, entry.entry_id)
         if key in self._kept:
             return
@@ -58,13 +59,12 @@ class Bodies:
             self._kept_bytes -= len(oldest.body)
 
     def drop(self, key: Key) -> None:
-        """It is not needed any more."""
         entry = self._kept.pop(key, None)
         if entry is not None:
             self._kept_bytes -= len(entry.body)
 
     def close(self) -> None:
-        """Stop reading, keep nothing."""
+        """Stop reading, and empty the cache."""
         if self._task is not None:
             self._task.cancel()
             self._task = None
@@ -85,12 +85,12 @@ class Bodies:
                 if found:
                     break
             except MagnetarError as error:
-                # Unknown is not no: the entries are there, only nobody could give them now.
+                # The entries are unavailable, not lost: retry, and never skip them.
                 self.problem = f"cannot read after {after}: {error}"
             await self._clock.sleep(self._limits.read_retry_s)
         self._task = None
         self.problem = None
-        for entry in reversed(found):  # the one that was asked for is to stay longest
+        for entry in reversed(found):  # so that the requested entry is evicted last
             if (entry.ledger_id, entry.entry_id) in self._waiting:
                 self.keep(entry)
         if found and (found[0].ledger_id, found[0].entry_id) != key and key in self._waiting:

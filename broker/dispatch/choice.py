@@ -16,36 +16,36 @@ Able = Callable[[ConsumerSession], bool]
 
 
 class Choice(Protocol):
-    """Among the consumers of one subscription."""
+    """Chooses among the consumers of one subscription."""
 
     def join(self, consumer: ConsumerSession) -> None: ...
 
     def leave(self, consumer: ConsumerSession) -> None: ...
 
     def offer(self, consumer: ConsumerSession) -> None:
-        """It may be able to take more than before."""
+        """Reconsider a consumer that may have room for more messages."""
 
     def first(self, able: Able) -> ConsumerSession | None:
-        """Whose turn it is."""
+        """The next consumer to serve among those that are `able`, if any."""
 
     def returned(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
-        """A consumer that had not left came back as another session."""
+        """Replace a consumer with its new session after a reconnect."""
 
     def served(self, consumer: ConsumerSession) -> None:
-        """It had its turn."""
+        """Record that the consumer had its turn."""
 
     def is_active(self, consumer: ConsumerSession) -> bool:
-        """Whether it takes part, or only stands by."""
+        """Whether the consumer is active rather than on standby."""
 
     @property
     def switching(self) -> bool:
-        """Nobody is served until the active one has settled what it has."""
+        """Whether delivery is paused until the active consumer has settled its messages."""
 
     def close(self) -> None: ...
 
 
 class Sole:
-    """There is one consumer at most."""
+    """For subscriptions with at most one consumer."""
 
     switching = False
 
@@ -80,7 +80,7 @@ class Sole:
 
 
 class InTurn:
-    """Each gets its turn before anyone gets two; see Ring."""
+    """Round-robin; see `Ring`."""
 
     switching = False
 
@@ -121,9 +121,8 @@ class InTurn:
 
 
 class ActiveOne:
-    """The active member of a failover subscription; see Failover. Members are told when they
-    become active or stand by. A switch waits for what the active one has, `drain_s` at most;
-    then `take_back` takes it back, and `wake` goes on."""
+    """Serves the active member of a `Failover` group, and notifies members when that changes. A
+    switch waits up to `drain_s` for unacknowledged messages, then calls `take_back` and `wake`."""
 
     def __init__(
         self, partition: int, drain_s: float, take_back: Callable[[ConsumerSession], None],
@@ -196,7 +195,7 @@ class ActiveOne:
                 self._told.tell(ConsumerEvent.BECAME_ACTIVE)
 
     def _give_up(self) -> None:
-        """The active member took too long."""
+        """Force the switch after `drain_s`."""
         self._timer = None
         if self.switching and self._group.active is not None:
             self._take_back(self._group.active)
@@ -208,7 +207,6 @@ def choice_of(
     mode: Mode, drain_s: float, take_back: Callable[[ConsumerSession], None],
     wake: Callable[[], None],
 ) -> Choice:
-    """What suits the mode."""
     match mode.kind:
         case SubscriptionKind.EXCLUSIVE | SubscriptionKind.BROADCAST:
             return Sole()

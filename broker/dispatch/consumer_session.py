@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from broker.dispatch.dispatcher import Dispatcher
 
 SPARE_BEGUN = 64
-"""`begun` is cleaned up when it has so many more than twice the entries that are held."""
+"""`begun` is pruned when it exceeds twice the number of held entries by this much."""
 
 
 
@@ -62,10 +62,10 @@ class ConsumerHost(Protocol):
     async def unsubscribe(self, session: ConsumerSession) -> None: ...
 
     def detach(self, session: ConsumerSession) -> None:
-        """The consumer is gone for good."""
+        """Remove a consumer that will not reconnect."""
 
     def cut(self, session: ConsumerSession) -> None:
-        """The consumer's connection broke."""
+        """Handle a consumer's broken connection."""
 
 
 class ConsumerSession:
@@ -98,19 +98,19 @@ class ConsumerSession:
         self._outgoing_bytes = 0
         self.permits = 0
         self.exact = False
-        """Gets no message beyond its permits: batches are cut for it."""
+        """Whether batches are cut so that the consumer never exceeds its permits."""
         self.delivered_messages = 0
         self.unacknowledged = 0
-        """Messages it has and nobody has acknowledged. Kept by `broker.dispatch.in_flight`, as is
-        `held`: the entries they are of."""
+        """Number of its unacknowledged messages, whose entries are in `held`. Both are maintained
+        by `broker.dispatch.in_flight`."""
         self.held: dict[tuple[int, int], None] = {}
         self.tells_beginnings = False
-        """See OpenConsumer. If so, it may reconnect with its `return_token`."""
+        """See `OpenConsumer`. Such a consumer may reconnect with its `return_token`."""
         self.return_token = ""
         self.begun: dict[tuple[int, int], int] = {}
-        """Masks, by entry, of the messages that its application has received, as far as it told."""
+        """By entry, the messages that the client reported as handed to its application."""
         self.parked = False
-        """It lost its turn for having no room; kept by `broker.dispatch.choice`."""
+        """Whether it left the rotation for lack of room; set by `broker.dispatch.choice`."""
         self.told_end = False
         self.closed = False
 
@@ -125,18 +125,18 @@ class ConsumerSession:
 
     @property
     def backlog_messages(self) -> int:
-        """Of its subscription: not acknowledged."""
+        """The subscription's number of unacknowledged messages."""
         return self._subscription.backlog_messages
 
     @property
     def max_deliveries(self) -> int:
-        """Of its subscription: after so many a message is given up; 0: never."""
+        """Deliveries before a message is dead-lettered; 0 for no limit."""
         return self._subscription.max_deliveries
 
     @property
     def acknowledgements_may_wait(self) -> bool:
-        """Until it is told ACKNOWLEDGE_AT_ONCE. Where keys are looked at, messages of one wait for
-        those before it all the time."""
+        """Whether the client may group acknowledgements until it gets ACKNOWLEDGE_AT_ONCE. With key
+        ordering it may not, since later messages often wait for them."""
         return not self._subscription.dispatcher.mode.ordered
 
     @property
@@ -144,13 +144,13 @@ class ConsumerSession:
         return self._outgoing_bytes
 
     def add_permits(self, messages: int) -> None:
-        """So many messages more may be sent."""
+        """Allow this many more messages."""
         if not self.closed:
             self.permits += messages
             self._subscription.dispatcher.offer(self)
 
     def resume(self) -> None:
-        """The stream has sent what it was given."""
+        """Resume dispatch after the stream has drained."""
         if not self.closed:
             self._subscription.dispatcher.offer(self)
 
@@ -168,25 +168,26 @@ class ConsumerSession:
         self, positions: Sequence[MessagePosition], delay_ms: int = 0, reason: str = "", *,
         counted: bool = True,
     ) -> None:
-        """Deliver these again, here or elsewhere, so much later. `counted`: as a failure, for
-        this reason; else they were not used, and come again in their old place."""
+        """Redeliver these messages after `delay_ms`. With `counted` this is a failure with the
+        given reason; otherwise they were unused and keep their place in the order."""
         if positions and not self.closed:
             self._subscription.negative(
                 self, positions, delay_ms=delay_ms, reason=reason, counted=counted)
 
     def begin(self, positions: Sequence[MessagePosition]) -> None:
-        """The application gets these now: they count as delivered if the consumer is lost."""
+        """Record that the application gets these messages; they count as delivered if it
+        crashes."""
         if len(self.begun) > 2 * len(self.held) + SPARE_BEGUN:
             self.begun = {key: mask for key, mask in self.begun.items() if key in self.held}
         for key, mask in in_hand_of(positions).items():
             self.begun[key] = self.begun.get(key, 0) | mask
 
     def redeliver(self, positions: Sequence[MessagePosition]) -> None:
-        """Deliver these again, here or elsewhere, counting it."""
+        """Redeliver these messages, and count a failure."""
         self.negative(positions)
 
     def give_back(self, positions: Sequence[MessagePosition]) -> None:
-        """These were not used: they go to whoever is next, no delivery more, in their old place."""
+        """Redeliver unused messages in their original order, without counting a failure."""
         self.negative(positions, counted=False)
 
     async def seek(
@@ -194,8 +195,7 @@ class ConsumerSession:
         initial_position: InitialPosition = InitialPosition.LATEST, publish_time_ms: int = 0,
         *, inclusive: bool = True,
     ) -> int:
-        """Begin again at (or after) a message, at a time or at an end; answers the new delivery
-        epoch."""
+        """Seek to (or past) a message, a time, or an end; returns the new delivery epoch."""
         return await self._subscription.seek(
             position, initial_position, publish_time_ms, inclusive=inclusive)
 
@@ -208,7 +208,7 @@ class ConsumerSession:
         await self._subscription.unsubscribe(self)
 
     def offer(self, delivery: Delivery) -> None:
-        """Collect for the next frame."""
+        """Add a delivery to the next frame."""
         self._outgoing.append(delivery)
         self._outgoing_bytes += len(delivery.entry)
         if self._outgoing_bytes >= self._frame_bytes:
@@ -221,14 +221,14 @@ class ConsumerSession:
             self._deliver(outgoing)
 
     def tell(self, event: ConsumerEvent | HeldUp) -> None:
-        """Something other than messages, behind those that were handed out before."""
+        """Send an event, after all earlier deliveries."""
         if not self.closed:
             self.flush()
             self._on_event(event)
 
     def close(self, in_hand: Sequence[MessagePosition] = ()) -> None:
-        """The client left: what it has not acknowledged goes to others, or to its next session. If
-        it tells beginnings, only what it has `in_hand` counts as delivered."""
+        """Close at the client's request; unacknowledged messages are redelivered. With
+        `tells_beginnings`, only those `in_hand` count as delivered."""
         if not self.closed:
             self.closed = True
             self._outgoing.clear()
@@ -237,20 +237,20 @@ class ConsumerSession:
             self._subscription.detach(self)
 
     def cut(self) -> None:
-        """The connection broke: the client may have crashed, or may reconnect."""
+        """Handle a broken connection: the client may have crashed, or may reconnect."""
         if not self.closed:
             self.closed = True
             self._outgoing.clear()
             self._subscription.cut(self)
 
     def replaced(self) -> None:
-        """The client reconnected before this broken connection was noticed."""
+        """End this session, because the client reconnected before its loss was noticed."""
         if not self.closed:
             self.cut()
             self._ended(ConnectionFailed("the consumer reconnected"))
 
     def end(self, error: MagnetarError) -> None:
-        """The broker ends the session."""
+        """End the session from the broker's side."""
         if not self.closed:
             self.closed = True
             self._outgoing.clear()

@@ -1,4 +1,4 @@
-"""What a subscription asks of whoever takes the messages it gives up."""
+"""The interface through which a subscription dead-letters messages."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ class DeadLetters(Protocol):
         self, subscription: str, entry: StoredEntry, mask: int, attempts: int, reason: str,
         done: Callable[[MagnetarError | None], None],
     ) -> None:
-        """Take the messages `mask` of an entry, after `attempts` deliveries of each.
+        """Dead-letter the messages `mask` of an entry, each delivered `attempts` times.
 
-        They stay unacknowledged until the dead-letter topic has them durably; then they are
-        acknowledged as durably, and `done` is called, once. What cannot be sent is tried for as
-        long as the topic is served here: nothing is dropped, and `done` waits.
+        They are acknowledged only after they are durable in the dead-letter topic; `done` is called
+        once that acknowledgement is durable too. Failures are retried as long as this broker serves
+        the topic.
         """

@@ -1,8 +1,7 @@
-"""Hands the messages of a subscription to its consumers, and remembers them until acknowledged.
+"""Sends a subscription's messages to its consumers, and tracks them until they are acknowledged.
 
-What is redelivered goes first, in the order of the log; then the log itself. How consumers share
-is the `Mode`; see `broker.dispatch` for the parts. Every loop is bounded: one turn hands out at
-most `TURN_BYTES` and then lets others run.
+Redeliveries go first, in log order, then new messages. The `Mode` decides how consumers share them.
+A turn yields to the event loop after `TURN_BYTES`.
 """
 
 from __future__ import annotations
@@ -43,11 +42,11 @@ class DispatchHost(SenderHost, ReturnsHost, FilterHost, Protocol):
     def may_dispatch(self) -> bool: ...
 
     def turn_ended(self) -> None:
-        """All was handed out that can be now, which may be nothing."""
+        """Called when nothing more can be delivered for now."""
 
 
 class Dispatcher:
-    """`tracked` False is for readers, which acknowledge nothing and get nothing again."""
+    """`tracked` is false for readers, which have no acknowledgements or redeliveries."""
 
     def __init__(
         self, host: DispatchHost, log: TopicLog, limits: BrokerLimits, clock: Clock, mode: Mode,
@@ -78,7 +77,7 @@ class Dispatcher:
         )
         self.paused = True
         self.beginnings = 0
-        """How often it began anew."""
+        """Number of restarts."""
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self.mode = mode
@@ -97,15 +96,16 @@ class Dispatcher:
             self.sender, self.returns, self.order, self._wake_in)
 
     def change_mode(self, mode: Mode) -> None:
-        """Nobody is attached, and `restart` comes next."""
+        """Requires that no consumer is attached; call `restart` afterwards."""
         self.returns.clear()
         self._configure(mode)
 
-    # --- what it is doing
+    # --- status
 
     @property
     def lost_track(self) -> bool:
-        """Some of what is out is not known here: it comes again when the consumer leaves."""
+        """Whether some messages in flight are untracked; they are redelivered if the consumer
+        leaves."""
         return self.sender.lost_track
 
     @property
@@ -115,12 +115,13 @@ class Dispatcher:
 
     @property
     def problem(self) -> str | None:
-        """Why nothing can be read, if so."""
+        """Why reading is stuck, or None."""
         return self.reader.problem or self._bodies.problem
 
     @property
     def switching(self) -> bool:
-        """Nobody is served until the former active consumer has settled what it has."""
+        """Whether delivery is paused until the outgoing active consumer has settled its
+        messages."""
         return self.sender.choice.switching
 
     @property
@@ -130,12 +131,12 @@ class Dispatcher:
         return limit if limit and self.consumers and not self.delivered_everything else None
 
     def is_active(self, consumer: ConsumerSession) -> bool:
-        """Whether it takes part, or only stands by."""
+        """Whether the consumer is active rather than on standby."""
         return self.sender.choice.is_active(consumer)
 
     @property
     def delivered_everything(self) -> bool:
-        """Nothing stored is still to be delivered, not even again."""
+        """Whether no stored message awaits delivery or redelivery."""
         return (
             not self.waiting and not self.sender.again and not self.sender.spare
             and self.reader.at_end and (self._ordered is None or self._ordered.at_rest)
@@ -144,7 +145,6 @@ class Dispatcher:
     # --- consumers
 
     def join(self, consumer: ConsumerSession) -> None:
-        """A consumer more."""
         self.consumers.append(consumer)
         self.sender.choice.join(consumer)
         if self.order is not None:
@@ -152,12 +152,12 @@ class Dispatcher:
         self.paused = False
 
     def leave(self, consumer: ConsumerSession) -> None:
-        """It is gone; what it had goes to the others, or waits."""
+        """Remove a consumer, and redeliver its messages."""
         self.step_out(consumer)
         self.give_up(consumer, self.returns.take_all_back)
 
     def step_out(self, consumer: ConsumerSession) -> None:
-        """Deliver nothing more to it; it keeps its messages until `give_up` or `come_back`."""
+        """Stop delivering to a consumer; it keeps its messages until `give_up` or `come_back`."""
         self.consumers.remove(consumer)
         consumer.permits = 0
         if self.order is not None:
@@ -170,7 +170,7 @@ class Dispatcher:
     def give_up(
         self, consumer: ConsumerSession, take_back: Callable[[ConsumerSession], None]
     ) -> None:
-        """It did not reconnect after `step_out`."""
+        """Remove a consumer that did not reconnect after `step_out`."""
         take_back(consumer)
         self.sender.leave(consumer)
         self.schedule()
@@ -178,7 +178,8 @@ class Dispatcher:
     def come_back(
         self, consumer: ConsumerSession, successor: ConsumerSession, in_hand: Mapping[Key, int]
     ) -> None:
-        """It reconnected as `successor`, which keeps the messages that its application has."""
+        """Replace a consumer with its reconnected `successor`, which keeps the messages
+        `in_hand`."""
         self.consumers.append(successor)
         if self.order is not None:
             self.order.join(successor)
@@ -188,12 +189,12 @@ class Dispatcher:
         self.schedule()
 
     def offer(self, consumer: ConsumerSession) -> None:
-        """It may be able to take more than before."""
+        """Reconsider a consumer that may have room for more messages."""
         self.sender.choice.offer(consumer)
         self.schedule()
 
     def offer_all(self) -> None:
-        """What they may take has changed."""
+        """Reconsider all consumers after their limits changed."""
         for consumer in self.consumers:
             self.sender.choice.offer(consumer)
         self.schedule()
@@ -201,16 +202,16 @@ class Dispatcher:
     def _freed(self, consumer: ConsumerSession) -> None:
         self.sender.choice.offer(consumer)
 
-    # --- work
+    # --- turns
 
     def schedule(self) -> None:
-        """Hand out what can be handed out, soon and once."""
+        """Schedule a turn, unless one is already scheduled."""
         if not self._scheduled and self.consumers and not self.paused:
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._pump)
 
     def restart(self, after: Position) -> None:
-        """Begin anew after a position: nothing is in flight, nothing waits."""
+        """Forget all in-flight and waiting messages, and continue after this position."""
         self._clear()
         self.beginnings += 1
         self.reader.seek(after)
@@ -218,7 +219,6 @@ class Dispatcher:
             self.sender.choice.offer(consumer)
 
     def close(self) -> None:
-        """For good."""
         self.paused = True
         self.throttle.close()
         self.reader.close()

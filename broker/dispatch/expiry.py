@@ -1,13 +1,11 @@
-"""Decides which messages have waited too long for a subscription, when their turn comes.
+"""Expires a subscription's messages when they are about to be delivered.
 
-A message expires so long after its append: its own time to live or the topic's policy, whichever
-is shorter. It is passed over and counts as acknowledged, as durably as if a consumer had done it;
-with `dead_letter_expired` it goes to the dead-letter topic first. What is at a consumer is left
-there, and judged when it comes back. What failed too often waits for the dead-letter topic, however
-long that takes. Readers get whatever is stored.
+A message expires after its own time to live or the topic's, whichever is shorter, counted from its
+append. It is then skipped and durably acknowledged; with `dead_letter_expired` it is dead-lettered
+first. Messages in flight are checked only if they come back. Those that failed too often always
+reach the dead-letter topic. Readers get everything that is stored.
 
-Times of appends never fall along the log, so after a clock went back messages live longer, and
-none is passed over too early.
+Append times never decrease, so setting a clock back makes messages expire late, never early.
 """
 
 from __future__ import annotations
@@ -25,9 +23,9 @@ from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
 
 MAX_GIVEN_ENTRIES = 1_000
-"""Expired entries on their way to the dead-letter topic; with more, dispatch waits for them."""
+"""Dispatch pauses while this many expired entries wait for the dead-letter topic."""
 EXPIRED = "expired"
-"""As the reason on a dead letter."""
+"""The reason recorded in the dead letter."""
 
 
 class ExpiryHost(Protocol):
@@ -47,18 +45,16 @@ class ExpiryHost(Protocol):
 
     @property
     def max_deliveries(self) -> int:
-        """Of a message before it is given up; 0: any number."""
+        """Deliveries before a message is dead-lettered; 0 for no limit."""
 
     def passed_over(self, entry: StoredEntry, mask: int) -> None:
-        """These messages count as acknowledged."""
+        """Acknowledge messages without delivering them."""
 
     def wake(self) -> None:
-        """Something can go on."""
+        """Resume dispatch."""
 
 
 class Expiry:
-    """Of one subscription."""
-
     def __init__(self, host: ExpiryHost, clock: Clock) -> None:
         self._host = host
         self._clock = clock
@@ -67,36 +63,36 @@ class Expiry:
         self._dead_letters: DeadLetters | None = None
         self._given: dict[int, int] = {}
         self.expired_messages = 0
-        """Since this broker has the topic."""
+        """Counted since the topic was loaded."""
 
     @property
     def full(self) -> bool:
-        """So much is on its way to the dead-letter topic that dispatch has to wait."""
+        """Whether dispatch must wait for the dead-letter topic."""
         return len(self._given) >= MAX_GIVEN_ENTRIES
 
     @property
     def given_messages(self) -> int:
-        """Expired, and not yet in the dead-letter topic."""
+        """Number of expired messages that are being dead-lettered."""
         return sum(mask.bit_count() for mask in self._given.values())
 
     def given_masks(self) -> Iterable[tuple[int, int]]:
-        """What is on its way there: (first ordinal of the entry, which of its messages)."""
+        """The expired messages being dead-lettered, as (first ordinal of the entry, mask)."""
         return self._given.items()
 
     def owed_masks(self) -> Iterable[tuple[int, int]]:
-        """What failed too often and is not in the dead-letter topic: (first ordinal of the entry,
-        which of its messages)."""
+        """Messages that failed too often and must still be dead-lettered, as (first ordinal of the
+        entry, mask)."""
         times, counts = self._host.max_deliveries, self._host.counts
         for first in counts.delivered_at_least(times) if times else ():
             yield first, counts.mask_delivered(first, times)
 
     def owed(self, entry: StoredEntry) -> int:
-        """As `owed_masks`, of one entry."""
+        """Like `owed_masks`, for one entry."""
         times = self._host.max_deliveries
         return self._host.counts.mask_delivered(entry.first_ordinal, times) if times else 0
 
     def begin_turn(self) -> None:
-        """Look at the clock and the policies once for many entries."""
+        """Read the clock and the policies once for the whole turn."""
         self._now_ms = self._clock.wall_ms()
         policies = self._host.policies
         self._ttl_ms = policies.message_ttl_ms
@@ -106,8 +102,7 @@ class Expiry:
         )
 
     def live(self, entry: StoredEntry, mask: int) -> int:
-        """Those of `mask`, which nobody has acknowledged, that may be delivered; the others are
-        dealt with here."""
+        """Dispose of the expired messages in an unacknowledged `mask`, and return the others."""
         if not self._host.name:
             return mask
         if self._given:
@@ -118,7 +113,7 @@ class Expiry:
         return mask & ~expired
 
     def expired_of(self, entry: StoredEntry, mask: int) -> int:
-        """Those of `mask` that have waited too long, as of the beginning of the turn."""
+        """The messages of `mask` that had expired when the turn began."""
         age_ms = self._now_ms - entry.append_time_ms
         if self._ttl_ms and age_ms >= self._ttl_ms:
             expired = mask
@@ -131,11 +126,11 @@ class Expiry:
                     expired |= 1 << index
             expired &= mask
         if expired and self._dead_letters is None:
-            expired &= ~self.owed(entry)  # else they go to the dead-letter topic in any case
+            expired &= ~self.owed(entry)  # those must still reach the dead-letter topic
         return expired
 
     def due_ms(self, entry: StoredEntry, mask: int) -> int | None:
-        """When the first of these messages expires, by the wall clock; None: none ever does."""
+        """The wall-clock time at which the first of these messages expires, if any does."""
         ttls_ms = [ttl_ms for ttl_ms in (self._ttl_ms,) if ttl_ms]
         if entry.expires:
             ttls_ms += [
@@ -176,19 +171,19 @@ class Expiry:
         dead_letters.give(self._host.name, entry, mask, deliveries, EXPIRED, done)
 
     def forget_below(self, floor: int) -> None:
-        """Everything below is acknowledged: dispatch need not wait for that to be taken."""
+        """Stop waiting for the entries below the cursor's floor."""
         for first, mask in list(self._given.items()):
             if first + mask.bit_length() <= floor:
                 del self._given[first]
 
     def reset(self) -> None:
-        """A seek: what was given up before it is to be judged again."""
+        """After a seek, forget which messages were being dead-lettered."""
         self._given.clear()
 
 
 def ttls_ms_of(entry: StoredEntry) -> list[int]:
-    """Each message's own time to live, 0 for none; none for texts that cannot be read: whoever
-    receives the entry is told."""
+    """Each message's own time to live, or 0. An undecodable entry gets all zeros, so that it is
+    delivered and the consumer sees the error."""
     try:
         _, batch = parse_prefix(entry.body)
         view = EntryView(batch, verify=False)

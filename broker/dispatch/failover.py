@@ -1,4 +1,4 @@
-"""Which member of a failover subscription is served, and how that changes hands."""
+"""Chooses the active member of a failover subscription."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ C = TypeVar("C", bound=Hashable)
 
 
 class Failover(Generic[C]):
-    """One member is active, the others stand by.
+    """One member is active, and the others are on standby.
 
-    Without a partition the active one stays until it leaves; then comes the next in order of
-    joining. Of a partition the number modulo the members, sorted by name, is the active one, so
-    that members share partitions out among them. When a join moves that to another one, the old
-    one is given nothing more, and stays active until `switch()`: once what it has is settled.
+    On an unpartitioned topic the active member stays until it leaves, and the oldest member
+    follows. On a partition it is chosen from the members sorted by name, by partition number modulo
+    their count, which spreads the partitions. If that choice changes, the old member gets no more
+    messages, but stays active until `switch()`.
     """
 
     def __init__(self, partition: int = -1) -> None:
@@ -23,31 +23,31 @@ class Failover(Generic[C]):
         self._joins = 0
         self.active: C | None = None
         self.successor: C | None = None
-        """Who is to be active, while the active one still has messages."""
+        """The next active member, while the current one drains."""
 
     def __len__(self) -> int:
         return len(self._members)
 
     @property
     def served(self) -> C | None:
-        """Whom new messages may go to; None while nobody may get any."""
+        """The member that may get new messages; None during a switch."""
         return self.active if self.successor is None else None
 
     def join(self, consumer: C, name: str) -> None:
-        """A member more. Two of the same name keep the order in which they joined."""
+        """Add a member. Those with the same name are ordered by when they joined."""
         self._joins += 1
         self._members[consumer] = (name, self._joins)
         self._choose()
 
     def leave(self, consumer: C) -> None:
-        """A member less; what it had is taken back, so nothing is to be waited for."""
+        """Remove a member. The caller takes its messages back, so no draining is needed."""
         self._members.pop(consumer, None)
         if self.active is consumer:
             self.active = self.successor = None
         self._choose()
 
     def replace(self, consumer: C, successor: C) -> None:
-        """A member came back on another link: it is what it was."""
+        """Give a reconnected member the place of its old session."""
         self._members = {
             successor if one is consumer else one: known for one, known in self._members.items()}
         if self.active is consumer:
@@ -56,7 +56,7 @@ class Failover(Generic[C]):
             self.successor = successor
 
     def switch(self) -> None:
-        """What the active member had is settled or taken back: the successor takes over."""
+        """Activate the successor; call this when the active member has no messages left."""
         if self.successor is not None:
             self.active, self.successor = self.successor, None
 

@@ -1,7 +1,6 @@
-"""What is with consumers: entries some of whose messages are delivered and not acknowledged.
+"""Tracks messages in flight: delivered to a consumer, and not yet acknowledged.
 
-A part holds only messages that are not acknowledged, so what a consumer holds is counted exactly
-and in constant time, whichever way its messages are settled.
+Each consumer's count is kept exact as messages are settled, so reading it takes constant time.
 """
 
 from __future__ import annotations
@@ -15,10 +14,10 @@ from broker.log.stored_entry import StoredEntry
 from broker.state.cursor import full_mask
 
 Key = tuple[int, int]
-"""Of an entry: its ledger and its place there."""
+"""(ledger id, entry id)"""
 
 LATE_SPARE = 64
-"""The heap of late entries is rebuilt when it is so much larger than twice what is in flight."""
+"""The heap of late entries is rebuilt when it exceeds twice the entries in flight by this much."""
 
 
 class Part:
@@ -37,7 +36,7 @@ class Part:
 
 
 class InFlightEntry:
-    """An entry of which something is out. `keys`: of all its messages, where keys have order."""
+    """An entry with messages in flight. With key ordering, `keys` has each message's key."""
 
     __slots__ = ("count", "first_ordinal", "keys", "parts")
 
@@ -51,14 +50,14 @@ class InFlightEntry:
 
 
 class InFlightEntries:
-    """Of one subscription. `freed` is told of a parked consumer that holds less than before."""
+    """One subscription's entries in flight. Calls `freed` when a parked consumer gains room."""
 
     def __init__(self, freed: Callable[[ConsumerSession], None]) -> None:
         self._freed = freed
         self.entries: OrderedDict[Key, InFlightEntry] = OrderedDict()
         self._newest: Key = (-1, -1)
         self._late: list[Key] = []
-        """Those that went out after a later entry had: they stand out of order."""
+        """A heap of the entries that were sent out of log order."""
         self.messages = 0
 
     def __len__(self) -> int:
@@ -74,7 +73,7 @@ class InFlightEntries:
         return self.entries.values()
 
     def masks(self) -> dict[int, int]:
-        """The messages that are out: of entries, by the entry's first ordinal."""
+        """The masks of the messages in flight, by the first ordinal of their entry."""
         found: dict[int, int] = {}
         for sent in self.entries.values():
             for part in sent.parts:
@@ -85,7 +84,7 @@ class InFlightEntries:
         self, entry: StoredEntry, mask: int, keys: Sequence[str | None] | None,
         consumer: ConsumerSession, redelivered: int, reason: str,
     ) -> None:
-        """These messages go to this consumer."""
+        """Record that these messages were sent to this consumer."""
         messages = mask.bit_count()
         self.messages += messages
         consumer.unacknowledged += messages
@@ -106,14 +105,14 @@ class InFlightEntries:
             heapify(self._late)
 
     def settle(self, key: Key, mask: int) -> int:
-        """These messages are acknowledged; answers which of them were out."""
+        """Remove acknowledged messages; returns the mask of those that were in flight."""
         sent = self.entries.get(key)
         return 0 if sent is None else self._cut(key, sent, mask)
 
     def settle_below(self, floor: int) -> list[tuple[InFlightEntry, int]]:
-        """Everything below the ordinal is acknowledged; answers what of it was out."""
+        """Remove and return the messages below this ordinal."""
         settled: list[tuple[InFlightEntry, int]] = []
-        # Of those that went out in order none is below the floor once one is not.
+        # For entries sent in log order, the scan can stop at the first that remains.
         while self.entries and self._settle_below(next(iter(self.entries)), floor, settled):
             pass
         while self._late:
@@ -135,8 +134,8 @@ class InFlightEntries:
     def take(
         self, key: Key, consumer: ConsumerSession, mask: int
     ) -> list[tuple[int, int, str]]:
-        """Those of these messages that this consumer has are with it no more: (mask, how often
-        they were delivered again, why they failed the last time)."""
+        """Take these messages from a consumer; returns (mask, redelivery count, last failure
+        reason) for those that it had."""
         sent = self.entries.get(key)
         taken: list[tuple[int, int, str]] = []
         if sent is not None:
@@ -146,7 +145,7 @@ class InFlightEntries:
     def hand_over(
         self, key: Key, mask: int, giver: ConsumerSession, taker: ConsumerSession
     ) -> None:
-        """Those of these messages that one consumer has are with another from now on."""
+        """Transfer the messages in `mask` from one consumer to another."""
         sent = self.entries[key]
         for part in list(sent.parts):
             hit = part.mask & mask
@@ -194,7 +193,7 @@ class InFlightEntries:
         return cut
 
     def _cut_only(self, key: Key, part: Part, mask: int) -> int:
-        """As `_cut`, where one part is all there is."""
+        """The fast path of `_cut` for an entry with one part."""
         hit = part.mask & mask
         if hit:
             consumer, messages = part.consumer, hit.bit_count()
@@ -209,12 +208,11 @@ class InFlightEntries:
         return hit
 
     def forget_oldest(self) -> None:
-        """Count the messages of the entry that went out first as nobody's."""
+        """Stop tracking the entry that was sent first."""
         key = next(iter(self.entries))
         self._cut(key, self.entries[key], -1)
 
     def clear(self) -> None:
-        """Nothing is out any more."""
         for sent in self.entries.values():
             for part in sent.parts:
                 part.consumer.unacknowledged = 0

@@ -4,9 +4,9 @@
              until what the former owner has of it is settled (`broker.dispatch.key_phase`)
     hold     later messages of a key wait while an earlier one has failed and is not settled
 
-Everything is counted by the exact key: two keys of one slot never wait for each other. Only keys
-of which something is out, waits or has failed are remembered. Nothing here does I/O: the caller
-says what happened, and asks where messages may go.
+State is kept per key, so two keys of one slot never block each other, and only for keys with
+in-flight, waiting or failed messages. There is no I/O: the caller reports events and asks where
+messages may go.
 """
 
 from __future__ import annotations
@@ -34,8 +34,6 @@ FIRST_SENT: Final = TRANSITIONS[Phase.IDLE, Step.SENT_TO_OWNER]
 
 
 class KeyState(Generic[C, T]):
-    """One key."""
-
     __slots__ = (
         "consumer", "failed", "failed_order", "in_flight", "key", "phase", "slot", "version",
         "waiting",
@@ -46,12 +44,12 @@ class KeyState(Generic[C, T]):
         self.slot = slot
         self.phase = Phase.IDLE
         self.consumer: C | None = None
-        """Who has messages of it, or had the last ones."""
+        """The consumer that has, or last had, messages of this key."""
         self.version = -1
-        """Of the slots, when `phase` was last brought up to date."""
+        """The version of the slot assignment that `phase` reflects."""
         self.in_flight = 0
         self.waiting: list[tuple[int, bool, T]] = []
-        """A heap of (ordinal, never delivered, what the caller knows it by)."""
+        """A heap of (ordinal, never delivered, the caller's token)."""
         self.failed: set[int] = set()
         self.failed_order: list[int] = []
 
@@ -68,13 +66,13 @@ class Sorted(NamedTuple, Generic[C]):
     sent: dict[C, int]
     """These count as sent to their consumer."""
     anybody: int
-    """Without a key, or nobody's in particular."""
+    """Messages that any consumer may get."""
     aside: int
-    """To be given to `set_aside`."""
+    """Messages that the caller must pass to `set_aside`."""
 
 
 class KeyOrder(Generic[C, T]):
-    """The keys of one subscription. `C` are consumers, `T` what the caller knows messages by."""
+    """The keys of one subscription. `C` is a consumer, `T` the caller's token for a message."""
 
     def __init__(self, *, sticky: bool, hold: bool) -> None:
         self.sticky = sticky
@@ -84,33 +82,33 @@ class KeyOrder(Generic[C, T]):
         self._ready: dict[C | None, list[tuple[bool, int, KeyState[C, T]]]] = {}
         self._backed_up: dict[KeyState[C, T], None] = {}
         self._gone: set[int] = set()
-        """Ordinals that wait no more, and are yet to be taken out of their keys' heaps."""
+        """Withdrawn ordinals that are still in their keys' heaps."""
         self._moved = False
         self.held_keys = 0
-        """Keys of which a message has failed and is not settled."""
+        """Number of keys with an unsettled failed message."""
 
     def __len__(self) -> int:
-        """Keys that are remembered."""
+        """Number of tracked keys."""
         return len(self._states)
 
     # --- consumers
 
     def join(self, consumer: C) -> None:
-        """It takes its share of the keys."""
+        """Give a consumer its share of the keys."""
         if self.sticky:
             self._slots.join(consumer)
             self._moved = True
 
     def leave(self, consumer: C) -> None:
-        """It owns nothing any more; what it has is then to be returned or settled."""
+        """Reassign a consumer's keys; the caller must still return or settle its messages."""
         if self.sticky:
             self._slots.leave(consumer)
             self._moved = True
 
-    # --- messages on their way out
+    # --- sending
 
     def sort(self, keys: Keys, mask: int, room: Callable[[C], int]) -> Sorted[C]:
-        """Fresh messages `mask` of the next entry in order of the log.
+        """Route the never-delivered messages `mask` of the next entry in the log.
 
         `room` says how many messages a consumer may be given now, and is asked once for each.
         """
@@ -163,16 +161,15 @@ class KeyOrder(Generic[C, T]):
         return Sorted(sent, anybody, aside)
 
     def set_aside(self, first: int, keys: Keys, mask: int, token: T, *, fresh: bool) -> None:
-        """Messages that wait for their turn: fresh ones, or those whose delay is over."""
+        """Queue messages under their keys: new ones, or those whose delay has ended."""
         for index in ones(mask):
             key = keys[index]
             if key is not None:
                 self._wait(self._state(key), first + index, token, fresh=fresh)
 
     def first(self, consumer: C | None) -> KeyState[C, T] | None:
-        """The key whose first waiting message may go to this consumer now; of several, one that
-        was delivered before, and the one that comes first in the log. None when not sticky: to
-        anybody."""
+        """The next key with a waiting message that this consumer may get: redeliveries first, then
+        in log order. Pass None as the consumer if keys are not sticky."""
         if self._moved:
             self._look_at_all()
         ready = self._ready.get(consumer)
@@ -185,13 +182,13 @@ class KeyOrder(Generic[C, T]):
         return None
 
     def owners_waited_for(self) -> list[C | None]:
-        """Whom `first` may have something for."""
+        """The consumers for which `first` may return a key."""
         if self._moved:
             self._look_at_all()
         return list(self._ready)
 
     def first_of_all(self) -> KeyState[C, T] | None:
-        """As `first`, whoever owns it: for when nothing is out and its owner takes nothing."""
+        """Like `first`, across all owners; used to take keys from idle ones."""
         firsts = [
             state for consumer in self.owners_waited_for()
             if (state := self.first(consumer)) is not None
@@ -199,7 +196,8 @@ class KeyOrder(Generic[C, T]):
         return min(firsts, key=_rank) if firsts else None
 
     def send(self, state: KeyState[C, T], consumer: C) -> int:
-        """The key's first waiting message, of the ordinal answered, goes to this consumer."""
+        """Record that the key's first waiting message goes to this consumer; returns its
+        ordinal."""
         ordinal = heappop(state.waiting)[0]
         if self.sticky:
             owner = self._slots.owner(state.slot)
@@ -211,10 +209,10 @@ class KeyOrder(Generic[C, T]):
         self._go_on(state)
         return ordinal
 
-    # --- what becomes of messages
+    # --- outcomes
 
     def settled(self, first: int, keys: Keys, mask: int) -> None:
-        """Messages that were with a consumer are acknowledged."""
+        """Record that messages in flight were acknowledged."""
         states = self._states
         for index in ones(mask):
             key = keys[index]
@@ -233,8 +231,8 @@ class KeyOrder(Generic[C, T]):
     def returned(
         self, first: int, keys: Keys, mask: int, token: T, *, failed: bool, now: bool
     ) -> None:
-        """Messages that were with a consumer are to be delivered again: `now`, or when they are
-        given to `set_aside`. `failed`: later ones of their keys wait for them, if keys hold."""
+        """Take back messages in flight, to redeliver them `now` or after a later `set_aside`. If
+        they `failed` and `hold` is on, later messages of their keys wait for them."""
         for index in ones(mask):
             key = keys[index]
             if key is None:
@@ -247,15 +245,15 @@ class KeyOrder(Generic[C, T]):
     def kept(
         self, first: int, keys: Keys, mask: int, token: T, *, failed: bool, now: bool
     ) -> None:
-        """As `returned`, of messages that are with no consumer."""
+        """Like `returned`, for messages that were not in flight."""
         for index in ones(mask):
             key = keys[index]
             if key is not None:
                 self._put_back(self._state(key), first + index, token, failed=failed, now=now)
 
     def withdrawn(self, first: int, keys: Keys, mask: int, *, waits: bool) -> None:
-        """Messages that are with no consumer need not be delivered any more. `waits`: they were
-        given to `set_aside`, or returned to go `now`."""
+        """Drop messages that are not in flight and no longer need delivery. `waits` says that they
+        are queued under their keys."""
         for index in ones(mask):
             key = keys[index]
             state = self._states.get(key) if key is not None else None
@@ -267,14 +265,14 @@ class KeyOrder(Generic[C, T]):
             self._go_on(state)
 
     def clear(self) -> None:
-        """Nothing is out and nothing waits any more; the consumers stay."""
+        """Forget all messages, but keep the consumers."""
         self._states.clear()
         self._ready.clear()
         self._backed_up.clear()
         self._gone.clear()
         self.held_keys = 0
 
-    # --- for people
+    # --- statistics
 
     def backed_up(self) -> Iterator[tuple[KeyState[C, T], bool]]:
         """Keys with messages that wait, and whether a failed one holds them."""
@@ -288,7 +286,7 @@ class KeyOrder(Generic[C, T]):
         """Who owns the key's slot."""
         return self._slots.owner(state.slot)
 
-    # --- inside
+    # --- internals
 
     def _state(self, key: str) -> KeyState[C, T]:
         state = self._states.get(key)
@@ -316,7 +314,7 @@ class KeyOrder(Generic[C, T]):
             self._list(state)
 
     def _one_less(self, state: KeyState[C, T]) -> bool:
-        """True when no consumer has anything of the key any more."""
+        """Count one message less in flight; returns whether it was the key's last."""
         state.in_flight -= 1
         assert state.in_flight >= 0, f"more of {state.key!r} came back than went out"
         if state.in_flight:
@@ -332,7 +330,7 @@ class KeyOrder(Generic[C, T]):
                 self.held_keys -= 1
 
     def _go_on(self, state: KeyState[C, T]) -> None:
-        """Something changed: what waits may be able to go, or there is nothing to remember."""
+        """After a change, recheck the key's first waiting message, or forget an idle key."""
         while state.waiting and state.waiting[0][0] in self._gone:
             self._gone.discard(heappop(state.waiting)[0])
         if state.waiting:
@@ -343,7 +341,7 @@ class KeyOrder(Generic[C, T]):
             self._states.pop(state.key, None)
 
     def _list(self, state: KeyState[C, T]) -> None:
-        """Note the key's first waiting message where it may go."""
+        """Add the key to the ready heap of the consumer that may get its first waiting message."""
         target = self._target(state)
         if target is not NOWHERE:
             entry = (*_rank(state), state)
@@ -382,7 +380,7 @@ class KeyOrder(Generic[C, T]):
             state.phase = TRANSITIONS[state.phase, Step.MOVED_BACK]
 
     def _look_at_all(self) -> None:
-        """Slots moved: what waits may be for others now."""
+        """Rebuild the ready heaps after slots were reassigned."""
         self._moved = False
         self._ready.clear()
         for state in self._backed_up:
@@ -390,6 +388,6 @@ class KeyOrder(Generic[C, T]):
 
 
 def _rank(state: KeyState[C, T]) -> tuple[bool, int]:
-    """Of keys whose first waiting message may go, the lowest is first."""
+    """The sort key of the ready heaps: redeliveries first, then log order."""
     ordinal, fresh, _ = state.waiting[0]
     return fresh, ordinal

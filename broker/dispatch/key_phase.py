@@ -1,4 +1,4 @@
-"""Where the messages of one key may go: its phases, and what leads from one to the next."""
+"""The state machine that decides which consumer may get the messages of one key."""
 
 from __future__ import annotations
 
@@ -7,14 +7,12 @@ from enum import IntEnum, auto
 
 
 class Phase(IntEnum):
-    """Of a key."""
-
     IDLE = auto()
-    """No consumer has messages of it: the next goes to whoever owns its slot."""
+    """No message is in flight; the next goes to the owner of the key's slot."""
     FLOWING = auto()
-    """The owner has some, unacknowledged, and gets the next ones too, behind them."""
+    """The owner has messages in flight, and gets the next ones too."""
     DRAINING = auto()
-    """One that is not the owner has some: the next ones wait until all of them are settled."""
+    """Another consumer has messages in flight; the next ones wait until those are settled."""
 
 
 class Step(IntEnum):
@@ -22,13 +20,13 @@ class Step(IntEnum):
 
     SENT_TO_OWNER = auto()
     SENT_TO_ANOTHER = auto()
-    """To one that does not own it, because the owner takes nothing and nothing else moves."""
+    """Sent to another consumer, because an idle owner has stalled the subscription."""
     LAST_SETTLED = auto()
-    """No consumer has messages of it any more: acknowledged, or taken back."""
+    """The last message in flight was acknowledged or taken back."""
     MOVED_AWAY = auto()
-    """The consumer that has messages of it no longer owns it."""
+    """The consumer with messages in flight lost the key's slot."""
     MOVED_BACK = auto()
-    """The consumer that has messages of it owns it again."""
+    """The consumer with messages in flight regained the key's slot."""
 
 
 TRANSITIONS: Mapping[tuple[Phase, Step], Phase] = {
@@ -40,4 +38,4 @@ TRANSITIONS: Mapping[tuple[Phase, Step], Phase] = {
     (Phase.DRAINING, Step.LAST_SETTLED): Phase.IDLE,
     (Phase.DRAINING, Step.MOVED_BACK): Phase.FLOWING,
 }
-"""What is not here cannot happen, and raises KeyError if it does."""
+"""Other transitions are bugs, and raise KeyError."""

@@ -8,11 +8,11 @@ from heapq import heapify, heappop, heappush
 from magnetar.entry import indexes_of
 
 SPARSE = 16
-"""With fewer ones than a bit in so many, they are found one by one."""
+"""If at most one bit in this many is set, `ones` extracts the bits one by one."""
 
 
 def ones(mask: int) -> Sequence[int]:
-    """Where a bitmap has ones, growing."""
+    """The indexes of the set bits, ascending."""
     count, length = mask.bit_count(), mask.bit_length()
     if count == length:
         return range(count)
@@ -27,8 +27,8 @@ def ones(mask: int) -> Sequence[int]:
 
 
 def in_order(masks: Iterable[int]) -> list[tuple[int, int]]:
-    """The messages of all masks, which share none, in their order: (place of the mask, which of
-    its messages), a mask cut wherever another one's message comes between."""
+    """Merge disjoint masks into message order, as (index of the mask, part of it). A mask is split
+    wherever a message of another comes between."""
     heap = [(mask & -mask, place, mask) for place, mask in enumerate(masks) if mask]
     heapify(heap)
     runs = []

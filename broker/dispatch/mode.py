@@ -1,4 +1,4 @@
-"""What decides how a subscription's messages are spread; changes only while nobody is attached."""
+"""How a subscription distributes messages. The mode changes only while it has no consumers."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ OF_ONE = (SubscriptionKind.EXCLUSIVE, SubscriptionKind.BROADCAST)
 
 @dataclass(frozen=True, slots=True)
 class Mode:
-    """`hold`: a message that failed holds back the later ones of its key. `partition`: -1 where
-    the topic is none."""
+    """With `hold`, a failed message blocks later ones of its key. `partition` is -1 if the topic is
+    not a partition."""
 
     kind: SubscriptionKind
     hold: bool = False
@@ -21,40 +21,40 @@ class Mode:
 
     @property
     def sharing(self) -> bool:
-        """Several consumers at a time, each with no more than it asked for."""
+        """Whether several consumers are served at once, each strictly within its permits."""
         return self.kind in SHARING
 
     @property
     def of_one(self) -> bool:
-        """One consumer may be attached."""
+        """Whether only one consumer may attach."""
         return self.kind in OF_ONE
 
     @property
     def sticky(self) -> bool:
-        """A key is at one consumer at a time."""
+        """Whether each key goes to one consumer at a time."""
         return self.kind is SubscriptionKind.KEY_SHARED
 
     @property
     def ordered(self) -> bool:
-        """Keys are looked at."""
+        """Whether dispatch must track keys."""
         return self.sticky or self.hold
 
     @property
     def in_order(self) -> bool:
-        """One consumer at a time gets everything, in the order of the log."""
+        """Whether one consumer at a time gets all messages, in log order."""
         return not self.sharing
 
     @property
     def waits_for_absent(self) -> bool:
-        """Whose link was cut stays the one that is served until it is back or given up."""
+        """Whether a disconnected consumer stays active until it reconnects or is given up."""
         return self.kind is SubscriptionKind.FAILOVER
 
     @property
     def cumulative(self) -> bool:
-        """Whoever acknowledges a message may mean all before it: nothing is kept from him."""
+        """Whether cumulative acknowledgement is safe, because no earlier message is held back."""
         return self.in_order and not self.hold
 
     @property
     def guarded(self) -> bool:
-        """Two owners of the topic must not serve it at a time."""
+        """Whether two owners of the topic must be kept from dispatching at the same time."""
         return self.kind is not SubscriptionKind.SHARED

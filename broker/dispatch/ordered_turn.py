@@ -1,4 +1,4 @@
-"""A turn of dispatch where keys have an order: message by message, handed out by the entry."""
+"""A dispatch turn with key ordering: routes message by message, and sends by entry."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ Keys = Sequence[str | None]
 
 
 class Unsorted(NamedTuple):
-    """What is left of an entry of which only so much might be delivered."""
+    """The rest of an entry that a limit kept from being routed."""
 
     entry: StoredEntry
     mask: int
 
 
 class OrderedTurn:
-    """First what waits and may go, then what has no key, then the log: messages that cannot go
-    are set aside, up to `look_ahead_messages`, and those of other keys pass them.
+    """Sends waiting messages first, then those without a key, then new ones. Blocked messages are
+    set aside, up to `look_ahead_messages`, so that other keys can pass.
 
-    `later` wakes the dispatcher in so many seconds: an owner that takes nothing, while nothing
-    is out at all, keeps its keys for `idle_owner_s`; then others get their messages.
+    If nothing is in flight and a key's owner accepts nothing for `idle_owner_s`, other consumers
+    get its messages. `later` wakes the dispatcher after the given seconds.
     """
 
     def __init__(
@@ -45,17 +45,16 @@ class OrderedTurn:
         self._stalled_since_s: float | None = None
 
     def clear(self) -> None:
-        """Begin anew."""
         self._unsorted = None
         self._stalled_since_s = None
 
     @property
     def at_rest(self) -> bool:
-        """Nothing was read and not sorted."""
+        """Whether everything that was read has been routed."""
         return self._unsorted is None
 
     def run(self, now_s: float) -> None:
-        """Until the budget is spent, nobody takes more, or there is nothing more."""
+        """Send until the budget, the consumers' room or the messages run out."""
         sender = self._sender
         if sender.spare:
             self._sort_spare()
@@ -73,7 +72,7 @@ class OrderedTurn:
         if self._order.sticky:
             self._look_for_idle_owners(now_s)
 
-    # --- what waits
+    # --- waiting messages
 
     def _serve_waiting(self) -> None:
         sender, order = self._sender, self._order
@@ -88,13 +87,13 @@ class OrderedTurn:
                 sender.choice.served(consumer)
 
     def _serve_owner(self, owner: ConsumerSession) -> None:
-        """Hand a consumer what waits for it, as far as it takes it."""
+        """Send a consumer the waiting messages of its keys, as far as it has room."""
         while self._sender.budget > 0 and self._serve_entry(owner, owner):
             pass
 
     def _serve_entry(self, owner: ConsumerSession | None, consumer: ConsumerSession) -> bool:
-        """Hand out a run of messages of one entry that have one history; False when nothing goes
-        now."""
+        """Send messages of one entry that share a failure history; returns False if there was no
+        progress."""
         sender, order = self._sender, self._order
         state = order.first(owner)
         room = sender.room(consumer) if state is not None else 0
@@ -133,7 +132,7 @@ class OrderedTurn:
         return run > 0 or withdrawn
 
     def _look_for_idle_owners(self, now_s: float) -> None:
-        """Nothing is out, somebody takes messages, and they wait for those who take none."""
+        """If idle owners have stalled the subscription, give their messages to another consumer."""
         sender, order = self._sender, self._order
         if sender.in_flight.messages or order.first_of_all() is None:
             self._stalled_since_s = None
@@ -165,10 +164,10 @@ class OrderedTurn:
             sender.waiting.take(entry, part, bit)
             sender.hand_out(consumer, body, bit, part.redelivered, part.reason, entry.keys)
 
-    # --- the log
+    # --- new messages
 
     def _read(self) -> bool:
-        """Sort the log's next messages; False when there are none, or not for anybody."""
+        """Route the log's next messages; returns False if there are none, or there is no room."""
         sender = self._sender
         if sender.choice.first(sender.able) is None:
             return False
@@ -214,8 +213,8 @@ class OrderedTurn:
             self._set_aside(entry, keys, found.aside, NEVER_FAILED)
 
     def _keys_of(self, entry: StoredEntry) -> Keys | None:
-        """The key of each message; None when none has one, or when they cannot be read: then
-        whoever receives the entry is told."""
+        """Each message's key. None if there are no keys, or if the entry is undecodable: it is then
+        delivered, so that the consumer sees the error."""
         try:
             return self._sender.opened.view(entry).keys()
         except InvalidFrame:
@@ -224,8 +223,8 @@ class OrderedTurn:
     def _sort_redelivered(
         self, entry: StoredEntry, keys: Keys | None, mask: int, history: History
     ) -> Piece | None:
-        """Messages that failed before, at an earlier owner of the topic or in another mode;
-        answers those that may go to anybody."""
+        """Route messages that failed under an earlier owner or mode; returns those that any
+        consumer may get."""
         if self._returns.kept_back(entry, mask, keys, history):
             return None
         keyed = keyed_of(keys, mask) if keys is not None else 0
@@ -250,7 +249,7 @@ class OrderedTurn:
         sender.bodies.keep(entry)
 
     def _sort_spare(self) -> None:
-        """What was for anybody may be of a key that has failed since."""
+        """Route the spare messages again, since their keys may have failed meanwhile."""
         if self._order.sticky or not len(self._order):
             return
         sender = self._sender

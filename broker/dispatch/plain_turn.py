@@ -1,4 +1,4 @@
-"""A turn of dispatch where keys have no order: whole entries, to whoever's turn it is."""
+"""A dispatch turn without key ordering: each entry goes to the next consumer."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from broker.state.cursor import full_mask, lowest_bits
 
 
 class PlainTurn:
-    """Redelivered messages first, in the order of the log; then the log itself."""
+    """Sends redeliveries first, in log order, then new messages."""
 
     def __init__(self, sender: Sender, returns: Returns) -> None:
         self._sender = sender
         self._returns = returns
 
     def run(self) -> None:
-        """Until the budget is spent, nobody takes more, or there is nothing more."""
+        """Send until the budget, the consumers' room or the messages run out."""
         sender = self._sender
         while sender.budget > 0:
             pieces = sender.source()
@@ -27,7 +27,7 @@ class PlainTurn:
                 return
 
     def _serve_fresh(self) -> bool:
-        """Hand out the log's next messages; False when there are none, or not for anybody."""
+        """Send the log's next messages; returns False if there are none, or there is no room."""
         sender = self._sender
         consumer = sender.choice.first(sender.able)
         room = sender.fresh_room() if consumer is not None else 0
@@ -50,7 +50,7 @@ class PlainTurn:
         return True
 
     def _sort_redelivered(self, entry: StoredEntry, mask: int) -> None:
-        """Messages some of which failed before, at an earlier owner of the topic."""
+        """Queue an entry in which some messages failed under an earlier owner."""
         sender, found = self._sender, []
         for part, history in sender.host.counts.split(entry.first_ordinal, mask) if mask else ():
             if not self._returns.kept_back(entry, part, None, history):

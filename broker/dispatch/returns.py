@@ -1,4 +1,4 @@
-"""What becomes of messages that were out: acknowledged, to be delivered again, or given up."""
+"""Handles the outcome of delivered messages: acknowledgement, redelivery or dead-lettering."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 
 EARLY_S = 0.001
-"""Timers of the loop and the clock differ by their rounding."""
+"""Tolerance for rounding between the event loop's timers and the clock."""
 
 Order = KeyOrder[ConsumerSession, WaitingEntry]
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Why messages come back. `counted`: as a delivery that failed. `holds`: later messages of
-    their keys wait for them, where the subscription says so. `suspect`: one of them may have
-    ended its consumer; see `broker.state.suspects`."""
+    """Why messages come back. `counted` raises their redelivery count. With `holds`, later messages
+    of their keys wait, if the subscription's options say so. `suspect` means that one may have
+    crashed its consumer; see `broker.state.suspects`."""
 
     counted: bool = True
     delay_s: float = 0.0
@@ -41,15 +41,15 @@ class Failure:
 
 
 LEFT = Failure(holds=False)
-"""Their consumer left: they failed, but nobody says that they would again."""
+"""The consumer left: this counts as a failure, but does not block the keys."""
 LOST = Failure(counted=False, holds=False, suspect=True)
 """Their consumer was lost, and nobody knows whether its application had them."""
 UNUSED = Failure(counted=False, holds=False)
-"""They waited for their turn at a consumer."""
+"""The messages were only prefetched."""
 
 
 class ReturnsHost(Protocol):
-    """What is asked of the subscription."""
+    """What `Returns` needs of its subscription."""
 
     name: str
     epoch: int
@@ -63,7 +63,7 @@ class ReturnsHost(Protocol):
 
 
 class Returns:
-    """Of one subscription. `wake` is called when messages have become ready to go out."""
+    """Calls `wake` when messages become ready for redelivery."""
 
     def __init__(
         self, host: ReturnsHost, in_flight: InFlightEntries, waiting: Waiting, bodies: Bodies,
@@ -80,15 +80,15 @@ class Returns:
         self._timer_due_s = 0.0
         self._burials: deque[Key] = deque()
         self._given: dict[Key, int] = {}
-        """With whoever puts them into the dead-letter topic, also after a new beginning."""
+        """Messages being dead-lettered; this survives a restart of the dispatcher."""
         self._closed = False
 
-    # --- to be delivered again
+    # --- redelivery
 
     def take_back(
         self, consumer: ConsumerSession, key: Key, mask: int, failure: Failure
     ) -> bool:
-        """These messages are with the consumer no more; False when none of the entry is out."""
+        """Take messages back from a consumer; returns False if the entry is not in flight."""
         sent = self._in_flight.get(key)
         if sent is None:
             return False
@@ -102,20 +102,20 @@ class Returns:
         return True
 
     def take_all_back(self, consumer: ConsumerSession) -> None:
-        """It left. Of those who do not tell beginnings all counts."""
+        """Take back all messages of a consumer that left, and count a failure for each."""
         for key in list(consumer.held):
             self.take_back(consumer, key, -1, LEFT)
 
     def take_back_late(self, consumer: ConsumerSession) -> None:
-        """It has had its time. It fetches ahead as ever, so most may never have been begun."""
+        """Take back messages after a failover's drain timeout; most may only be prefetched."""
         if consumer.tells_beginnings:
             self.take_back_lost(consumer)
         else:
             self.take_all_back(consumer)
 
     def take_back_lost(self, consumer: ConsumerSession) -> None:
-        """Its link was lost for good, or it takes too long. What it began counts as delivered; all
-        else that was out is suspect from now on."""
+        """Take back the messages of a lost or slow consumer. Suspects that its application had
+        begun count as failed; all other messages become suspects."""
         suspects = self._host.counts.suspects
         for key in list(consumer.held):
             begun = consumer.begun.get(key, 0)
@@ -124,20 +124,20 @@ class Returns:
             self.take_back(consumer, key, -1, LOST)
 
     def take_back_unused(self, consumer: ConsumerSession, in_hand: Mapping[Key, int]) -> None:
-        """All that it has but for what its application has."""
+        """Take back the messages that were only prefetched."""
         for key in list(consumer.held):
             self.take_back(consumer, key, ~in_hand.get(key, 0), UNUSED)
 
     def hand_over(
         self, giver: ConsumerSession, taker: ConsumerSession, in_hand: Mapping[Key, int]
     ) -> None:
-        """A consumer came back on another link: it keeps what its application has."""
+        """After a reconnect, transfer the messages `in_hand` and redeliver the rest."""
         for key in list(giver.held):
             self._in_flight.hand_over(key, in_hand.get(key, 0), giver, taker)
             self.take_back(giver, key, -1, UNUSED)
 
     def lost(self, entry: StoredEntry, mask: int, before: History, failure: Failure) -> None:
-        """As `take_back`, of messages that were out and are not tracked."""
+        """Like `take_back`, for delivered messages that are no longer tracked."""
         self._again(
             (entry.ledger_id, entry.entry_id), entry.first_ordinal, entry.count, None, mask,
             before.count, before.reason, failure, was_out=False,
@@ -146,8 +146,8 @@ class Returns:
     def kept_back(
         self, entry: StoredEntry, mask: int, keys: Sequence[str | None] | None, history: History
     ) -> bool:
-        """Whether messages of the log, which were read just now and had failed before, are not
-        to go out yet, or not at all: then they are taken care of."""
+        """Check messages read from the log that had failed before. If they are still delayed or
+        must be dead-lettered, queue them for that and return True."""
         delay_s = history.left_s(self._clock.wall_ms()) if history.due_ms else 0.0
         if not delay_s and not 0 < self._host.max_deliveries <= history.count:
             return False
@@ -208,7 +208,7 @@ class Returns:
     # --- delays
 
     def look_at_clock(self) -> None:
-        """What was delayed until now waits for its turn from now on."""
+        """Make the messages whose delay has ended ready for redelivery."""
         now_s = self._clock.monotonic_s() + EARLY_S
         for entry, mask, ordered in self._waiting.due(now_s):
             if ordered and self.order is not None and entry.keys is not None:
@@ -233,10 +233,10 @@ class Returns:
         self._arm()
         self._wake()
 
-    # --- to the dead-letter topic
+    # --- dead-lettering
 
     def bury(self) -> None:
-        """Give what was given up to whoever puts it into the dead-letter topic."""
+        """Dead-letter the waiting messages that reached `max_deliveries`."""
         while self._burials and not self._closed:
             key = self._burials[0]
             entry = self._waiting.get(key)
@@ -253,7 +253,7 @@ class Returns:
             self._burials.popleft()
 
     def give_up(self, entry: StoredEntry, mask: int, redelivered: int, reason: str) -> None:
-        """These messages go to the dead-letter topic, if they are not on their way there."""
+        """Dead-letter these messages, unless that has already begun."""
         key, epoch = (entry.ledger_id, entry.entry_id), self._host.epoch
         mask &= ~self._given.get(key, 0)
         if not mask:
@@ -272,18 +272,18 @@ class Returns:
         )
 
     def take_all_up_again(self) -> None:
-        """A seek: what was given up before it is to be delivered."""
+        """After a seek, forget which messages were being dead-lettered."""
         self._given.clear()
 
-    # --- done with
+    # --- settling
 
     def span_of(self, key: Key) -> tuple[int, int] | None:
-        """First ordinal and number of messages of an entry of which something is out or waits."""
+        """The first ordinal and message count of an entry that is in flight or waiting."""
         known = self._in_flight.entries.get(key) or self._waiting.entries.get(key)
         return None if known is None else (known.first_ordinal, known.count)
 
     def known_of(self, key: Key) -> int:
-        """Which messages of an entry are out or wait."""
+        """The mask of an entry's messages that are in flight or waiting."""
         known = 0
         for holder in (self._in_flight.entries.get(key), self._waiting.entries.get(key)):
             for part in holder.parts if holder is not None else ():
@@ -291,7 +291,7 @@ class Returns:
         return known
 
     def settle(self, key: Key, mask: int) -> None:
-        """These messages are acknowledged."""
+        """Stop tracking acknowledged messages."""
         if self.order is None:
             self._in_flight.settle(key, mask)
         elif (sent := self._in_flight.get(key)) is not None:
@@ -302,7 +302,7 @@ class Returns:
             self._withdraw(self._waiting.settle(key, mask))
 
     def settle_below(self, floor: int) -> None:
-        """Everything below the ordinal is acknowledged."""
+        """Stop tracking the messages below the cursor's floor."""
         for sent, hit in self._in_flight.settle_below(floor):
             if self.order is not None and sent.keys is not None:
                 self.order.settled(sent.first_ordinal, sent.keys, hit)
@@ -310,16 +310,16 @@ class Returns:
             self._withdraw(self._waiting.settle_below(floor))
 
     def settle_range(self, first: int, end: int) -> None:
-        """What waits of the ordinals first..end-1 is done with; what is out stays out."""
+        """Drop the waiting messages with ordinals first..end-1; those in flight stay."""
         if self._waiting.entries:
             self._withdraw(self._waiting.settle_range(first, end))
 
     def gone(self, key: Key) -> None:
-        """The entry is not in the log any more."""
+        """Drop the waiting messages of an entry that was trimmed from the log."""
         self._withdraw(self._waiting.settle(key, -1))
 
     def withdraw(self, key: Key, mask: int) -> None:
-        """These waiting messages are taken care of by somebody else."""
+        """Drop waiting messages that were acknowledged or have expired."""
         self._withdraw(self._waiting.settle(key, mask))
 
     def _withdraw(self, settled: list[tuple[WaitingEntry, WaitingPart, int]]) -> None:
@@ -333,7 +333,7 @@ class Returns:
                 self._bodies.drop(entry.key)
 
     def clear(self) -> None:
-        """Begin anew: nothing is out, nothing waits."""
+        """Forget all in-flight and waiting messages."""
         self._in_flight.clear()
         self._waiting.clear()
         self._burials.clear()
@@ -344,13 +344,12 @@ class Returns:
             self._timer = None
 
     def close(self) -> None:
-        """For good."""
         self._closed = True
         self.clear()
 
 
 def keyed_of(keys: Sequence[str | None], mask: int) -> int:
-    """Those of these messages that have a key."""
+    """The messages of `mask` that have a key."""
     if None not in keys:
         return mask & full_mask(len(keys))
     for index, key in enumerate(keys):

@@ -1,4 +1,4 @@
-"""Whose turn it is among consumers that share a subscription."""
+"""Round-robin among the consumers that share a subscription."""
 
 from __future__ import annotations
 
@@ -10,11 +10,10 @@ C = TypeVar("C", bound=Hashable)
 
 
 class Ring(Generic[C]):
-    """Consumers that may be able to take something, in the order of their turns.
+    """The consumers that may have room, in the order of their turns.
 
-    One that cannot is dropped when its turn comes, so a turn costs nothing for the idle ones;
-    whoever makes it able again offers it. It then is the last, as one that joins. Neither that
-    nor a leave moves the others, so each gets its turn before anyone gets two.
+    A consumer without room is dropped when its turn comes, so idle ones cost nothing. It rejoins at
+    the back through `offer`. The others keep their order, so each gets a turn before any gets two.
     """
 
     __slots__ = ("_turns",)
@@ -26,16 +25,15 @@ class Ring(Generic[C]):
         return consumer in self._turns
 
     def offer(self, consumer: C) -> None:
-        """It joined, or may be able again: the last in turn, if it has none."""
+        """Add a consumer at the back, unless it is already in the ring."""
         if consumer not in self._turns:
             self._turns[consumer] = None
 
     def leave(self, consumer: C) -> None:
-        """It is gone."""
         self._turns.pop(consumer, None)
 
     def first(self, able: Callable[[C], bool]) -> C | None:
-        """The one whose turn it is; those before it that are not able are dropped."""
+        """The first consumer that is `able`; those before it are dropped."""
         turns = self._turns
         while turns:
             consumer = next(iter(turns))
@@ -45,6 +43,6 @@ class Ring(Generic[C]):
         return None
 
     def served(self, consumer: C) -> None:
-        """It had its turn."""
+        """Move a consumer to the back."""
         if consumer in self._turns:
             self._turns.move_to_end(consumer)

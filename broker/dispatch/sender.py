@@ -1,4 +1,4 @@
-"""Where a turn of dispatch takes messages from, and hands them to consumers."""
+"""Sends messages to consumers within their permits, the limits and the budget of a turn."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ NO_BOUND = 1 << 62
 
 
 class Piece(NamedTuple):
-    """Messages of one entry that may go to anybody. `fresh`: they were never delivered."""
+    """Messages of one entry that any consumer may get. `fresh` ones come straight from the log."""
 
     entry: StoredEntry
     mask: int
@@ -53,16 +53,16 @@ class Piece(NamedTuple):
 
     @property
     def ordinal(self) -> int:
-        """Of its first message."""
+        """The ordinal of the first message."""
         return self.entry.first_ordinal + (self.mask & -self.mask).bit_length() - 1
 
 
 EXPIRED_COST_BYTES = 1_000
-"""What passing over expired messages of an entry costs, as bytes that would cost as much."""
+"""What skipping an entry's expired messages takes from a turn's budget."""
 
 
 class SenderHost(Protocol):
-    """What is asked of the subscription."""
+    """What a sender needs of its subscription."""
 
     cursor: Cursor
     epoch: int
@@ -75,11 +75,11 @@ class SenderHost(Protocol):
 
     @property
     def max_deliveries(self) -> int:
-        """Of a message, before it is given up; 0: any number."""
+        """Deliveries before a message is dead-lettered; 0 for no limit."""
 
 
 class Sender:
-    """Of one subscription. `tracked` False: nothing is remembered of what went out."""
+    """Shared by both kinds of turn. Unless `tracked`, sent messages are not remembered."""
 
     def __init__(
         self, host: SenderHost, reader: FilteredLog, in_flight: InFlightEntries, waiting: Waiting,
@@ -99,26 +99,26 @@ class Sender:
         self.mode: Mode
         self.choice: Choice
         self.again: deque[Piece] = deque()
-        """Taken from what waits for its turn, and to be handed out next."""
+        """Redeliveries to send next."""
         self.spare: deque[Piece] = deque()
-        """Taken from the log, and to be handed out before what comes after it."""
+        """Messages read from the log but not yet sent."""
         self.lost_track = False
         self.budget = 0
         self._served: dict[int, ConsumerSession] = {}
         self.room_found = 0
-        """Of the consumer that `able` was asked about last."""
+        """The room of the consumer last passed to `able`."""
         self.opened = OpenedEntry()
         self.reading = False
-        """What is to go next is not at hand."""
+        """Whether the next entry to send is still being read."""
         self._consumer_bound = NO_BOUND
         self._subscription_bound = NO_BOUND
         self._found_at_bound: dict[ConsumerSession, None] = {}
-        """Who was at its bound when its turn came; some may have room again."""
+        """Consumers that were at their limit on their turn; some may have room again."""
 
     # --- turns
 
     def begin_turn(self, budget: int) -> None:
-        """So many bytes may go out, or what costs as much, before others run."""
+        """Start a turn that may send `budget` bytes, or do equivalent work."""
         policies = self.host.policies
         self._consumer_bound = _bound(policies.max_unacked_messages_per_consumer)
         self._subscription_bound = _bound(policies.max_unacked_messages_per_subscription)
@@ -126,31 +126,31 @@ class Sender:
         self.reading = False
 
     def end_turn(self) -> None:
-        """Send what was collected."""
+        """Flush the deliveries of this turn."""
         self.opened.forget()
         served, self._served = self._served, {}
         for consumer in served.values():
             consumer.flush()
-            if consumer.parked:  # perhaps only for what was collected
+            if consumer.parked:  # the flush may have made room
                 self.choice.offer(consumer)
 
     def leave(self, consumer: ConsumerSession, successor: ConsumerSession | None = None) -> None:
-        """It is gone, and has nothing any more; `successor` is the same one on another link."""
+        """Remove a consumer that has no messages left, or replace it with its `successor`."""
         if successor is None:
             self.choice.leave(consumer)
         else:
             self.choice.returned(consumer, successor)
         self._found_at_bound.pop(consumer, None)
 
-    # --- room
+    # --- limits
 
     def able(self, consumer: ConsumerSession) -> bool:
-        """Whether it may be given anything now."""
+        """Whether the consumer has room for a message."""
         self.room_found = room = self.room(consumer)
         return room > 0
 
     def room(self, consumer: ConsumerSession) -> int:
-        """How many messages it may be given now."""
+        """How many messages the consumer may get now."""
         if consumer.permits <= 0 or not self.has_way(consumer):
             return 0
         room = self._consumer_bound - consumer.unacknowledged
@@ -162,16 +162,16 @@ class Sender:
         return room
 
     def has_way(self, consumer: ConsumerSession) -> bool:
-        """Its connection takes more."""
+        """Whether the consumer's connection accepts more bytes."""
         backlog_bytes = consumer.outgoing_bytes + consumer.backlog_bytes()
         return backlog_bytes < self.limits.consumer_backlog_bytes
 
     def at_consumer_bound(self, consumer: ConsumerSession) -> bool:
-        """It holds as much as it may."""
+        """Whether the consumer has reached its limit of unacknowledged messages."""
         return consumer.unacknowledged >= self._consumer_bound
 
     def consumer_bound_met(self) -> bool:
-        """A consumer whose turn came holds as much as it may, and still does."""
+        """Whether a consumer that was skipped for its limit is still at that limit."""
         found = self._found_at_bound
         while found:
             consumer = next(reversed(found))
@@ -181,7 +181,7 @@ class Sender:
         return False
 
     def bounds_met(self) -> list[Block]:
-        """What keeps back messages that were never delivered, whoever may take them."""
+        """The subscription-wide limits that block new messages now."""
         met = []
         if self.fresh_room() <= 0:
             met.append(Block.FLIGHT_BOUND if self._at_flight_bound() else Block.SUBSCRIPTION_BOUND)
@@ -190,7 +190,7 @@ class Sender:
         return met
 
     def fresh_room(self) -> int:
-        """How many messages that were never delivered may be."""
+        """How many new messages the subscription's limits allow."""
         if not self.tracked:
             return NO_BOUND
         if self._at_flight_bound():
@@ -199,18 +199,18 @@ class Sender:
         return room - self.waiting.delivered if self.waiting.entries else room
 
     def _at_flight_bound(self) -> bool:
-        """As many entries are out, or wait, as are tracked."""
+        """Whether the limit on tracked entries, in flight or waiting, is reached."""
         entries = len(self.in_flight.entries) + len(self.waiting.entries)
         return entries >= self.limits.in_flight_entries and not self._may_lose_track
 
     def at_look_ahead_bound(self) -> bool:
-        """As much is set aside, and passed by others, as may be."""
+        """Whether the limit on messages set aside is reached."""
         return self.waiting.messages[Wait.PATH] >= self.limits.look_ahead_messages
 
     @property
     def _may_lose_track(self) -> bool:
-        """One consumer without a bound: what went out first may be forgotten, since its leaving
-        means starting over from the cursor, which needs no list of what was out."""
+        """Whether the oldest entries in flight may be forgotten. That is safe for a single consumer
+        without a limit, since dispatch restarts from the cursor when it leaves."""
         return (
             self._consumer_bound == NO_BOUND and self.mode.of_one and not self.mode.ordered
         )
@@ -218,7 +218,7 @@ class Sender:
     # --- messages
 
     def deliverable(self, entry: StoredEntry, mask: int) -> int:
-        """Those of these messages that are neither acknowledged nor expired."""
+        """The messages of `mask` that are neither acknowledged nor expired."""
         mask &= ~self.host.cursor.mask(entry.first_ordinal, entry.count)
         if not mask:
             self.budget -= ENTRY_COST_BYTES
@@ -229,9 +229,9 @@ class Sender:
         return live
 
     def source(self) -> deque[Piece] | None:
-        """Where the next piece that may go to anybody is; None when there is none, or when it is
-        being read. Where whoever acknowledges a message may mean all before it, none of those
-        comes later."""
+        """The queue with the next piece that any consumer may get; None if there is none, or it is
+        being read. In-order modes get the lowest ordinal, as cumulative acknowledgement
+        requires."""
         pieces = self.again or self.spare or None
         entry = self.waiting.first_in_turn() if self.waiting.entries else None
         if pieces is not None and self.mode.in_order:
@@ -256,22 +256,21 @@ class Sender:
         return self.again
 
     def in_turn(self, pieces: list[Piece]) -> list[Piece]:
-        """Pieces of one entry as they are to go: by their messages, where those keep their order
-        however often each was delivered."""
+        """For in-order modes, split and sort the pieces of one entry into message order."""
         if not self.mode.in_order or len(pieces) < 2:
             return pieces
         runs = in_order([piece.mask for piece in pieces])
         return [pieces[place]._replace(mask=run) for place, run in runs]
 
     def serve(self, pieces: deque[Piece]) -> bool:
-        """Hand the first piece, or what fits of it, to whoever's turn it is; False when nobody
-        may take it."""
+        """Send as much of the first piece as fits to the next consumer; False if there is no
+        room."""
         consumer = self.choice.first(self.able)
         if consumer is None:
             return False
         piece, room = pieces[0], self.room_found
         if piece.fresh:
-            # One that stands before what is to go again must not keep it back.
+            # A new message must not block the redeliveries behind it.
             least = 1 if self.again or self.waiting.first_in_turn() is not None else 0
             room = min(room, max(self.fresh_room(), least))
             if room <= 0:
@@ -295,7 +294,7 @@ class Sender:
         self, consumer: ConsumerSession, entry: StoredEntry, mask: int, redelivered: int,
         reason: str, keys: Sequence[str | None] | None,
     ) -> None:
-        """These messages go to this consumer."""
+        """Send these messages to this consumer, and account for them."""
         messages = mask.bit_count()
         consumer.permits -= messages
         consumer.delivered_messages += messages

@@ -1,8 +1,8 @@
-"""Which consumer owns which keys: every key hashes to one of 65,536 slots, every slot has an owner.
+"""Assigns keys to consumers: each key hashes to one of 65,536 slots, and each slot has an owner.
 
-All consumers own the same number of slots, give or take one. Whoever joins takes its share one
-slot at a time from those who have most; the slots of one who leaves go one at a time to those who
-have least. So nothing moves but what the newcomer gets or the leaver had: as few keys as can be.
+All consumers own the same number of slots, give or take one. A new consumer takes slots from those
+with the most, and the slots of one that leaves go to those with the fewest. So as few keys move as
+possible.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from zlib import crc32
 
 SLOTS = 1 << 16
 GOLDEN = 0x9E3779B1
-"""2**32 divided by the golden ratio: spreads what CRC32 leaves alike in neighbouring keys."""
+"""2**32 divided by the golden ratio; spreads the similar CRC32 values of similar keys."""
 
 C = TypeVar("C", bound=Hashable)
 
 
 def slot_of(key: str) -> int:
-    """The slot of a key, the same everywhere and for ever."""
+    """The slot of a key; stable across processes and releases."""
     return (crc32(key.encode()) * GOLDEN & 0xFFFFFFFF) >> 16
 
 
 class StickySlots(Generic[C]):
-    """Costs 256 KiB while there is an owner, and a join or leave `SLOTS` / members steps."""
+    """Uses 256 KiB while there are members; a join or leave takes `SLOTS` / members steps."""
 
     __slots__ = ("_by_size", "_free", "_members", "_numbers", "_owned", "_owner", "version")
 
     def __init__(self) -> None:
         self.version = 0
-        """Grows whenever owners change."""
+        """Incremented whenever owners change."""
         self._owner = array("H")
         self._members: list[C | None] = []
         self._free: list[int] = []
@@ -46,15 +46,14 @@ class StickySlots(Generic[C]):
         return consumer in self._numbers
 
     def owner(self, slot: int) -> C | None:
-        """Who owns the slot; None while nobody owns any."""
+        """The slot's owner; None if there are no members."""
         return self._members[self._owner[slot]] if self._numbers else None
 
     def owned_by(self, consumer: C) -> frozenset[int]:
-        """Its slots."""
         return frozenset(self._owned[self._numbers[consumer]])
 
     def join(self, consumer: C) -> None:
-        """Give a consumer its share; one that has it keeps it."""
+        """Give a consumer its share, unless it is already a member."""
         if consumer in self._numbers:
             return
         self.version += 1
@@ -83,7 +82,7 @@ class StickySlots(Generic[C]):
         return taken
 
     def _resize(self, size: int, new_size: int) -> int:
-        """The member that had `size` slots for longest; it is filed under `new_size` now."""
+        """Refile the member that has had `size` slots longest under `new_size`, and return it."""
         numbers = self._by_size[size]
         number = next(iter(numbers))
         del numbers[number]
@@ -93,7 +92,7 @@ class StickySlots(Generic[C]):
         return number
 
     def leave(self, consumer: C) -> None:
-        """Give its slots to the others; one that has none is none."""
+        """Give a consumer's slots to the others; does nothing if it is not a member."""
         number = self._numbers.pop(consumer, None)
         if number is None:
             return

@@ -9,7 +9,7 @@ from broker.conversation import SubscriptionKind
 
 
 class Block(Enum):
-    """What keeps messages from going out; the value is told in words."""
+    """Why messages are not being delivered; the values are shown to operators."""
 
     NO_CONSUMERS = "no consumer is connected"
     NO_PERMITS = "consumers have not asked for more"
@@ -42,7 +42,7 @@ class Block(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Blocked:
-    """One reason, and in words what exactly is concerned."""
+    """A reason, with details for operators."""
 
     reason: Block
     text: str
@@ -50,7 +50,7 @@ class Blocked:
 
 @dataclass(frozen=True, slots=True)
 class ConsumerSnapshot:
-    """One consumer. `active`: of a failover subscription the one that is served, else True."""
+    """`active` is false only for the standby consumers of a failover subscription."""
 
     name: str
     consumer_id: int
@@ -62,12 +62,11 @@ class ConsumerSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class SubscriptionStats:
-    """Numbers are of messages unless named otherwise.
+    """Counts are in messages unless the name says otherwise.
 
-    `backlog` is what is not acknowledged, exactly; the others are parts of it. `unacknowledged`
-    is with consumers; `waiting` is to be delivered again (`delayed` of it later, and
-    `dead_lettering` to nobody but the dead-letter topic); `set_aside` was passed by others
-    because its key or consumer could not take it yet.
+    `backlog` is the exact number not yet acknowledged. Of these, `unacknowledged` are with
+    consumers, `set_aside` wait for a busy key or consumer, and `waiting` came back from consumers.
+    The last include `delayed` and `dead_lettering`.
     """
 
     name: str
@@ -85,7 +84,7 @@ class SubscriptionStats:
     tags: str
     hold_failed_keys: bool
     max_deliveries: int
-    """0: a message is delivered as often as it takes."""
+    """0 for no limit."""
     dead_letter_topic: str
     consumers: tuple[ConsumerSnapshot, ...]
     blocked: tuple[Blocked, ...]

@@ -1,4 +1,4 @@
-"""What is to be delivered, and cannot or may not be yet: set aside, failed, delayed, given up."""
+"""Messages that cannot be delivered yet: set aside, failed, delayed, or to be dead-lettered."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ from broker.dispatch.in_flight import Key
 from broker.state.cursor import full_mask
 
 SPARE = 64
-"""A heap is rebuilt when it holds so many more than twice what it can need."""
+"""A heap is rebuilt when it exceeds twice its live items by this much."""
 
 
 class Wait(IntEnum):
     """What messages wait for."""
 
     TURN = 0
-    """To be delivered again, as soon as somebody takes them."""
+    """Redelivery, as soon as a consumer has room."""
     TIME = 1
-    """To be delivered again, later."""
+    """The end of a redelivery delay."""
     PATH = 2
-    """To be delivered for the first time: others passed them."""
+    """First delivery: their key or its consumer is busy."""
     BURIAL = 3
-    """They were given up, and go to the dead-letter topic."""
+    """The dead-letter topic."""
 
 
 class WaitingPart:
-    """Messages of one entry with one history. `ordered`: of keys that have an order. `given`: to
-    whoever puts them into the dead-letter topic."""
+    """Messages of one entry with the same failure history. They are `ordered` if `KeyOrder` decides
+    when they go, and `given` once dead-lettering has begun."""
 
     __slots__ = ("due_s", "given", "mask", "ordered", "reason", "redelivered", "wait")
 
@@ -45,7 +45,7 @@ class WaitingPart:
 
 
 class WaitingEntry:
-    """An entry of which something waits. `keys`: see InFlightEntry."""
+    """An entry with waiting messages. See `InFlightEntry` for `keys`."""
 
     __slots__ = ("count", "first_ordinal", "key", "keys", "parts")
 
@@ -60,12 +60,12 @@ class WaitingEntry:
 
     @property
     def has_turn(self) -> bool:
-        """Something of it has no order and waits for its turn."""
+        """Whether it has unordered messages that are ready for redelivery."""
         return any(part.wait is Wait.TURN and not part.ordered for part in self.parts)
 
     @property
     def turn_ordinal(self) -> int:
-        """Of the first message that has no order and waits for its turn; there is one."""
+        """The ordinal of the first unordered message that is ready. Requires `has_turn`."""
         lowest = min(
             part.mask & -part.mask for part in self.parts
             if part.wait is Wait.TURN and not part.ordered
@@ -74,7 +74,7 @@ class WaitingEntry:
 
 
 class Waiting:
-    """Of one subscription. Everything is counted exactly; heaps forget what is gone lazily."""
+    """One subscription's waiting messages. Counts are exact; the heaps are cleaned lazily."""
 
     def __init__(self) -> None:
         self.entries: dict[Key, WaitingEntry] = {}
@@ -83,7 +83,7 @@ class Waiting:
         self._order: list[Key] = []
         self._number = 0
         self.messages = [0] * len(Wait)
-        """By what they wait for."""
+        """Message counts, indexed by `Wait`."""
 
     def __len__(self) -> int:
         return len(self.entries)
@@ -106,7 +106,7 @@ class Waiting:
     def entry(
         self, key: Key, first_ordinal: int, count: int, keys: Sequence[str | None] | None
     ) -> WaitingEntry:
-        """The entry, to which something is about to be added."""
+        """Get or create an entry; the caller must then add messages to it."""
         found = self.entries.get(key)
         if found is None:
             found = self.entries[key] = WaitingEntry(key, first_ordinal, count, keys)
@@ -119,7 +119,7 @@ class Waiting:
         self, entry: WaitingEntry, mask: int, redelivered: int, reason: str, wait: Wait,
         due_s: float = 0.0, *, ordered: bool = False,
     ) -> None:
-        """These messages wait. Nothing else may hold them."""
+        """Add messages that are neither waiting nor in flight."""
         self.messages[wait] += mask.bit_count()
         part = WaitingPart(mask, redelivered, reason, wait, due_s, ordered=ordered)
         if wait is Wait.TIME:
@@ -132,7 +132,7 @@ class Waiting:
             self._join(entry, part)
 
     def _join(self, entry: WaitingEntry, part: WaitingPart) -> None:
-        """Put it with what has the same history, so that an entry has few parts."""
+        """Add a part, merging it with one of the same history if possible."""
         for one in entry.parts:
             if (
                 one.wait is part.wait and one.redelivered == part.redelivered
@@ -149,8 +149,7 @@ class Waiting:
     # --- turns
 
     def first_in_turn(self) -> WaitingEntry | None:
-        """The first entry, in the order of the log, of which something has no order and waits
-        for its turn."""
+        """The first entry in log order that `has_turn`."""
         while self._turns:
             entry = self.entries.get(self._turns[0])
             if entry is not None and entry.has_turn:
@@ -159,7 +158,7 @@ class Waiting:
         return None
 
     def take_turn(self, entry: WaitingEntry) -> list[WaitingPart]:
-        """What of the entry has no order and waits for its turn: it waits no more."""
+        """Remove and return the entry's unordered parts that are ready for redelivery."""
         taken: list[WaitingPart] = []
         kept: list[WaitingPart] = []
         for part in entry.parts:
@@ -170,31 +169,30 @@ class Waiting:
         return sorted(taken, key=lambda part: part.mask & -part.mask)
 
     def part_of(self, entry: WaitingEntry, bit: int) -> WaitingPart | None:
-        """What an ordered message belongs to while it waits for its turn or its path."""
+        """The part with this ordered message, if it waits for TURN or PATH."""
         for part in entry.parts:
             if part.mask & bit and part.ordered and part.wait in (Wait.TURN, Wait.PATH):
                 return part
         return None
 
     def take(self, entry: WaitingEntry, part: WaitingPart, mask: int) -> None:
-        """These messages of a part wait no more."""
+        """Remove these messages from a part."""
         self.messages[part.wait] -= mask.bit_count()
         part.mask &= ~mask
         if not part.mask:
             entry.parts.remove(part)
             self._drop_if_empty(entry)
 
-    # --- times
+    # --- delays
 
     def next_due_s(self) -> float | None:
-        """When something's time comes."""
+        """When the next delay ends, if there is one."""
         while self._times and not self._times[0][3].mask:
             heappop(self._times)
         return self._times[0][0] if self._times else None
 
     def due(self, now_s: float) -> list[tuple[WaitingEntry, int, bool]]:
-        """What was delayed until now, and waits for its turn from now on: (entry, which of its
-        messages, whether they are of keys that have an order)."""
+        """Mark messages whose delay has ended as ready; returns them as (entry, mask, ordered)."""
         found = []
         while (due_s := self.next_due_s()) is not None and due_s <= now_s:
             _, _, entry, part = heappop(self._times)
@@ -208,17 +206,17 @@ class Waiting:
             ))
         return found
 
-    # --- ends
+    # --- settling
 
     def settle(self, key: Key, mask: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
-        """These messages are acknowledged; answers which of them waited, and in what part."""
+        """Remove acknowledged messages; returns (entry, part, mask) for those that were waiting."""
         entry = self.entries.get(key)
         return [] if entry is None else self._cut(entry, mask)
 
     def settle_range(
         self, first: int, end: int
     ) -> list[tuple[WaitingEntry, WaitingPart, int]]:
-        """As `settle`, for the ordinals first..end-1. Looks at all entries."""
+        """Like `settle`, for the ordinals first..end-1. Scans all entries."""
         settled = []
         for entry in list(self.entries.values()):
             low, high = first - entry.first_ordinal, end - entry.first_ordinal
@@ -228,7 +226,7 @@ class Waiting:
         return settled
 
     def settle_below(self, floor: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
-        """As `settle`, for everything below the ordinal."""
+        """Like `settle`, for all ordinals below `floor`."""
         settled = []
         while self._order:
             entry = self.entries.get(self._order[0])
@@ -262,7 +260,6 @@ class Waiting:
             self.entries.pop(entry.key, None)
 
     def clear(self) -> None:
-        """Nothing waits any more."""
         self.entries.clear()
         self._turns.clear()
         self._times.clear()
