@@ -1,6 +1,6 @@
-"""One topic at its owner: the parts that belong together, and the space it takes.
+"""A topic at its owner, and the management of its storage space.
 
-Start at `topic`, which holds the log, `topic_state`, publishing and subscriptions together.
-`retention` frees ledgers, `backlog_quota` limits what waits, `space_report` says why a ledger is
-kept, and `memory_keeper` does all of that for non-persistent topics.
+Start at `topic`, which ties the log, `topic_state`, publishing and subscriptions together.
+`retention` frees ledgers, `backlog_quota` limits the backlog, and `space_report` says why a ledger
+is kept. `memory_keeper` limits non-persistent topics.
 """

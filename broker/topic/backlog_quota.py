@@ -1,9 +1,9 @@
-"""Keeps a topic's backlog within its policy: producers wait, are refused, or the oldest goes.
+"""Enforces a topic's backlog quota: holds producers, rejects batches, or evicts old messages.
 
-The backlog is what lies between the slowest durable subscription and the end of the topic; of a
-topic without any, and without a retention, everything. Its size is computed now and then; between
-two times it is taken to have grown by all that was appended, which is a number kept anyway, so a
-publish costs a comparison. Its age is looked at from time to time only, because it takes a read.
+The backlog reaches from the slowest durable subscription to the end of the topic. Without
+subscriptions and retention, it is the whole topic. Its size is computed occasionally, and in
+between estimated by adding the appended bytes, so a publish costs one comparison. Its age is
+checked only periodically, because that needs a read.
 
     within ──▶ over ── the policy ──▶ hold   streams of producers are not read
       ▲          │                    reject BacklogQuotaExceeded, nothing is stored
@@ -26,19 +26,19 @@ from magnetar.runtime.clock import Clock
 from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 
 LOOK_SHARE = 20
-"""A look at the backlog that took so long is not repeated within so many times its duration."""
+"""After computing the backlog, wait this many times as long as it took before doing it again."""
 LOOK_AGAIN_S = 0.05
-"""Within this time after an acknowledgement it is seen that a backlog is within its quota."""
+"""Delay between an acknowledgement or a policy change and the next check."""
 AGE_AGAIN_S = 0.5
-"""Least time between two looks at the age of a backlog that is too old, since each takes a read."""
+"""Minimum time between age checks of a backlog that is too old, since each needs a read."""
 
 _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class BacklogStatus:
-    """A topic's backlog and its quota; -1 as a limit: none. `oldest_ms` is the time of append of
-    the oldest message not consumed by all, 0 while there is none or it is not known."""
+    """A topic's backlog and its limits, which are -1 if unset. `oldest_ms` is the append time of
+    the backlog's oldest message, or 0 if there is none or it is unknown."""
 
     size_bytes: int
     limit_bytes: int
@@ -47,9 +47,9 @@ class BacklogStatus:
     policy: BacklogQuotaPolicy
     slowest_subscription: str
     problem: str | None
-    """What is too large, and what that does, in words; None while all is well."""
+    """Which limit is exceeded and with what effect, or None."""
     evicted_messages: int
-    """Dropped without having been consumed, since this broker has the topic."""
+    """Unconsumed messages dropped since the topic was loaded."""
 
 
 class QuotaHost(Protocol):
@@ -63,12 +63,10 @@ class QuotaHost(Protocol):
     def durable_subscriptions(self) -> Iterable[Subscription]: ...
 
     def release_producers(self) -> None:
-        """Those held back may go on."""
+        """Resume producers that were held back."""
 
 
 class BacklogQuota:
-    """Of one topic."""
-
     def __init__(self, host: QuotaHost, log: TopicLog, clock: Clock) -> None:
         self._host = host
         self._log = log
@@ -90,12 +88,12 @@ class BacklogQuota:
         self.evicted: dict[str, int] = {}
         """Messages dropped without having been consumed, by subscription."""
         self.evicted_below = 0
-        """The first ordinal kept of a topic without subscriptions."""
+        """The first ordinal that a topic without subscriptions keeps."""
 
-    # --- what a publish asks
+    # --- checks on publishing
 
     def refusal(self) -> MagnetarError | None:
-        """What the producer of a new batch is told; None: it is stored."""
+        """The error for a new batch; None if it is accepted."""
         self._look_if_due()
         policy = self._host.policies.backlog_quota_policy
         if not self._over or policy is not BacklogQuotaPolicy.PRODUCER_REJECT:
@@ -104,7 +102,7 @@ class BacklogQuota:
 
     @property
     def holds(self) -> bool:
-        """Producers wait."""
+        """Whether producers must wait."""
         self._look_if_due()
         return self._held
 
@@ -114,26 +112,26 @@ class BacklogQuota:
             self._look()
 
     def _estimate(self) -> int:
-        """Never less than the backlog, unless a subscription went back since the last look."""
+        """An upper bound on the backlog, unless a subscription was rewound since the last check."""
         return self._size_bytes + self._log.appended_bytes - self._at_bytes
 
     @property
     def _over(self) -> bool:
         return self._over_bytes or self._over_age
 
-    # --- what changes it
+    # --- events
 
     def loaded(self) -> None:
-        """The topic's state is there."""
+        """Check the quota after the topic's state was loaded."""
         self._look()
 
     def moved(self, subscription: Subscription) -> None:
-        """Something was acknowledged."""
+        """Check again soon if the slowest subscription advanced while the quota is exceeded."""
         if self._over and (subscription is self._slowest or self._slowest is None):
             self.look_soon()
 
     def look_soon(self) -> None:
-        """Policies or subscriptions changed."""
+        """Schedule a check."""
         if self._looking is None and not self._closed:
             loop = asyncio.get_running_loop()
             self._looking = loop.call_later(LOOK_AGAIN_S, self._look_now)
@@ -144,7 +142,6 @@ class BacklogQuota:
         self._look()
 
     def close(self) -> None:
-        """The topic ends here."""
         self._closed = True
         if self._looking is not None:
             self._looking.cancel()
@@ -153,7 +150,7 @@ class BacklogQuota:
                 task.cancel()
 
     def _look(self) -> None:
-        """Compute the backlog, unless that was done a moment ago and is costly."""
+        """Compute the backlog and apply the policy, at most as often as `LOOK_SHARE` allows."""
         started_s = self._clock.monotonic_s()
         if started_s < self._look_from_s or self._closed:
             return
@@ -165,7 +162,7 @@ class BacklogQuota:
         if self._host.policies.backlog_quota_age_ms == UNLIMITED or not self._size_bytes:
             self._over_age = False
         elif self._over_age and self._oldest is None and self._aging is None:
-            # It may be too old as well: a consumer that is slow must not let producers go on.
+            # The new oldest message may be too old as well, so keep the verdict until it is read.
             self._aging = asyncio.get_running_loop().create_task(self._look_at_age_again())
             self._aging.add_done_callback(self._aged)
         limit_bytes = self._host.policies.backlog_quota_bytes
@@ -175,7 +172,7 @@ class BacklogQuota:
         self._look_from_s = now_s + LOOK_SHARE * (now_s - started_s)
 
     def _floor(self) -> int:
-        """The first ordinal of the backlog; the end, if nobody is to get anything."""
+        """The first ordinal of the backlog; the end of the log if there is no backlog."""
         slowest: Subscription | None = None
         for subscription in self._host.durable_subscriptions():
             if slowest is None or subscription.cursor.floor < slowest.cursor.floor:
@@ -184,7 +181,7 @@ class BacklogQuota:
         if slowest is not None:
             return slowest.cursor.floor
         if self._host.policies.retention_minutes:
-            return self._log.end_ordinal  # what is kept is up to the retention
+            return self._log.end_ordinal  # retention limits the size instead
         return self.evicted_below
 
     def _apply(self) -> None:
@@ -202,10 +199,10 @@ class BacklogQuota:
             self._evicting = asyncio.get_running_loop().create_task(self._evict())
             self._evicting.add_done_callback(self._evicted)
 
-    # --- what takes time
+    # --- work that reads the log
 
     async def maintain(self) -> None:
-        """Look at the age as well, and say what was dropped. Raises what reading raises."""
+        """Check size and age, and log evictions. Read errors propagate."""
         self._tell_evicted()
         policies = self._host.policies
         if policies.backlog_quota_bytes != UNLIMITED:
@@ -234,10 +231,10 @@ class BacklogQuota:
         if error is not None:
             _log.warning("%s: the age of the backlog is unknown: %s", self._host.name, error)
         elif self._over_age:
-            self.look_soon()  # what was looked at may be consumed by now
+            self.look_soon()  # the message that was read may be consumed by now
 
     async def _know_ledgers(self) -> None:
-        """Where each ledger begins; those of earlier owners may have to be looked at once."""
+        """Read the first ordinals that are still unknown, from ledgers of earlier owners."""
         while (unknown := self._log.index.unknown_first()) is not None:
             if await self._log.first_ordinal_of(unknown) is None:
                 return
@@ -263,7 +260,7 @@ class BacklogQuota:
     async def _evict(self) -> None:
         policies = self._host.policies
         if self._over_bytes:
-            # Of a new owner: a ledger of which too little is known counts whole, and would go so.
+            # A ledger with an unknown first ordinal counts in full, and would be evicted in full.
             await self._know_ledgers()
             self._look_from_s = 0.0
             self._look()
@@ -277,7 +274,7 @@ class BacklogQuota:
             after = await self._log.before_time(oldest_ms)
             keep_from = max(keep_from, await self._log.ordinal_after(after))
         if self._host.policies is not policies:
-            return  # they changed meanwhile: looked at anew
+            return  # they changed meanwhile; another check follows
         subscriptions = list(self._host.durable_subscriptions())
         if not subscriptions:
             self.evicted_below = max(self.evicted_below, keep_from)
@@ -300,10 +297,9 @@ class BacklogQuota:
         else:
             self.look_soon()
 
-    # --- what is told
+    # --- status
 
     def status(self) -> BacklogStatus:
-        """As it is now."""
         policies = self._host.policies
         return BacklogStatus(
             self._log.index.bytes_from(self._floor()) + self._log.pending_bytes,

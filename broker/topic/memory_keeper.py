@@ -1,9 +1,8 @@
-"""Keeps topics in memory within their bounds: the oldest messages go, and are counted.
+"""Keeps non-persistent topics within their memory limits by dropping the oldest messages.
 
-A topic has a bound of its own, and all topics of a broker together have one. Where the second is
-reached, the topic that began no segment for the longest time loses first. What goes without
-having been acknowledged by every subscription is dropped: counted for the topic, for each
-subscription and for the broker, and told in the log.
+There is a limit per topic and one per broker. At the broker's limit, the topic that least recently
+began a segment loses messages first. Dropped messages that were not acknowledged by every
+subscription are logged, and counted per subscription, topic and broker.
 """
 
 from __future__ import annotations
@@ -29,11 +28,11 @@ class KeptTopic(Protocol):
     def name(self) -> str: ...
 
     def durable_subscriptions(self) -> Iterable[Subscription]:
-        """Those that remember what they have, as long as the topic is there."""
+        """The subscriptions that keep their cursor for the life of the topic."""
 
 
 class MemoryBudget:
-    """Bytes of all topics in memory, and who is to give some back."""
+    """Limits the total memory of a broker's non-persistent topics."""
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
@@ -42,19 +41,18 @@ class MemoryBudget:
         self._enforcing = False
 
     def added(self, size_bytes: int) -> None:
-        """Bytes came, or went if below 0."""
+        """Account for a change in memory use, which may be negative."""
         self.used_bytes += size_bytes
         if self.used_bytes > self.limit_bytes and not self._enforcing:
             self._enforcing = True
             asyncio.get_running_loop().call_soon(self._enforce)
 
     def used_now(self, keeper: MemoryKeeper) -> None:
-        """It began a segment: it is the last one to lose any."""
+        """Make this topic the last to lose messages."""
         self._keepers[keeper] = None
         self._keepers.move_to_end(keeper)
 
     def forget(self, keeper: MemoryKeeper) -> None:
-        """Its topic ended."""
         self._keepers.pop(keeper, None)
 
     def _enforce(self) -> None:
@@ -66,7 +64,7 @@ class MemoryBudget:
 
 
 class MemoryKeeper:
-    """Of one topic."""
+    """Limits the memory of one topic."""
 
     def __init__(self, budget: MemoryBudget, counters: TopicCounters, limit_bytes: int) -> None:
         self._budget = budget
@@ -78,16 +76,16 @@ class MemoryKeeper:
         self._enforcing = False
         self._told = 0
         self.dropped_messages = 0
-        """Those that went without having been acknowledged by every subscription."""
+        """Messages dropped before every subscription had acknowledged them."""
         self.dropped_of: dict[str, int] = {}
         """The same, by subscription."""
 
     def keep(self, topic: KeptTopic, log: TopicLog, memory: MemoryLog) -> None:
-        """What is to be kept within its bounds from now on."""
+        """Attach the topic, which is built after its keeper."""
         self._topic, self._log, self._memory = topic, log, memory
 
     def segment_began(self) -> None:
-        """Look soon at how much there is."""
+        """Schedule a check of the topic's limit."""
         self._budget.used_now(self)
         if not self._enforcing:
             self._enforcing = True
@@ -110,7 +108,7 @@ class MemoryKeeper:
         return True
 
     def ended(self) -> None:
-        """The topic is to go, with all that is in it."""
+        """Count the remaining messages as dropped, because the topic is closing."""
         if self._log is not None:
             self._count(self._first_ordinal(), self._log.end_ordinal, moved=False)
             self.tell()
@@ -118,7 +116,7 @@ class MemoryKeeper:
         self._topic = self._log = self._memory = None
 
     def tell(self) -> None:
-        """Say in the log what was dropped since the last time."""
+        """Log how many messages were dropped since the last call."""
         if self.dropped_messages > self._told and self._topic is not None:
             _log.warning(
                 "%s: dropped %d messages that not every subscription had acknowledged: it is kept"
@@ -134,7 +132,7 @@ class MemoryKeeper:
         return self._log.end_ordinal if first is None else first
 
     def _count(self, begins: int, ends: int, *, moved: bool = True) -> None:
-        """Messages from one ordinal to another are gone; subscriptions are `moved` past them."""
+        """Count the ordinals begins..ends-1 as dropped; with `moved`, advance cursors past them."""
         assert self._topic is not None
         acknowledged = begins
         for number, subscription in enumerate(self._topic.durable_subscriptions()):

@@ -1,12 +1,12 @@
-"""Frees space: whole ledgers that every durable subscription has and retention need not keep.
+"""Deletes ledgers that every durable subscription has consumed and retention no longer keeps.
 
-A topic without subscriptions keeps its messages, up to its retention if it has one, or to its
-backlog quota. Nothing beyond the last durable checkpoint is deleted, so that an emptied log
-forgets neither its sources nor its next ordinal. The order is the log's: first its list by
-compare-and-set, then the ledgers.
+A topic without subscriptions keeps its messages up to its retention, or else its backlog quota.
+Nothing after the last durable checkpoint is deleted, so an emptied log keeps its deduplication
+state and its next ordinal. Ledgers are first removed from the topic's record by compare-and-set,
+and then deleted.
 
-Since only closed ledgers can go, an open one is closed early when that frees something: once
-nobody has appended for a while and all of it is consumed, or once much of it is.
+Only closed ledgers can be deleted. So the open one is closed early if it is idle and fully
+consumed, or if much of it is consumed.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from tenants.policies import UNLIMITED, TopicPolicies
 
 SMALL_LEDGER_BYTES = 1 << 20
 SMALL_LEDGER_PATIENCE = 15
-"""A ledger so small is closed only after being idle so many times as long: a topic with a message
-now and then would else need a ledger for each."""
+"""A small ledger must be idle this many times longer before it is closed; otherwise a quiet topic
+would need a ledger for each message."""
 
 
 class RetentionHost(Protocol):
@@ -73,27 +73,27 @@ class Retention:
             self._log.forget_ledgers()
 
     def _still_consumed(self, ordinal: int) -> bool:
-        """No seek went back meanwhile."""
+        """Whether no subscription was rewound below `ordinal` meanwhile."""
         consumed = self.consumed_ordinal()
         return consumed is not None and consumed >= ordinal
 
     async def _pass_what_is_gone(self) -> None:
-        """A subscription may have been made at, or moved to, messages that were just then being
-        deleted: nobody can acknowledge them, so its position goes past them by itself."""
+        """Advance cursors past deleted messages, which nobody can acknowledge. A subscription may
+        have been created at them, or moved to them, during their deletion."""
         if not self._state.subscriptions:
             return
         first: int | None = self._log.end_ordinal
         ledgers = self._log.managed.record.ledgers
         if ledgers:
             await self._log.first_ordinal_of(ledgers[0].ledger_id)
-            # Certain or not at all: what is lost is not passed over in silence.
+            # Use only the exact ordinal, so that lost entries are never skipped silently.
             first = self._log.index.first_ordinal_of(ledgers[0].ledger_id)
         if first is not None:
             for subscription in self._state.subscriptions.values():
                 subscription.pass_trimmed(first)
 
     def consumed_ordinal(self) -> int | None:
-        """Every durable subscription has all below it; None: nothing may be deleted."""
+        """The ordinal below which everything is consumed; None if nothing may be deleted."""
         floors = [one.durable_floor for one in self._state.subscriptions.values() if one.durable]
         if floors:
             return min(floors)
@@ -104,7 +104,7 @@ class Retention:
     # --- rolling
 
     def open_ledger(self) -> LedgerInfo | None:
-        """The ledger being written, once something is in it."""
+        """The ledger being written, unless it is empty."""
         ledgers = self._log.managed.record.ledgers
         last = self._log.last_position
         if ledgers and not ledgers[-1].closed_ms and ledgers[-1].ledger_id == last.ledger_id:
@@ -137,7 +137,7 @@ class Retention:
         return now_ms - self._current_since_ms >= self._host.policies.max_ledger_age_ms
 
     def _exceeds(self, age_ms: int, consumed: int) -> bool:
-        """Consumed messages of this age need not be kept any longer, or there are too many."""
+        """Whether consumed messages of this age exceed the retention time or size."""
         policies = self._host.policies
         if age_ms >= policies.retention_ms:
             return True
@@ -151,7 +151,7 @@ class Retention:
     # --- trimming
 
     async def deletable(self, consumed: int) -> list[LedgerInfo]:
-        """The oldest closed ledgers that hold nothing but what everybody has consumed."""
+        """The oldest closed ledgers that are fully consumed."""
         found: list[LedgerInfo] = []
         ledgers = self._log.managed.record.ledgers
         for info, following in zip_longest(ledgers, ledgers[1:]):
@@ -187,8 +187,7 @@ class Retention:
 
 
 def retained_until_ms(info: LedgerInfo, policies: TopicPolicies) -> float:
-    """Until when a consumed ledger is kept, by the age of its newest message; infinite if for
-    ever."""
+    """When the retention time of a ledger's newest message ends; may be infinite."""
     return (info.last_append_ms or info.closed_ms) + policies.retention_ms
 
 

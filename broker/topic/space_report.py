@@ -1,4 +1,4 @@
-"""Why the space of a topic is not freed: for each of its ledgers, what holds it.
+"""Reports why each of a topic's ledgers has not been freed.
 
 The rules are those of `retention`; a ledger that nothing holds goes with the next round of
 maintenance.
@@ -19,7 +19,7 @@ from metadata.topics import LedgerInfo
 from tenants.policies import UNLIMITED
 
 SHOWN_SUBSCRIPTIONS = 100
-"""That hold one ledger; those furthest behind are named."""
+"""Maximum number of subscriptions listed per ledger, slowest first."""
 
 
 class LedgerUse(Enum):
@@ -32,7 +32,7 @@ class LedgerUse(Enum):
 
 
 class Hold(Enum):
-    """Why a ledger is still there; the value is told in words."""
+    """Why a ledger still exists; the values are shown to operators."""
 
     OPEN = "it is being written"
     UNCONSUMED = "a subscription has not consumed it"
@@ -47,8 +47,8 @@ class Hold(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """One reason. `subscription` and `position`, the first ordinal it has not, of UNCONSUMED;
-    `until_ms` of RETENTION_TIME, by the wall clock."""
+    """One reason. UNCONSUMED has a `subscription` and its first unconsumed `ordinal`;
+    RETENTION_TIME has the wall-clock time `until_ms`."""
 
     hold: Hold
     text: str
@@ -59,7 +59,8 @@ class Holder:
 
 @dataclass(frozen=True, slots=True)
 class LedgerSpace:
-    """One ledger; `size_bytes` is of one copy, 0 while unknown. `entries` -1: not counted."""
+    """One ledger. `size_bytes` is the size of one copy, or 0 if unknown; `entries` is -1 if
+    unknown."""
 
     ledger_id: LedgerId
     use: LedgerUse
@@ -72,19 +73,19 @@ class LedgerSpace:
 
 @dataclass(frozen=True, slots=True)
 class SpaceReport:
-    """All ledgers of a topic, those of messages oldest first."""
+    """All ledgers of a topic; message ledgers are listed oldest first."""
 
     topic: str
     ledgers: tuple[LedgerSpace, ...]
 
     @property
     def size_bytes(self) -> int:
-        """One copy of everything whose size is known."""
+        """The sum of the known sizes, for one copy."""
         return sum(one.size_bytes for one in self.ledgers)
 
 
 async def space_report(topic: Topic) -> SpaceReport:
-    """What holds each ledger now. Raises what reading raises, NotOwner once the topic closes."""
+    """Raises NotOwner if the topic is closing. Read errors propagate."""
     topic.refuse_if_closing()
     return SpaceReport(
         topic.name, (*await _messages(topic), *_state(topic), *_schedule(topic), *_doomed(topic))
@@ -125,7 +126,7 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
 
 
 def _subscriptions(topic: Topic, end: int) -> list[Holder]:
-    """Who has not all messages below `end`; the furthest behind first."""
+    """The subscriptions that have not consumed everything below `end`, slowest first."""
     durable = [*topic.durable_subscriptions()]
     if not durable:
         if topic.policies.retention_minutes or topic.quota.evicted_below >= end:

@@ -1,4 +1,4 @@
-"""A topic on its owner: what holds publishing and subscriptions together, and how it ends.
+"""A topic at its owner: connects publishing and subscriptions, and manages their lifecycle.
 
 When the log or the state ledger fails, the topic closes: every session is told that the outcome
 of what was in flight is unknown, and the next owner, which may be this broker, rebuilds
@@ -108,10 +108,10 @@ class Topic:
         self.dead_letters = TopicDeadLetters(self, self.lanes)
         self.pulls = PullSessions(self, clock, limits.pull)
         self.memory: MemoryKeeper | None = None
-        """Of a topic that is not persistent."""
+        """Set only for non-persistent topics."""
         self._temporary: list[Subscription] = []
         self._served: dict[Subscription, None] = {}
-        """Subscriptions and readers with consumers: they hear of what is stored."""
+        """Subscriptions and readers with consumers, to wake when something is stored."""
         self._consumer_ids = 0
         self._exclusive_held_back = False
         self._held_back_end: asyncio.TimerHandle | None = None
@@ -122,7 +122,7 @@ class Topic:
         self.last_used_s = clock.monotonic_s()
 
     async def load(self) -> None:
-        """Rebuild from the state ledger and the log's tail; raises what reading raises."""
+        """Recover from the state ledger and the log's tail. Read errors propagate."""
         await self.state.load()
         await self.schedule.load()
         self.state.sources.know(self.state.schedule.sources.names)
@@ -141,7 +141,7 @@ class Topic:
 
     @property
     def in_use(self) -> bool:
-        """A producer or consumer is connected, or comes."""
+        """Whether the topic has clients or pending work, and so must stay loaded."""
         return bool(
             self.publishing.producers or self.publishing.opening or self._opening
             or self._temporary or self.log.pending_entries
@@ -151,38 +151,38 @@ class Topic:
 
     @property
     def is_forwarding(self) -> bool:
-        """Messages are on their way to other topics, or should be."""
+        """Whether messages remain to be forwarded to other topics."""
         return bool(
             self.lanes.waiting_messages
             or any(one.is_forwarding for one in self.state.subscriptions.values())
         )
 
     def subscriptions(self) -> list[Subscription]:
-        """All of them, readers too."""
+        """All subscriptions, including those of readers."""
         return [*self.state.subscriptions.values(), *self._temporary]
 
     def subscription_named(self, name: str, member: str = "") -> Subscription | None:
-        """A subscription, or the member of a broadcast group; None: there is none."""
+        """A subscription or a member of a broadcast group, if it exists."""
         found = self.state.subscriptions.get(name)
         if found is None and member:
             found = self.state.subscriptions.get(f"{name}{SEPARATOR}{member}")
         return found
 
     def members_of(self, group: str) -> list[Subscription]:
-        """Of a broadcast group, by name; empty when there is none."""
+        """The members of a broadcast group, sorted by name."""
         subscriptions = self.state.subscriptions
         return [subscriptions[name] for name in subscriptions.members_of(group)]
 
     def subscription_names(self) -> list[str]:
-        """What clients know subscriptions by, a broadcast group once."""
+        """The names that clients use; a broadcast group is listed once."""
         return broadcast_groups.shown_names(self.state.subscriptions)
 
     def lane_hosts(self) -> Mapping[str, Subscription]:
-        """Readers forward nothing."""
+        """The subscriptions by name, without readers, which forward nothing."""
         return self.state.subscriptions
 
     def sample_traffic(self, now_s: float) -> None:
-        """Called from time to time, so that rates can be told."""
+        """Called periodically to compute message rates."""
         self.publishing.traffic.sample(now_s)
         for subscription in self.subscriptions():
             subscription.dispatcher.traffic.sample(now_s)
@@ -194,23 +194,23 @@ class Topic:
     # --- producers
 
     def touch(self) -> None:
-        """Somebody uses the topic, or did until now."""
+        """Reset the idle time."""
         self.last_used_s = self._clock.monotonic_s()
 
     def something_stored(self) -> None:
-        """Look once, soon, whether consumers want it."""
+        """Schedule one wake-up of the dispatchers."""
         if not self._notify_scheduled:
             self._notify_scheduled = True
             asyncio.get_running_loop().call_soon(self.wake_dispatch)
 
     def entry_stored(self, size_bytes: int) -> None:
-        """Of the schedule: see TopicState.entry_stored. Nothing else tells of it those who wait
-        for room, or for everything to be stored."""
+        """Count an entry that the schedule stored towards the next checkpoint, and wake the tasks
+        that wait for room or for writes to drain."""
         self.state.entry_stored(size_bytes)
         self.publishing.release_if_room()
 
     async def durable_epoch(self) -> None:
-        """An epoch counts once it would survive this owner."""
+        """Write a checkpoint, which makes producer epochs durable, and wait for it."""
         await done(self.state.checkpoint)
 
     # --- consumers
@@ -219,7 +219,7 @@ class Topic:
         self, request: OpenConsumer, deliver: OnDeliveries, ended: OnEnded,
         backlog_bytes: Callable[[], int] = lambda: 0, on_event: OnEvent = lambda _event: None,
     ) -> ConsumerSession:
-        """A consumer or reader. Raises ConsumerBusy, InvalidArgument."""
+        """Open a consumer or reader. Raises ConsumerBusy or InvalidArgument."""
         self.refuse_if_closing()
         self.subscribe_rate.admit(request, self._clock.monotonic_s())
         marker = f"consumer of {request.subscription}"
@@ -254,7 +254,7 @@ class Topic:
                 " max_consumers_per_topic); close a consumer or reader, or raise the limit")
 
     async def create_subscription(self, request: OpenConsumer) -> None:
-        """A durable one without a consumer. Raises ResourceExists, InvalidArgument."""
+        """Create a durable subscription. Raises ResourceExists or InvalidArgument."""
         self.refuse_if_closing()
         if self.state.subscriptions.shown(request.subscription):
             raise ResourceExists(f"{self._name} has a subscription {request.subscription!r}")
@@ -287,7 +287,7 @@ class Topic:
                     name, request.kind, floor, found.created_ms
                 )))
         if found.created is not None:
-            await asyncio.shield(found.created)  # whoever comes second waits as well
+            await asyncio.shield(found.created)  # concurrent callers wait for the same write
         return found
 
     async def _reader(self, request: OpenConsumer) -> Subscription:
@@ -312,10 +312,8 @@ class Topic:
         )
 
     async def delete_subscription(self, name: str) -> None:
-        """Forget a subscription and its cursor, or a broadcast group with all its members,
-        durably; raises SubscriptionNotFound.
-
-        Once begun it is done, also when nobody waits for it any more."""
+        """Durably delete a subscription or a whole broadcast group. Raises SubscriptionNotFound.
+        Cancelling the caller does not stop a deletion that has begun."""
         found = self.state.subscriptions.get(name)
         if found is None:
             members = self.state.subscriptions.members_of(name)
@@ -342,7 +340,7 @@ class Topic:
         subscription.forgotten()
 
     def subscription_idle(self, subscription: Subscription) -> None:
-        """The last consumer left; what is not durable ends with it."""
+        """Called when the last consumer leaves; removes a subscription that is not durable."""
         self.touch()
         self._served.pop(subscription, None)
         if not subscription.durable:
@@ -354,15 +352,15 @@ class Topic:
                 self.lanes.forget(subscription.name)
 
     def durable_subscriptions(self) -> Iterator[Subscription]:
-        """Those that hold messages back."""
+        """The subscriptions that keep messages from being deleted."""
         return (one for one in self.state.subscriptions.values() if one.durable)
 
     def acknowledged(self, subscription: Subscription) -> None:
-        """Its position moved, durably."""
+        """Called when a subscription's acknowledgements have become durable."""
         self.quota.moved(subscription)
 
     def release_producers(self) -> None:
-        """What held them back does so no more."""
+        """Let held-back producers check for room again."""
         self.publishing.release_waiters()
 
     def next_consumer_id(self) -> int:
@@ -371,7 +369,7 @@ class Topic:
         return self._consumer_ids
 
     def wake_dispatch(self) -> None:
-        """Something may be there to be delivered."""
+        """Schedule a turn for every subscription with consumers."""
         self._notify_scheduled = False
         for subscription in self._served:
             subscription.dispatcher.schedule()
@@ -379,18 +377,19 @@ class Topic:
     # --- ownership
 
     def guarded_dispatch_blocked(self) -> Block | None:
-        """Why another broker may still be serving them; None: none can."""
+        """Why another broker may still be dispatching this topic; None if none can be."""
         if self._exclusive_held_back:
             return Block.HELD_BACK
         return None if self._session_gate.open else Block.SESSION_SUSPENDED
 
     def hold_back_exclusive(self, seconds: float) -> None:
-        """The last owner may not know yet that it is no more: wait, or until `let_go`."""
+        """Pause guarded dispatch for this long or until `let_go`, since the previous owner may not
+        know yet that it was replaced."""
         self._exclusive_held_back = True
         self._held_back_end = asyncio.get_running_loop().call_later(seconds, self.let_go)
 
     def let_go(self) -> None:
-        """The last owner serves no more."""
+        """Resume guarded dispatch: the previous owner has stopped."""
         if self._held_back_end is not None:
             self._held_back_end.cancel()
             self._held_back_end = None
@@ -402,19 +401,19 @@ class Topic:
 
     @property
     def terminated(self) -> bool:
-        """No message comes after those stored."""
+        """Whether the topic permanently rejects new messages."""
         return self.publish_gate.terminated
 
     @property
     def state_problem(self) -> str | None:
-        """Why what is appended to the state ledger waits, if so."""
+        """Why writes to the state ledger are stuck, or None."""
         return self.log.managed.state.blocked_reason
 
     async def _write(self, record: StateRecord) -> None:
         await done(partial(self.state.write, record))
 
     def follow(self, policies: TopicPolicies, log_policy: LogPolicy) -> None:
-        """From now on these policies hold; producers see a new size limit when they reconnect."""
+        """Apply new policies. Producers learn of a new size limit when they reconnect."""
         self.policies = policies
         self.publishing.policies_changed()
         self.dispatch_rate.follow(topic_limit(policies))
@@ -425,7 +424,7 @@ class Topic:
         self.log.managed.policy = log_policy
 
     async def maintain(self) -> None:
-        """What is due from time to time: forget, checkpoint, roll, trim, compact."""
+        """Periodic maintenance: expire, checkpoint, roll, trim and compact."""
         if self.closing:
             return
         if self.memory is not None:
@@ -447,12 +446,12 @@ class Topic:
                 await subscription.backlog_expiry.run()
                 await subscription.flushed()  # so that the space can be freed in this round
             except MagnetarError as error:
-                # Another subscription may well be readable where it is.
+                # The backlogs of other subscriptions may still be readable.
                 _log.warning(
                     "%s, %s: removing expired messages was postponed: %s", self._name,
                     subscription.name, error)
 
-    # --- ends
+    # --- ending
 
     async def terminate(self) -> MessagePosition | None:
         """See TopicLifecycle.terminate."""
@@ -464,7 +463,7 @@ class Topic:
         return last
 
     def scheduled_in_the_way(self, otherwise: str) -> ResourceInUse | None:
-        """Why the topic cannot end while messages wait for their time, if some do."""
+        """The error for ending the topic if it has delayed messages, otherwise None."""
         waiting = self.schedule.count
         return in_the_way(self._name, waiting, otherwise) if waiting else None
 
@@ -474,14 +473,14 @@ class Topic:
         return await truncate(self.log, self.subscriptions(), self.durable_epoch)
 
     async def mark_deleted(self) -> None:
-        """The topic is not there any more: everybody is told, and nothing is written again.
-        Raises LedgerFenced, which closes the topic as well."""
+        """Mark the topic as deleted, and end all sessions. Raises LedgerFenced, which also closes
+        the topic."""
         await self.log.managed.mark_deleting()
         if not self.closed:
             self._end_sessions(TopicNotFound(f"{self._name} was deleted"))
 
     def fail(self, error: MagnetarError) -> None:
-        """The log or the state cannot go on: close without waiting for anything."""
+        """Close at once, because the log or the state ledger failed."""
         if self.closed:
             return
         self._counters.failed_topics += 1
@@ -496,8 +495,8 @@ class Topic:
             self._end_sessions(NotOwner(f"this broker lost {self._name}; look it up again"))
 
     async def close(self) -> None:
-        """Stop publishing, let what is in flight settle, make all state durable, close the log,
-        tell the clients. Raises what prevented it; the topic is closed all the same."""
+        """Close gracefully: stop publishing, drain writes, flush the state, close the log, and
+        notify the clients. The topic is closed even if this raises."""
         if self.closing:
             return
         self.closing = True

@@ -1,4 +1,4 @@
-"""What a topic remembers beside its messages: written to, and rebuilt from, its state ledger."""
+"""Writes a topic's state to its state ledger, and recovers it from there."""
 
 from __future__ import annotations
 
@@ -115,8 +115,8 @@ class TopicState:
         self._log.learn_lengths()
 
     def _pass_lost_end(self, hole: Hole) -> None:
-        """How many messages were in it is not known, and a copy may come back. So the next one gets
-        an ordinal above all that they can have."""
+        """Skip all ordinals that the lost end of the log could contain: its message count is
+        unknown, and a copy may come back."""
         acknowledged = [one.cursor.highest for one in self.subscriptions.values()]
         known = max([self._log.end_ordinal, *acknowledged])
         self._log.resume(known + hole.entries * MAX_MESSAGES_A_BATCH, 0)
@@ -156,16 +156,17 @@ class TopicState:
                 | ForwardPlanned() | Suspected()
             ):
                 subscription = self.subscriptions.get(record.name)
-                if subscription is not None:  # deleted while the write was on its way
+                if subscription is not None:  # it may have been deleted during the write
                     subscription.restore(record)
             case _:
                 raise CorruptRecord(f"no rule for {record!r}")
 
     def write(self, record: StateRecord, on_done: OnDone) -> None:
-        """Append a record; a failure is told to `on_done` and closes the topic.
+        """Append a record. A failure is passed to `on_done` and closes the topic.
 
-        LedgerClosed is no failure: it came too late for a topic that is closing already. What
-        not every broker reads is not written: an older one could not serve the topic."""
+        LedgerClosed only means that the topic is already closing. Records that older brokers in the
+        cluster cannot read are skipped, so that they can still load the topic.
+        """
         if not self._is_read_by_all(record):
             asyncio.get_running_loop().call_soon(on_done, None)
             return
@@ -198,11 +199,11 @@ class TopicState:
 
     @property
     def checkpoint_is_due(self) -> bool:
-        """Something was stored since the last checkpoint, by this owner or one before."""
+        """Whether any owner has stored something since the last checkpoint."""
         return self._since_entries > 0 or self.schedule.position > self.schedule.durable_position
 
     def checkpoint(self, on_done: OnDone) -> None:
-        """Write the sources that changed, and from where on the log is to be replayed."""
+        """Write the sources that changed, and the position from which to replay the log."""
         self._since_entries = self._since_bytes = 0
         position, ordinal = self._log.last_position, self._log.end_ordinal
         scheduled = self.schedule.position
@@ -251,7 +252,7 @@ class TopicState:
             )
 
     def snapshot(self) -> list[StateRecord]:
-        """Everything, as records."""
+        """The whole state as records."""
         records: list[StateRecord] = []
         for subscription in self.subscriptions.values():
             if subscription.durable and not subscription.deleted:
@@ -268,7 +269,8 @@ class TopicState:
 
     @property
     def compaction_is_due(self) -> bool:
-        """The state ledger is large, and a snapshot would be much smaller, or there are many."""
+        """Whether there are too many state ledgers, or the state log is far larger than a
+        snapshot."""
         log = self._log.managed
         if len(log.record.state_ledgers) > self._limits.state_ledgers:
             return True

@@ -14,8 +14,8 @@ async def truncate(
     log: TopicLog, subscriptions: Sequence[Subscription],
     checkpointed: Callable[[], Awaitable[None]],
 ) -> int:
-    """Move every subscription past what is stored now, then delete that; answers how many
-    messages were there. Raises LedgerFenced, NotOwner.
+    """Move every subscription past the stored messages and delete them; returns their number.
+    Raises LedgerFenced or NotOwner.
 
     `checkpointed` waits until the state ledger holds all that an emptied log must not forget.
     """
@@ -38,7 +38,7 @@ async def truncate(
 
 
 async def _ordinal_after(log: TopicLog, ledgers: int) -> int:
-    """The first ordinal after so many of the oldest ledgers."""
+    """The first ordinal after the given number of oldest ledgers."""
     following = log.managed.record.ledgers[ledgers:]
     first = await log.first_ordinal_of(following[0].ledger_id) if following else None
     return log.end_ordinal if first is None else first
