@@ -1,8 +1,7 @@
-"""What a subscription is: its position, its consumers and the options they agreed on.
+"""Subscriptions: their cursors, their consumers and the options that those share.
 
-Start at `subscription`. `acknowledging` makes acknowledgements durable, `absences` keeps the
-messages of a consumer that may reconnect, `backlog_expiry` and `backlog` give up messages that
-nobody asks for, and `dead_letter_recovery` finds dead letters that an earlier owner left.
-How messages reach
-the consumers is the job of `broker.dispatch`.
+Start at `subscription`. `acknowledging` makes acknowledgements durable, and `absences` keeps the
+messages of a consumer that may reconnect. `backlog_expiry` and `backlog` expire and skip messages.
+`dead_letter_recovery` finishes the dead-lettering of an earlier owner. Delivery is the job of
+`broker.dispatch`.
 """

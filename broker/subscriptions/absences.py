@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
 
 class Absences:
-    """Those of one subscription."""
-
     def __init__(self, subscription: Subscription) -> None:
         self._subscription = subscription
         self._timers: dict[ConsumerSession, asyncio.TimerHandle] = {}
@@ -30,7 +28,7 @@ class Absences:
         return len(self._timers)
 
     def begin(self, consumer: ConsumerSession) -> None:
-        """Its connection broke."""
+        """Start the grace period of a consumer whose connection broke."""
         subscription = self._subscription
         subscription.dispatcher.step_out(consumer)
         most_ms = subscription.policies.consumer_return_ms
@@ -58,7 +56,8 @@ class Absences:
             (one for one in self._timers if one.return_token == request.return_token), None)
         if before is not None:
             self._end(before)
-            # The same, so that the client knows, and may come again if it never hears of this.
+            # Keep the token: it tells the client that it resumed, and still works if this reply is
+            # lost.
             consumer.return_token = before.return_token
             dispatcher.come_back(before, consumer, consumer.begun)
             return
@@ -67,12 +66,12 @@ class Absences:
         dispatcher.join(consumer)
 
     def give_up_all(self) -> None:
-        """Treat all of them as lost."""
+        """Treat all absent consumers as lost."""
         for consumer in list(self._timers):
             self._give_up(consumer)
 
     def clear(self) -> None:
-        """Forget them, since their messages are no longer theirs."""
+        """Forget the absent consumers without taking their messages back."""
         for consumer in list(self._timers):
             self._end(consumer)
 

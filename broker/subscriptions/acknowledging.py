@@ -1,7 +1,7 @@
-"""Acknowledgements of one subscription, and how they become durable.
+"""Applies a subscription's acknowledgements, and makes them durable.
 
-They change the cursor at once, so that nothing acknowledged is sent again, and are answered when
-their delta is on Qa bookies. What comes while a delta is being written goes into the next one.
+They change the cursor at once, so that no acknowledged message is sent again, and are answered when
+their delta is on Qa bookies. Those that arrive during a write go into the next delta.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 
 Acknowledge = Callable[[int, int, MessagePosition], None]
-"""Told of an entry's first ordinal and number of messages; raises InvalidArgument."""
+"""Takes an entry's first ordinal, its message count and the position; raises InvalidArgument."""
 
 
 class AcknowledgingHost(Protocol):
-    """What is asked of the subscription."""
+    """What `Acknowledging` needs of its subscription."""
 
     name: str
     durable: bool
@@ -40,14 +40,14 @@ class AcknowledgingHost(Protocol):
     ) -> None: ...
 
     def position_moved(self) -> None:
-        """Durably."""
+        """Called when acknowledgements have become durable."""
 
     def wake(self) -> None:
-        """Something may be deliverable that was not."""
+        """Resume dispatch."""
 
 
 class Acknowledging:
-    """`durable_floor`: everything below it is acknowledged, and would survive this owner."""
+    """Everything below `durable_floor` is durably acknowledged."""
 
     def __init__(
         self, host: AcknowledgingHost, returns: Returns, log: TopicLog, limits: BrokerLimits,
@@ -66,12 +66,12 @@ class Acknowledging:
         self._flush_scheduled = False
         self._closed = False
         self._ended_by: MagnetarError | None = None
-        """Why nothing becomes durable here any more."""
+        """The error that ended all writing, if any."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
     def stalled(self) -> bool:
-        """What was acknowledged cannot be made durable, and has been waiting for long."""
+        """Whether the current write has taken longer than `state_stall_s`."""
         since_s = self._writing_since_s
         return (
             since_s is not None
@@ -80,10 +80,10 @@ class Acknowledging:
 
     @property
     def _unwritten(self) -> bool:
-        """Something changed since the last write."""
+        """Whether anything changed since the last write."""
         return self._dirty or self._host.counts.changed
 
-    # --- what consumers say
+    # --- acknowledgements from consumers
 
     def acknowledge(
         self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None,
@@ -116,7 +116,7 @@ class Acknowledging:
             self._settle_with(on_done, wrong)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Work that ends with the subscription."""
+        """Start a task that is cancelled when the subscription closes."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -125,8 +125,8 @@ class Acknowledging:
         self, asked: Sequence[tuple[Acknowledge, MessagePosition]],
         wrong: InvalidArgument | None, on_done: OnDone,
     ) -> None:
-        """Positions not in flight here: of an earlier session, or not tracked. A seek that comes
-        while they are looked for undoes them."""
+        """Acknowledge positions that are not tracked, by reading their entries. A seek in the
+        meantime cancels the rest."""
         epoch = self._host.epoch
         for acknowledge, position in asked:
             if self._log.was_trimmed(position.ledger_id):
@@ -168,27 +168,27 @@ class Acknowledging:
         self._host.counts.forget_below(cursor.floor)
         self._returns.settle_below(floor)
 
-    # --- what nobody is to get any more
+    # --- messages skipped by the broker
 
     def pass_trimmed(self, first_ordinal: int) -> None:
-        """No message below is there any more."""
+        """Acknowledge everything below this ordinal."""
         if self._host.cursor.floor < first_ordinal:
             self._advance(first_ordinal)
             self.schedule_flush()
             self._host.wake()
 
     def pass_range(self, first: int, end: int) -> None:
-        """Messages nobody is to get any more, such as expired ones; at no consumer."""
+        """Acknowledge first..end-1 without delivery; none of them may be in flight."""
         if first < end:
             self._host.cursor.add_range(first, end)
             self._returns.settle_range(first, end)
             self._passed(lambda delta: delta.add_range(first, end))
 
     def pass_mask(self, key: Key, first: int, count: int, mask: int) -> None:
-        """As `pass_range`, of one entry."""
+        """Like `pass_range`, for messages of one entry."""
         host = self._host
         if not host.name:
-            host.cursor.advance(first)  # so that it holds one entry's bits only
+            host.cursor.advance(first)  # a reader's cursor needs only this entry's bits
         mask &= ~host.cursor.mask(first, count)
         if mask:
             host.cursor.add_mask(first, mask)
@@ -205,7 +205,7 @@ class Acknowledging:
     # --- durability
 
     def _settle_with(self, on_done: OnDone, wrong: InvalidArgument | None = None) -> None:
-        """Answer once what was said is durable; with `wrong` when part of it was of no message."""
+        """Call `on_done` once all changes are durable, with `wrong` if a position was invalid."""
         answer = on_done if wrong is None else (lambda error: on_done(error or wrong))
         writing = self._writing_since_s is not None
         if not self._host.durable or not (self._unwritten or writing):
@@ -218,7 +218,7 @@ class Acknowledging:
         self._host.wake()
 
     def schedule_flush(self) -> None:
-        """Write what changed, soon."""
+        """Schedule a write of the changes."""
         if (
             self._host.durable and not self._flush_scheduled and self._writing_since_s is None
         ):
@@ -226,7 +226,7 @@ class Acknowledging:
             asyncio.get_running_loop().call_soon(self._flush)
 
     def _flush(self) -> None:
-        """Write what changed as one delta; the next one collects meanwhile."""
+        """Write all changes as one delta; later ones collect in the next."""
         self._flush_scheduled = False
         host = self._host
         if self._writing_since_s is not None or self._closed:
@@ -261,8 +261,8 @@ class Acknowledging:
         host.write_state(record, written)
 
     async def flushed(self) -> None:
-        """Wait until everything said so far, of what is done and of what failed, is durable;
-        raises what prevents it."""
+        """Wait until all acknowledgements and failures so far are durable. Write errors
+        propagate."""
         if not self._host.durable:
             return
         if self._ended_by is not None:
@@ -273,21 +273,21 @@ class Acknowledging:
             return
         await done(self._settle_with)
 
-    # --- ends
+    # --- seeking and closing
 
     def forget_delta(self) -> None:
-        """A seek: what was acknowledged and not yet written need not be."""
+        """Discard unwritten acknowledgements after a seek."""
         self._delta = OrdinalBitmap()
 
     def answer(self, error: MagnetarError | None) -> None:
-        """Whoever waits for an acknowledgement is told; of an error also whoever comes later."""
+        """Answer all pending acknowledgements. Later calls of `flushed` raise the error too."""
         self._ended_by = error
         waiting, self._waiting = self._waiting, []
         for on_done in waiting:
             on_done(error)
 
     def close(self) -> None:
-        """Write nothing more."""
+        """Stop writing, and cancel the tasks."""
         self._closed = True
         for task in sorted(self._tasks, key=lambda task: task.get_name()):
             task.cancel()

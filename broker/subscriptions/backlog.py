@@ -1,11 +1,11 @@
-"""Gives up part of a subscription's backlog: what was skipped counts as acknowledged, durably.
+"""Discards part of a subscription's backlog by acknowledging it.
 
     skip       the next so many messages that are not acknowledged, delivered or not
     clear      everything up to the end
     expire     what is older than so long; messages at a consumer stay with it
 
-Every function answers with how many messages it gave up, raises NotOwner when the topic closes
-meanwhile, and is done once that is as durable as an acknowledgement.
+Each operation returns the number of discarded messages once that is durable, or raises NotOwner if
+the topic closes first.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from magnetar.errors import InvalidArgument
 
 
 async def skip_messages(log: TopicLog, subscription: Subscription, messages: int) -> int:
-    """The next `messages` not acknowledged; fewer if there are fewer. Raises InvalidArgument."""
+    """Skip up to this many unacknowledged messages. Raises InvalidArgument."""
     if messages < 1:
         raise InvalidArgument(f"skip at least one message, not {messages}")
     cursor = subscription.cursor
@@ -26,12 +26,12 @@ async def skip_messages(log: TopicLog, subscription: Subscription, messages: int
 
 
 async def clear_backlog(log: TopicLog, subscription: Subscription) -> int:
-    """Everything that is stored now."""
+    """Skip all messages stored so far."""
     return await _give_up_below(subscription, log.end_ordinal)
 
 
 async def expire_messages(subscription: Subscription, older_than_ms: int) -> int:
-    """What was appended longer ago than that. Raises InvalidArgument."""
+    """Skip the messages appended more than `older_than_ms` ago. Raises InvalidArgument."""
     if older_than_ms < 0:
         raise InvalidArgument(f"an age is not negative: {older_than_ms} ms")
     expired = await subscription.backlog_expiry.expire_older_than(older_than_ms)
@@ -48,7 +48,7 @@ async def _give_up_below(subscription: Subscription, end: int) -> int:
 
 
 def ordinal_after_unacknowledged(cursor: Cursor, messages: int) -> int:
-    """The ordinal before which exactly so many messages are not acknowledged."""
+    """The first ordinal that has this many unacknowledged messages before it."""
     at, left = cursor.floor, messages
     for chunk, bits in cursor.chunks():
         start = chunk << CHUNK_BITS
@@ -68,7 +68,7 @@ def ordinal_after_unacknowledged(cursor: Cursor, messages: int) -> int:
 
 
 def _place_of_bit(bits: int, number: int) -> int:
-    """Where the `number`-th one of `bits` is, counted from 1 and from the lowest."""
+    """The index of the `number`-th lowest set bit; `number` counts from 1."""
     low, high = 0, bits.bit_length()
     while low < high:
         middle = (low + high) // 2

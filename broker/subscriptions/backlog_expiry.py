@@ -1,9 +1,9 @@
-"""Expires messages that nobody asks for: of subscriptions without consumers, or with stuck ones.
+"""Expires the backlog of subscriptions whose consumers are absent or stuck.
 
-What is delivered is judged at its turn (`broker.dispatch.expiry`). Here the oldest messages not
-acknowledged are looked at from time to time: what the topic's time to live covers is found by
-bisection, for times of appends never fall; messages with a time to live of their own are read
-from the head of the backlog on, up to the first that may still be delivered, in bounded turns.
+Normally messages expire on delivery (`broker.dispatch.expiry`). This module periodically checks the
+oldest unacknowledged ones. It applies the topic's time to live by binary search, since append times
+never decrease. For per-message times to live it reads from the head of the backlog to the first
+live message, with a limit per round.
 """
 
 from __future__ import annotations
@@ -26,18 +26,16 @@ READ_BYTES = 1 << 20
 
 
 class BacklogHost(ExpiryHost, Protocol):
-    """What this needs of its subscription."""
+    """What `BacklogExpiry` needs of its subscription."""
 
     @property
     def backlog_messages(self) -> int: ...
 
     def pass_range(self, first: int, end: int) -> None:
-        """Messages nobody is to get any more count as acknowledged."""
+        """Acknowledge first..end-1 without delivery."""
 
 
 class BacklogExpiry:
-    """Of one subscription."""
-
     def __init__(
         self, host: BacklogHost, log: TopicLog, expiry: Expiry, in_flight: InFlightEntries,
         clock: Clock,
@@ -51,15 +49,15 @@ class BacklogExpiry:
         self._quiet_until_ms: int | None = 0
 
     async def run(self) -> None:
-        """One round. Raises what reading raises; the next round tries again."""
+        """Run one round. Read errors propagate, and the next round tries again."""
         host = self._host
-        # What is at consumers cannot expire, so a backlog that is with them whole is not read.
+        # Messages in flight cannot expire, so there is nothing to read if all are in flight.
         waiting = host.backlog_messages - self._in_flight.messages
         if not host.durable or waiting <= 0 or self._expiry.full:
             return
         floor = host.cursor.floor
         if floor != self._seen_floor:
-            # It moves, so messages get their turns, and are judged there.
+            # The cursor is moving, so dispatch expires the messages.
             self._seen_floor, self._quiet_until_ms = floor, 0
             return
         now_ms = self._clock.wall_ms()
@@ -72,11 +70,11 @@ class BacklogExpiry:
             await self._expire_until(now_ms - ttl_ms, owed=True)
         await self._read_head()
         if host.backlog_messages < before:
-            host.wake()  # what expired may have counted as delivered
+            host.wake()  # expired messages may have counted towards a limit
 
     async def expire_older_than(self, age_ms: int) -> int:
-        """Give up what was appended longer ago, but for what is at consumers; answers how many
-        messages. None of them goes to the dead-letter topic."""
+        """Discard older messages that are not in flight, without dead-lettering them; returns how
+        many."""
         self._expiry.begin_turn()
         before = self._host.backlog_messages
         await self._expire_until(self._clock.wall_ms() - age_ms, owed=False)
@@ -84,12 +82,12 @@ class BacklogExpiry:
         return before - self._host.backlog_messages
 
     def changed(self) -> None:
-        """Policies changed, or what was at consumers came back: look again."""
+        """Check again in the next round, for example after a policy change."""
         self._quiet_until_ms = 0
 
     async def _expire_until(self, time_ms: int, *, owed: bool) -> None:
-        """Give up what was appended at or before this time and is at no consumer; what is `owed`
-        to the dead-letter topic is left to it."""
+        """Discard the messages appended up to this time, except those in flight. With `owed`, those
+        that failed too often are also kept, for the dead-letter topic."""
         after = await self._log.before_time(time_ms + 1)
         end = await self._log.ordinal_after(after)
         at = self._host.cursor.floor
@@ -118,7 +116,7 @@ class BacklogExpiry:
         return kept
 
     async def _read_head(self) -> None:
-        """Judge the oldest messages one by one, up to the first that may still be delivered."""
+        """Check the oldest messages one by one, up to the first that may still be delivered."""
         floor = self._host.cursor.floor
         if self._host.backlog_messages == 0:
             return
@@ -127,7 +125,7 @@ class BacklogExpiry:
         for _ in range(READS_A_TURN):
             entries = await self._log.read(after, READ_ENTRIES, READ_BYTES)
             if not entries:
-                self._quiet_until_ms = 0  # more may come behind what is at consumers
+                self._quiet_until_ms = 0  # new messages may follow those in flight
                 break
             in_flight = self._in_flight.masks()
             for entry in entries:
@@ -140,8 +138,8 @@ class BacklogExpiry:
         self._seen_floor = self._host.cursor.floor
 
     def _judge(self, entry: StoredEntry, in_flight: int) -> bool:
-        """Expire what has waited too long; False when something of it may still be delivered, or
-        so much is on its way to the dead-letter topic that the rest has to wait."""
+        """Expire the entry's overdue messages. Returns False if the scan must stop, because one is
+        still live or the dead-letter queue is full."""
         mask = full_mask(entry.count)
         mask &= ~self._host.cursor.mask(entry.first_ordinal, entry.count)
         if not mask:
@@ -158,7 +156,7 @@ class BacklogExpiry:
         return not live
 
     def _wait_for(self, due_ms: int | None) -> None:
-        """Look again when this expires."""
+        """Check again at this time at the latest."""
         if due_ms is not None and (
             self._quiet_until_ms is None or due_ms < self._quiet_until_ms
         ):

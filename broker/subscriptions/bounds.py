@@ -18,15 +18,15 @@ BOUNDS = (
     Block.DEAD_LETTER_BOUND, Block.STATE_NOT_DURABLE, Block.TRACKING_BOUND,
     Block.REASONS_BOUND,
 )
-"""All that `bounds_met` may answer."""
+"""The possible results of `bounds_met`."""
 NOTICE_PAUSE_S = 60.0
-"""A bound that a subscription reaches again and again is logged at most so often."""
+"""Minimum time between two warnings about the same limit of a subscription."""
 
 _log = logging.getLogger(__name__)
 
 
 def bounds_met(subscription: Subscription) -> list[Block]:
-    """Those reached now. The cost does not grow with the number of consumers or messages."""
+    """The limits reached now. The cost does not grow with the number of consumers or messages."""
     sender = subscription.dispatcher.sender
     met = sender.bounds_met()
     if sender.consumer_bound_met():
@@ -42,7 +42,7 @@ def bounds_met(subscription: Subscription) -> list[Block]:
 
 
 def text_of(subscription: Subscription, block: Block) -> str:
-    """In words."""
+    """The reason as shown to operators."""
     problem = subscription.state_problem if block is Block.STATE_NOT_DURABLE else None
     return block.value if problem is None else f"{block.value}: {problem}"
 
@@ -55,11 +55,11 @@ class BoundNotice:
         self._clock = clock
         self._met: list[Block] = []
         self._hurried_consumer_id = 0
-        """It and all that came before it were told to acknowledge at once."""
+        """Consumers up to this id were told to acknowledge at once."""
         self._logged_s: dict[Block, float] = {}
 
     def look(self) -> None:
-        """After a turn of dispatch."""
+        """Check the limits; called after each dispatch turn."""
         was, self._met = self._met, bounds_met(self._subscription)
         for block in self._met:
             if block not in was:

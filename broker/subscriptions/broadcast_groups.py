@@ -13,8 +13,8 @@ from magnetar.errors import ConsumerBusy
 
 
 def named(request: OpenConsumer, existing: Subscriptions[Any]) -> OpenConsumer:
-    """The request with the subscription's own name in it. A name is that of a group or of a
-    subscription, never both. Raises InvalidArgument, ConsumerBusy."""
+    """Put the internal subscription name into the request. A group and a subscription cannot share
+    a name. Raises InvalidArgument or ConsumerBusy."""
     name = request.subscription
     if request.kind is SubscriptionKind.BROADCAST:
         own = member_name(name, request.consumer_name)
@@ -34,5 +34,5 @@ def named(request: OpenConsumer, existing: Subscriptions[Any]) -> OpenConsumer:
 
 
 def shown_names(existing: Iterable[str]) -> list[str]:
-    """What clients know subscriptions by, a group once."""
+    """The names that clients use; a group is listed once."""
     return sorted({group_of(name) for name in existing})

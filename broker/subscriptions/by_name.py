@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 
 class Subscriptions(dict[str, T]):
-    """Changed by assignment, `del` and `pop` only."""
+    """Change it only by assignment, `del` and `pop`, which maintain the index."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -21,7 +21,7 @@ class Subscriptions(dict[str, T]):
         return sorted(self._groups.get(group, ()))
 
     def shown(self, name: str) -> bool:
-        """A client knows a subscription, or a group, by this name."""
+        """Whether clients know a subscription or a group by this name."""
         return name in self._groups or (name in self and not member_of(name))
 
     def __setitem__(self, name: str, subscription: T) -> None:
@@ -39,7 +39,6 @@ class Subscriptions(dict[str, T]):
                 del self._groups[group]
 
     def pop(self, name: str, default: T | None = None) -> T | None:  # type: ignore[override]
-        """Forget one, if it is there."""
         found = self.get(name, default)
         if name in self:
             del self[name]

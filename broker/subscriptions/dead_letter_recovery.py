@@ -1,6 +1,6 @@
-"""What an earlier owner gave up, and did not get into the dead-letter topic.
+"""Dead-letters the messages that an earlier owner gave up but did not finish forwarding.
 
-It goes there now, whether or not somebody is attached.
+This runs when the topic is loaded, whether or not the subscription has consumers.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ READ_ENTRIES = 100
 
 
 class RecoveryHost(Protocol):
-    """What is asked of the subscription."""
+    """What recovery needs of its subscription."""
 
     cursor: Cursor
     counts: RedeliveryCounts
@@ -31,8 +31,6 @@ class RecoveryHost(Protocol):
 
 
 class DeadLetterRecovery:
-    """Of one subscription."""
-
     def __init__(
         self, host: RecoveryHost, returns: Returns, log: TopicLog, limits: BrokerLimits,
         clock: Clock,
@@ -46,18 +44,16 @@ class DeadLetterRecovery:
 
     @property
     def running(self) -> bool:
-        """There may be more than was found yet."""
         return self._task is not None and not self._task.done()
 
     def start(self) -> None:
-        """The topic was loaded."""
+        """Start the search; call this after the subscription's state is restored."""
         if self._host.max_deliveries:
             ordinals = self._host.counts.delivered_at_least(self._host.max_deliveries)
             if ordinals:
                 self._task = asyncio.get_running_loop().create_task(self._look(ordinals))
 
     def close(self) -> None:
-        """Look no more."""
         if self._task is not None:
             self._task.cancel()
 
@@ -68,14 +64,14 @@ class DeadLetterRecovery:
                 end = await self._give_up_from(ordinal)
 
     async def _give_up_from(self, ordinal: int) -> int:
-        """Look at some entries from this ordinal on; answers with the first one behind them."""
+        """Process one read of entries from this ordinal; returns the ordinal after them."""
         while True:
             try:
                 after = await self._log.before_ordinal(ordinal)
                 entries = await self._log.read(
                     after, READ_ENTRIES, self._limits.read_ahead_bytes)
                 break
-            except MagnetarError:  # unknown is not no
+            except MagnetarError:  # the entries may only be unavailable
                 await self._clock.sleep(self._limits.read_retry_s)
         for entry in entries:
             if entry.first_ordinal in self._host.counts:

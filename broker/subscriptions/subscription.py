@@ -80,25 +80,25 @@ class SubscriptionHost(Protocol):
 
     @property
     def terminated(self) -> bool:
-        """No message will ever come after those stored."""
+        """Whether the topic permanently rejects new messages."""
 
     @property
     def state_problem(self) -> str | None:
-        """Why the state ledger's appends wait, if they do."""
+        """Why writes to the state ledger are stuck, or None."""
 
     def write_state(self, record: StateRecord, on_done: OnDone) -> None:
         """Append to the state ledger; a failure closes the topic."""
 
     def guarded_dispatch_blocked(self) -> Block | None:
-        """Why another broker may still be serving the topic; None: none can."""
+        """Why another broker may still be dispatching this topic; None if none can be."""
 
     async def delete_subscription(self, name: str) -> None: ...
 
     def acknowledged(self, subscription: Subscription) -> None:
-        """Its position moved, durably."""
+        """Called when the subscription's acknowledgements have become durable."""
 
     def subscription_idle(self, subscription: Subscription) -> None:
-        """Its last consumer left."""
+        """Called when the subscription's last consumer leaves."""
 
     def next_consumer_id(self) -> int: ...
 
@@ -107,8 +107,7 @@ class SubscriptionHost(Protocol):
 
 
 class Subscription:
-    """`durable` ones survive in the state ledger; a reader's has an empty name and one consumer.
-    """
+    """A `durable` one is stored in the state ledger. A reader has its own, with an empty name."""
 
     def __init__(
         self, host: SubscriptionHost, log: TopicLog, name: str, kind: SubscriptionKind,
@@ -142,11 +141,11 @@ class Subscription:
         self._start = asyncio.Lock()
         self._started = False
         self.deleted = False
-        """Its deletion is being written: no snapshot may bring it back."""
+        """Set when deletion begins, so that no snapshot brings the subscription back."""
         self._closed = False
         self.dead_lettered_messages = 0
         self.forward_plans: dict[str, ForwardPlanned] = {}
-        """By topic: messages on their way there, of which only it knows whether it has them."""
+        """The forwarding plans whose outcome is still unknown, by target topic."""
         self.created: asyncio.Future[None] | None = None
         """The write that makes a durable subscription; await it before the first use."""
 
@@ -159,12 +158,12 @@ class Subscription:
 
     @property
     def group(self) -> str:
-        """The broadcast group whose member this is; empty when it is none."""
+        """The broadcast group that this is a member of, or empty."""
         return group_of(self.name) if self.member else ""
 
     @property
     def member(self) -> str:
-        """Its own name within the group."""
+        """The member's name within its broadcast group, or empty."""
         return member_of(self.name)
 
     @property
@@ -173,41 +172,39 @@ class Subscription:
 
     @property
     def durable_floor(self) -> int:
-        """Everything below is acknowledged, and would survive this owner."""
+        """Everything below this ordinal is durably acknowledged."""
         return self._acknowledging.durable_floor
 
     @property
     def backlog_messages(self) -> int:
-        """Messages not acknowledged, exactly."""
+        """The exact number of unacknowledged messages."""
         return max(
             0, self._log.end_ordinal - self.cursor.floor - self.cursor.acknowledged_above_floor
         )
 
     @property
     def max_deliveries(self) -> int:
-        """Of a message before it is given up; 0: any number."""
+        """Deliveries before a message is dead-lettered; 0 for no limit."""
         return self.options.max_deliveries
 
     @property
     def dead_letter_roles(self) -> tuple[str, ...]:
-        """Dead letters are published with their permissions; empty if no role named the topic."""
+        """The roles whose permissions apply to dead letters; empty if no role chose the topic."""
         return self.options.roles
 
     @property
     def dead_letter_target(self) -> str:
-        """Where dead letters go, by its full name."""
+        """The full name of the dead-letter topic."""
         if self.options.dead_letter_topic:
             return TopicName.parse(self.options.dead_letter_topic).full
         return default_dead_letter_topic(self.topic_name, group_of(self.name))
 
     @property
     def policies(self) -> TopicPolicies:
-        """What holds for the topic."""
         return self._host.policies
 
     @property
     def dead_letters(self) -> DeadLetters:
-        """Who takes what is given up."""
         return self._host.dead_letters
 
     @property
@@ -220,39 +217,37 @@ class Subscription:
 
     @property
     def state_problem(self) -> str | None:
-        """Why nothing can be made durable, if so."""
+        """Why writes to the state ledger are stuck, or None."""
         return self._host.state_problem
 
     def snapshot_stats(self) -> SubscriptionStats:
-        """What it is doing, and what it waits for."""
         return snapshot_of(self)
 
     # --- dispatch
 
     def wake(self) -> None:
-        """Hand out what can be handed out."""
+        """Schedule a dispatch turn."""
         self.dispatcher.schedule()
 
     def policies_changed(self) -> None:
-        """What consumers may hold may be more than before."""
+        """Apply the topic's new time to live, rates and limits."""
         self.backlog_expiry.changed()
         self.dispatcher.throttle.follow(self.policies)
         self.dispatcher.offer_all()
 
     def may_dispatch(self) -> bool:
-        """Some subscriptions wait while another broker may still serve them, and all while
-        nothing can be made durable."""
         return self.dispatch_blocked() is None
 
     def dispatch_blocked(self) -> Block | None:
-        """Why nothing at all may go out; None when something may."""
+        """Why all dispatch is paused: a limit is reached, or another broker may still be
+        dispatching. None if it is not paused."""
         limit = self.limit_waited_for()
         if limit is None and self.name and self.dispatcher.mode.guarded:
             return self._host.guarded_dispatch_blocked()
         return limit
 
     def limit_waited_for(self) -> Block | None:
-        """Of the reasons why nothing at all may go out: a limit that was reached."""
+        """The limit that pauses all dispatch, if any."""
         if self.expiry.full:
             return Block.DEAD_LETTER_BOUND
         return Block.STATE_NOT_DURABLE if self._acknowledging.stalled else None
@@ -267,7 +262,7 @@ class Subscription:
         if not self.dispatcher.delivered_everything:
             return
         if self.dispatcher.mode.sharing and self.backlog_messages:
-            return  # what others hold may still come to each of them
+            return  # unacknowledged messages may still be redelivered to any consumer
         for consumer in self.consumers:
             if not consumer.told_end and self.dispatcher.is_active(consumer):
                 consumer.told_end = True
@@ -279,7 +274,7 @@ class Subscription:
         self, request: OpenConsumer, deliver: OnDeliveries, ended: OnEnded,
         backlog_bytes: Callable[[], int], on_event: OnEvent,
     ) -> ConsumerSession:
-        """A consumer more. Raises ConsumerBusy, InvalidArgument."""
+        """Add a consumer. Raises ConsumerBusy or InvalidArgument."""
         async with self._start:
             self._absences.replace(request.return_token)
             self._refuse_if_busy(request.kind)
@@ -341,7 +336,7 @@ class Subscription:
                 f" ({self._limits.consumers_a_subscription:,}; setting consumers_a_subscription)")
 
     def cut(self, session: ConsumerSession) -> None:
-        """The consumer's connection broke; it may reconnect."""
+        """Handle a consumer's broken connection; it may reconnect."""
         if self._closed or not session.tells_beginnings or session not in self.consumers:
             self.detach(session)
             return
@@ -350,14 +345,14 @@ class Subscription:
             self._host.subscription_idle(self)
 
     def lost(self, session: ConsumerSession) -> None:
-        """The consumer did not reconnect in time."""
+        """Take back the messages of a consumer that did not reconnect in time."""
         if self.dispatcher.lost_track:
             self._started = False
         self.dispatcher.give_up(session, self.dispatcher.returns.take_back_lost)
         self._acknowledging.schedule_flush()
 
     def detach(self, session: ConsumerSession) -> None:
-        """The consumer is gone; what it had goes to the others, or waits."""
+        """Remove a consumer, and redeliver its messages."""
         if session not in self.consumers:
             return
         if self._closed:
@@ -380,7 +375,7 @@ class Subscription:
         await self._host.delete_subscription(self.name)
 
     def forgotten(self) -> None:
-        """It is deleted: what was acknowledged needs no record any more."""
+        """Close after deletion; pending acknowledgements succeed without a write."""
         self.close()
         self._acknowledging.answer(None)
 
@@ -393,7 +388,7 @@ class Subscription:
         self._acknowledging.close()
 
     def fail(self, error: MagnetarError) -> None:
-        """Answer whoever waits for an acknowledgement."""
+        """Fail the pending acknowledgements."""
         self._acknowledging.answer(error)
 
     # --- acknowledgements
@@ -417,20 +412,20 @@ class Subscription:
             self._acknowledging.acknowledge(individual, cumulative, on_done)
 
     async def flushed(self) -> None:
-        """Wait until everything acknowledged so far is durable; raises what prevents it."""
+        """Wait until all acknowledgements so far are durable. Write errors propagate."""
         await self._acknowledging.flushed()
 
     def pass_trimmed(self, first_ordinal: int) -> None:
-        """No message below is there any more."""
+        """Acknowledge everything below this ordinal."""
         self._acknowledging.pass_trimmed(first_ordinal)
         self.expiry.forget_below(self.cursor.floor)
 
     def pass_range(self, first: int, end: int) -> None:
-        """Messages nobody is to get any more, such as expired ones; none is at a consumer."""
+        """Acknowledge first..end-1 without delivery; none of them may be in flight."""
         self._acknowledging.pass_range(first, end)
 
     def passed_over(self, entry: StoredEntry, mask: int) -> None:
-        """Messages that are not wanted, or expired: done with, as durably as if acknowledged."""
+        """Acknowledge messages that the filter rejected or that have expired."""
         key = (entry.ledger_id, entry.entry_id)
         self._acknowledging.pass_mask(key, entry.first_ordinal, entry.count, mask)
 
@@ -447,7 +442,7 @@ class Subscription:
             | Suspected
         ),
     ) -> None:
-        """A record of the state ledger, in order."""
+        """Apply the next record of the state ledger."""
         match record:
             case Acknowledged():
                 self.cursor.advance(record.floor)
@@ -472,12 +467,12 @@ class Subscription:
         self._acknowledging.durable_floor = self.cursor.floor
 
     def loaded(self) -> None:
-        """All records are restored."""
+        """Finish recovery after the last `restore`."""
         self.counts.forget_acknowledged(self.cursor)
         self.dead_letter_recovery.start()
 
     def snapshot(self) -> list[StateRecord]:
-        """The records that make the subscription as it is."""
+        """The whole state as records."""
         records: list[StateRecord] = [
             SubscriptionCreated(self.name, self.kind, self.cursor.floor, self.created_ms)
         ]
@@ -509,7 +504,7 @@ class Subscription:
         """See ConsumerSession.negative."""
         if not self.name:
             return
-        session.told_end = False  # told again when this too has come, or was given up
+        session.told_end = False  # announce the end again after these redeliveries
         failure = Failure(counted, delay_ms / 1000, reason)
         most = self._limits.acknowledge_positions
         self._failed(session, positions[:most], failure)
@@ -519,7 +514,7 @@ class Subscription:
     async def _failed_too(
         self, session: ConsumerSession, positions: Sequence[MessagePosition], failure: Failure
     ) -> None:
-        """More than others are to wait for at once."""
+        """Process the rest of a long list in chunks, yielding to the event loop between them."""
         most = self._limits.acknowledge_positions
         for start in range(0, len(positions), most):
             await asyncio.sleep(0)
@@ -555,7 +550,7 @@ class Subscription:
             except MagnetarError:
                 continue  # not a message of this topic, or unreadable now: it stays unacknowledged
             if beginnings != self.dispatcher.beginnings:
-                return  # all that is not acknowledged comes again
+                return  # dispatch restarted, and redelivers them anyway
             mask &= ~self.cursor.mask(entry.first_ordinal, entry.count)
             mask &= ~self.dispatcher.returns.known_of((entry.ledger_id, entry.entry_id))
             for part, before in self.counts.split(entry.first_ordinal, mask) if mask else ():
@@ -571,7 +566,7 @@ class Subscription:
         async with self._start:
             after, floor = await self._log.locate(
                 position, initial, publish_time_ms, inclusive=inclusive)
-            if self.deleted:  # the record would move one that was made since under its name
+            if self.deleted:  # the record could move a new subscription of the same name
                 raise SubscriptionNotFound(f"subscription {self.name!r} was deleted meanwhile")
             self.epoch += 1
             self._absences.give_up_all()
@@ -593,7 +588,7 @@ class Subscription:
                     await self.write(CursorReset(self.name, floor))
                     acknowledging.durable_floor = min(floor, self.cursor.floor)
             finally:
-                # Whoever asked may be gone by now; the others are not.
+                # Resume for the other consumers even if the caller was cancelled.
                 self.dispatcher.paused = not self.consumers
                 self.dispatcher.schedule()
             return self.epoch

@@ -1,8 +1,8 @@
-"""What all consumers of a subscription want: one filter, remembered with the cursor.
+"""A subscription's filter, which is stored with its cursor.
 
-Consumers share what a subscription has left, so they must want the same: one of another mind
-would get messages acknowledged that it wanted. Whoever comes when nobody is attached decides,
-also by giving no filter; what was passed over before stays acknowledged.
+All consumers must use the same filter, since rejected messages are acknowledged for all of them. A
+consumer that attaches while there is no other sets or clears it. Messages skipped earlier stay
+acknowledged.
 """
 
 from __future__ import annotations
@@ -26,10 +26,8 @@ class SubscriptionFilter:
         self.expression = ""
 
     def agree(self, wanted: MessageFilter | None) -> FilterSet | None:
-        """Let a consumer with this filter in, and answer the change to be stored, if it is one.
-
-        Raises ConsumerBusy.
-        """
+        """Check a new consumer's filter; returns the record to store if it changes the current one.
+        Raises ConsumerBusy."""
         subscription = self._subscription
         if subscription.consumers:
             current = subscription.dispatcher.reader.filter
@@ -55,15 +53,14 @@ class SubscriptionFilter:
     def _means(self, wanted: MessageFilter | None) -> bool:
         try:
             return self.compiled() == wanted
-        except FilterSyntaxError:  # of a version that read more
+        except FilterSyntaxError:  # stored by a version with a larger syntax
             return False
 
     def restore(self, record: FilterSet) -> None:
-        """As a state record says."""
         self.tags, self.expression = record.tags, record.expression
 
     def snapshot(self) -> list[StateRecord]:
-        """The record that makes the filter as it is; none for none."""
+        """The filter's record, if there is a filter."""
         if not self.tags and not self.expression:
             return []
         return [FilterSet(self._subscription.name, self.tags, self.expression)]

@@ -1,7 +1,7 @@
-"""What all consumers of a subscription agree on about messages that fail.
+"""A subscription's options for failed messages, which are stored with its cursor.
 
-As with the filter: whoever comes when nobody is attached decides, also by leaving everything
-open; the others agree, or leave it open. It is remembered with the cursor.
+A consumer that attaches while there is no other sets them, even to the defaults. Later consumers
+must give the same values or none.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def dead_letter_name(topic: str) -> TopicName:
 
 
 class SubscriptionOptions:
-    """As stored. `dead_letter_topic` empty: the default one."""
+    """The stored options. An empty `dead_letter_topic` means the default one."""
 
     def __init__(self, subscription: Subscription) -> None:
         self._subscription = subscription
@@ -46,10 +46,8 @@ class SubscriptionOptions:
                 return False
 
     def agree(self, request: OpenConsumer) -> OptionsSet | None:
-        """Let a consumer with these options in, and answer the change to be stored, if it is one.
-
-        Raises ConsumerBusy, InvalidArgument.
-        """
+        """Check a new consumer's options; returns the record to store if they change the current
+        ones. Raises ConsumerBusy or InvalidArgument."""
         subscription = self._subscription
         wanted = OptionsSet(
             subscription.name, request.hold_failed_keys, request.max_deliveries,
@@ -100,14 +98,13 @@ class SubscriptionOptions:
         )
 
     def restore(self, record: OptionsSet) -> None:
-        """As a state record says."""
         self.hold = HoldFailedKeys(record.hold_failed_keys)
         self.max_deliveries = record.max_deliveries
         self.dead_letter_topic = record.dead_letter_topic
         self.roles = record.roles
 
     def snapshot(self) -> list[StateRecord]:
-        """The record that makes the options as they are; none when all is open."""
+        """The options' record, unless all have their defaults."""
         record = self._record()
         is_open = record == OptionsSet(self._subscription.name, HoldFailedKeys.DEFAULT, 0, "")
         return [] if is_open else [record]

@@ -1,4 +1,4 @@
-"""Tells people what a subscription does and waits for; see SubscriptionStats."""
+"""Builds a subscription's statistics, including why delivery is blocked."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def snapshot_of(subscription: Subscription) -> SubscriptionStats:
-    """Now. Costs as much as there are consumers, and keys that wait."""
+    """The cost is linear in the number of consumers and waiting keys."""
     dispatcher, options = subscription.dispatcher, subscription.options
     waiting = dispatcher.waiting.messages
     held, draining = _waiting_keys(subscription)
@@ -42,7 +42,7 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
 
 
 def _waiting_keys(subscription: Subscription) -> tuple[int, int]:
-    """Keys that wait for a failed message, and for their former consumer."""
+    """Count the keys that wait for a failed message, and those that wait for a former consumer."""
     held = draining = 0
     order = subscription.dispatcher.order
     if order is not None:
@@ -93,7 +93,7 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
 
 
 def _without_room(subscription: Subscription) -> Iterator[Blocked]:
-    """Who has no room, and which bounds are met."""
+    """The consumers without room, and the limits that are reached."""
     dispatcher = subscription.dispatcher
     sender = dispatcher.sender
     names: dict[Block, list[str]] = {}
