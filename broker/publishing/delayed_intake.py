@@ -1,4 +1,4 @@
-"""The producers' side of a schedule: a delayed batch from its stream to its receipt."""
+"""Takes delayed batches from producers into the schedule, and settles their receipts."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ class Verdict(Enum):
     """What became of a delayed batch on its arrival."""
 
     NEW = "new"
-    """On its way to the bookies."""
+    """The batch is being written."""
     KNOWN = "known"
-    """Stored before; it gets the receipt it got first."""
+    """A duplicate, which gets the original receipt."""
     REFUSED = "refused"
-    """The topic takes nothing now; its producer is told."""
+    """The topic accepts nothing now; the producer gets an error."""
 
 
 class Intake:
-    """Delayed batches of all producers of a topic. `on_stored` hears of each that is, how many
-    messages and bytes it has, and when storing it began."""
+    """Handles one topic's delayed batches. For each stored batch, `on_stored` gets its message
+    count, its size, and the time at which the write began."""
 
     def __init__(
         self, schedule: Schedule, positions: SchedulePositions, clock: Clock,
@@ -51,7 +51,7 @@ class Intake:
 
     @property
     def congested(self) -> bool:
-        """Too many delayed messages wait in memory for producers to go on."""
+        """Whether producers must wait because the schedule memory is full."""
         return self._schedule.congested
 
     def in_flight(self, producer_name: str) -> BatchInFlight | None:
@@ -60,7 +60,7 @@ class Intake:
         return source.in_flight[-1] if source is not None and source.in_flight else None
 
     def last_stored(self, producer_name: str) -> int:
-        """The highest sequence id of the producer that is in the schedule; -1: none."""
+        """The producer's highest sequence id in the schedule; -1 if there is none."""
         source = self._positions.sources.get(producer_name)
         return -1 if source is None else source.last_stored
 
@@ -68,10 +68,10 @@ class Intake:
         self, session: ProducerSession, receipt: Receipt, batch: Buffer, header: EntryHeader,
         deduplicated: bool, refuses: Callable[[], bool],
     ) -> Verdict:
-        """A batch with delivery times; `refuses` is asked about a new one. Raises
-        InvalidArgument, NotSupported for one that cannot be scheduled."""
+        """Schedule a batch unless it is a duplicate or `refuses` returns True. Raises
+        InvalidArgument or NotSupported if it cannot be scheduled."""
         times_ms = delivery_times(batch)
-        if min(times_ms) < 0:  # delays, from now on
+        if min(times_ms) < 0:  # negative values are delays from now
             now_ms = self._clock.wall_ms()
             times_ms = [
                 min(now_ms - time_ms, TIME_MAX_MS) if time_ms < 0 else time_ms
@@ -105,9 +105,8 @@ class Intake:
 
 
 def delivery_times(batch: Buffer) -> Sequence[int]:
-    """When each message is to be delivered, or after how long, which is below 0; reads the whole
-    batch, so that what is scheduled is certain to be readable when it is due. Raises
-    InvalidArgument, InvalidFrame, NotSupported."""
+    """Each message's delivery time, or its negated delay. Verifies the whole batch, so that it is
+    sure to decode when due. Raises InvalidArgument, InvalidFrame or NotSupported."""
     view = EntryView(batch, verify=False)
     times_ms = view.delivery_times_ms()
     if 0 in times_ms:

@@ -1,7 +1,7 @@
 """Admits producers to one topic, and records durably which exclusive producer may return.
 
-The rules are `broker.state.producer_access`; here is what takes time: writing the record before
-anybody is told, and waiting for one's turn.
+The rules are in `broker.state.producer_access`. This module does the waiting: for the record to be
+durable, and for a queued producer's turn.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from magnetar.errors import MagnetarError
 
 
 class ProducerDoor:
-    """Made for each loading of a topic. `put_out` ends the sessions of those who are fenced."""
+    """`put_out` ends the sessions of fenced producers."""
 
     def __init__(
         self, access: ProducerAccess, write: Callable[[StateRecord, OnDone], None],
@@ -34,7 +34,7 @@ class ProducerDoor:
 
     @property
     def topic_epoch(self) -> int:
-        """The newest; 0: the topic never had an exclusive producer."""
+        """The latest epoch; 0 if the topic never had an exclusive producer."""
         return self._access.epoch
 
     @property
@@ -43,16 +43,16 @@ class ProducerDoor:
         return self._access.waiting
 
     def loaded(self, grace_s: float) -> None:
-        """The state was read; an exclusive producer of the last owner gets so long to return."""
+        """After recovery, give the previous owner's exclusive producer `grace_s` to reconnect."""
         self._last_written = self._access.record
         if self._access.seat is Seat.EXPECTED:
             self._grace = asyncio.get_running_loop().call_later(grace_s, self._expect_no_more)
 
     async def enter(self, name: str, access: Access) -> Admission:
-        """Let a producer in, at once or when its turn comes; what it may rely on is durable.
+        """Admit a producer, at once or on its turn; returns when its access is durable.
 
-        Cancelling leaves the queue. Raises ProducerBusy, ProducerFenced, InvalidArgument, and
-        what ended the topic meanwhile.
+        Cancelling leaves the queue. Raises ProducerBusy, ProducerFenced, InvalidArgument, or the
+        error that closed the topic.
         """
         admission = Admission(name, access.mode, access.topic_epoch)
         came_back = bool(access.topic_epoch)
@@ -74,9 +74,9 @@ class ProducerDoor:
         return admission
 
     def leave(self, admission: Admission, *, for_good: bool) -> None:
-        """A producer ended, `for_good` or with its link; who waits may have its turn now."""
+        """Remove a producer that closed (`for_good`) or lost its connection, and admit the next."""
         if self._shut is not None:
-            return  # the next owner is to expect it
+            return  # the next owner must wait for it to reconnect
         promoted = self._access.leave(admission, for_good=for_good)
         self._record()
         if promoted is not None:
@@ -127,7 +127,7 @@ class ProducerDoor:
         self._write(record, written)
 
     async def _durable(self) -> None:
-        """Wait for the newest record; what is written later is somebody else's."""
+        """Wait for the latest record so far, but not for later ones."""
         if self._writing is not None:
             error = await asyncio.shield(self._writing)
             if error is not None:

@@ -37,7 +37,7 @@ class PublishHost(Protocol):
 
 
 class Arrived(NamedTuple):
-    """A batch that was looked at and is not on its way yet."""
+    """A validated batch that is not being written yet."""
 
     receipt: Receipt
     batch: Buffer
@@ -72,11 +72,11 @@ class ProducerSession:
         self.closed = False
         self._held_up = ""
         self.on_held_up: Callable[[str], None] = lambda _reason: None
-        """Told why nothing can be stored, once for each reason."""
+        """Called with the reason why nothing can be stored, once per reason."""
         self.on_pace: Callable[[], None] = lambda: None
         """Called when `pace` has changed."""
         self.barred = False
-        """After an overlap nothing more is taken: what follows would overtake the rest of it."""
+        """Set after a sequence overlap: later batches would overtake the rest of that batch."""
 
     @property
     def topic(self) -> str:
@@ -89,23 +89,23 @@ class ProducerSession:
 
     @property
     def topic_epoch(self) -> int:
-        """Of an exclusive producer; 0 for a shared one."""
+        """The epoch of an exclusive producer; 0 for a shared one."""
         return self.admission.topic_epoch
 
     @property
     def outstanding(self) -> int:
-        """Batches without a receipt."""
+        """Number of batches without a receipt."""
         return len(self._outstanding)
 
     def publish(self, batch: Buffer) -> None:
-        """Take one batch; its receipt comes later. Raises InvalidFrame for bytes that are no
-        batch, after which the stream is to be ended. Batches on an ended session are dropped."""
+        """Accept one batch; its receipt comes later. Raises InvalidFrame if it is malformed, and
+        the caller must then end the stream. A closed session drops batches."""
         if not (self.closed or self.barred):
             self._host.publish(self, batch)
 
     @property
     def congested(self) -> bool:
-        """The bookies are behind, or a limit is reached: await `ready()` before the next batch."""
+        """Whether the caller must await `ready()` before it reads the next batch."""
         return self._host.holds(self)
 
     @property
@@ -119,7 +119,7 @@ class ProducerSession:
             raise AlreadyClosed("the producer's session ended")
 
     def expect(self, receipt: Receipt, batch: Buffer) -> None:
-        """The next receipt in order."""
+        """Queue the receipt of the next batch."""
         if _log.isEnabledFor(logging.DEBUG):
             receipt.request_id = request_id.of_batch(batch)
         self._outstanding.append(receipt)
@@ -128,7 +128,7 @@ class ProducerSession:
         self, receipt: Receipt, ledger_id: int = 0, entry_id: int = -1,
         error: MagnetarError | None = None,
     ) -> None:
-        """The fate of a batch is known; receipts still go out in the order of the batches."""
+        """Record a batch's outcome. Receipts are still sent in the order of the batches."""
         receipt.ledger_id = ledger_id
         receipt.entry_id = entry_id
         receipt.error = error
@@ -155,20 +155,20 @@ class ProducerSession:
             self._reply(due)
 
     def hold_up(self, reason: str) -> None:
-        """Nothing can be stored for this reason; an empty one: it can again."""
+        """Report why nothing can be stored; an empty reason means that storing has resumed."""
         if reason != self._held_up:
             self._held_up = reason
             if reason:
                 self.on_held_up(reason)
 
     def close(self, *, for_good: bool = False) -> None:
-        """The client left, `for_good` when it said so; what is in flight is stored all the same."""
+        """The client closed (`for_good`) or disconnected. Writes in flight still complete."""
         if not self.closed:
             self.closed = True
             self._host.producer_closed(self, for_good=for_good)
 
     def end(self, error: MagnetarError) -> None:
-        """The broker ends the session. Receipts that are due still go out before."""
+        """End the session from the broker's side, after sending the receipts that are due."""
         if not self.closed:
             self.flush()
             self.closed = True

@@ -23,7 +23,7 @@ class Quota(Protocol):
 
     @property
     def holds(self) -> bool:
-        """Producers wait."""
+        """Whether producers must wait."""
         ...
 
     def refusal(self) -> MagnetarError | None:
@@ -43,16 +43,16 @@ class PublishGate:
 
     @property
     def terminated(self) -> bool:
-        """The topic was terminated and accepts no more messages."""
+        """Whether the topic permanently rejects new messages."""
         return self._log.managed.record.terminated
 
     @property
     def holds(self) -> bool:
-        """Producers have to wait."""
+        """Whether producers must wait."""
         return self._quota.holds or self._terminating is not None
 
     def refuses(self, refuse: Refuse) -> bool:
-        """True when a new batch is not to be stored; `refuse` is told why, now or soon."""
+        """Whether a new batch is rejected; if so, `refuse` gets the error now or soon."""
         if self._terminating is not None:
             # A frame at most for each producer, since their streams are not read any more.
             self._undecided.append(refuse)
@@ -64,7 +64,7 @@ class PublishGate:
         return True
 
     def check_open(self) -> None:
-        """Raises TopicTerminated for a producer that wants to begin."""
+        """Raise TopicTerminated if new producers are not accepted."""
         error = self._termination()
         if error is not None:
             raise error
@@ -73,11 +73,11 @@ class PublishGate:
         self, drained: Callable[[], Coroutine[Any, Any, None]],
         in_the_way: Callable[[], ResourceInUse | None],
     ) -> MessagePosition | None:
-        """Take no more messages; answers with the last one, or None if there is none.
+        """Permanently reject new messages, and return the last one, if any.
 
-        What was accepted before is stored first; `drained` waits for that. Once begun it is done,
-        also when nobody waits for it any more. Raises ResourceInUse while messages wait for
-        their time, as `in_the_way` tells then, and LedgerFenced, after which the topic closes.
+        `drained` waits until accepted batches are stored. Cancelling the caller does not stop the
+        termination. Raises the error from `in_the_way` if delayed messages remain, or LedgerFenced,
+        which closes the topic.
         """
         if self._terminating is None:
             self._terminating = asyncio.get_running_loop().create_task(

@@ -1,7 +1,6 @@
-"""The way of a batch into a topic's log, and the producers it comes from.
+"""Manages a topic's producers, and takes their batches into the log.
 
-A batch is checked, compared with what its source stored before, given its place in the order of
-the log, and acknowledged once Qa bookies hold it.
+A batch is validated, checked for duplicates, appended, and acknowledged once Qa bookies hold it.
 """
 
 from __future__ import annotations
@@ -63,15 +62,14 @@ class TopicCounters:
     """What the topics of a broker did, for the metrics."""
 
     published_messages: int = 0
-    """Came from producers and are stored; a delayed message counts when the schedule has it, and
-    no more when it is due."""
+    """Stored messages from producers. A delayed one counts when scheduled, not again when due."""
     published_batches: int = 0
     published_bytes: int = 0
     duplicate_batches: int = 0
     refused_batches: int = 0
     failed_topics: int = 0
     dropped_messages: int = 0
-    """Of non-persistent topics: gone without having been acknowledged by every subscription."""
+    """Messages of non-persistent topics dropped before every subscription acknowledged them."""
     schedules: ScheduleCounters = field(default_factory=ScheduleCounters)
 
 
@@ -91,13 +89,13 @@ class PublishingHost(Protocol):
         """Raises NotOwner."""
 
     def touch(self) -> None:
-        """The topic was used."""
+        """Reset the topic's idle time."""
 
     def something_stored(self) -> None:
-        """Consumers may have something to receive."""
+        """Wake the subscriptions."""
 
     def fail(self, error: MagnetarError) -> None:
-        """The log cannot go on."""
+        """Close the topic because its log failed."""
 
     async def durable_epoch(self) -> None:
         """Write the sources that changed, and wait until that is durable."""
@@ -113,7 +111,7 @@ class PublishingState(Protocol):
     def write(self, record: StateRecord, on_done: OnDone) -> None: ...
 
     def entry_stored(self, size_bytes: int) -> None:
-        """An entry of the log is durable."""
+        """Count a stored entry towards the next checkpoint."""
 
 
 class Publishing:
@@ -137,7 +135,7 @@ class Publishing:
         self.traffic = TrafficCounter(clock.monotonic_s())
         self._names_given = 0
         self._held_bytes = 0
-        """Of batches that wait for earlier ones of their producer in the other chain."""
+        """The size of the batches held back by `_waits_for_other_chain`."""
         self._for_room_or_end = Waiters()
         self._storage = StorageWatch(log, lambda: self.pending_bytes, self._hold_up)
         self.throttle = PublishThrottle(
@@ -150,8 +148,8 @@ class Publishing:
 
     @property
     def congested(self) -> bool:
-        """More bytes are on their way to the bookies than may be, or the topic holds producers
-        back for another reason."""
+        """Whether all producers must wait: too many bytes are pending, or the gate or the schedule
+        holds them back."""
         return (
             self.pending_bytes > self._limits.pending_publish_bytes or self._host.publish_gate.holds
             or self.delayed.congested
@@ -159,11 +157,11 @@ class Publishing:
 
     @property
     def pending_bytes(self) -> int:
-        """On their way to the bookies, to the log or to the schedule, or waiting for that."""
+        """Bytes being written to the log or the schedule, or held back for ordering."""
         return self._log.pending_bytes + self.delayed.pending_bytes + self._held_bytes
 
     def holds(self, session: ProducerSession) -> bool:
-        """Whether the producer's stream is not to be read now."""
+        """Whether reading from this producer's stream must pause."""
         return self.congested or session in self.throttle.waiting
 
     def pace_of(self, session: ProducerSession) -> Pace:
@@ -177,14 +175,14 @@ class Publishing:
                 session.on_pace()
 
     def loaded(self) -> None:
-        """The state is read; producers may come."""
+        """Start admitting producers after recovery."""
         self.door.loaded(self._limits.exclusive_return_s)
 
     async def open_producer(
         self, name: str, epoch: int, reply: OnReceipts, ended: OnEnded,
         access: Access = SHARED_ACCESS,
     ) -> ProducerSession:
-        """A producer; an empty name gets an automatic one.
+        """Open a producer; if `name` is empty, one is generated.
 
         Waits for its turn where `access` says so, then until no batch of an earlier session of
         the name is in flight, so that `last_sequence_id` is what is really stored. Raises
@@ -196,7 +194,7 @@ class Publishing:
                 f"{self.name} is not persistent, so it cannot have an exclusive producer; use a"
                 " persistent topic, or a shared producer"
             )
-        begins = not epoch  # who comes back may have batches stored, of which it is to hear
+        begins = not epoch  # a reconnecting producer still needs its receipts
         if begins:
             self._host.publish_gate.check_open()
         new_name = not name
@@ -238,8 +236,8 @@ class Publishing:
                 " max_producers_per_topic); close a producer or raise the limit")
 
     async def _take_name(self, session: ProducerSession, *, for_good: bool) -> None:
-        """End the name's older session, and wait until what it sent is stored and the new epoch
-        durable. `for_good`: if that fails, the producer was never told that it is open."""
+        """End the name's older session, and wait until its batches and the new epoch are durable.
+        On failure the new session is closed with `for_good`."""
         name, source = session.producer_name, session.source
         before = self.producers.pop(name, None)
         if before is not None:
@@ -263,7 +261,7 @@ class Publishing:
         session.last_sequence_id = max(source.last_stored, self.delayed.last_stored(name))
 
     def _put_out(self, admissions: tuple[Admission, ...]) -> None:
-        """These are fenced, at once: nothing more of theirs is taken."""
+        """End the sessions of fenced producers at once."""
         out = {admission: admission.fenced for admission in admissions}
         for session in list(self.producers.values()):
             error = out.get(session.admission)
@@ -271,7 +269,7 @@ class Publishing:
                 session.end(error)
 
     async def _stored(self, batch: BatchInFlight) -> None:
-        """Wait for this batch and no other; raises NotOwner when the topic closes before."""
+        """Wait until this batch is stored. Raises NotOwner if the topic closes first."""
         is_stored = False
 
         def stored(_place: Position) -> None:
@@ -346,9 +344,9 @@ class Publishing:
         self._take(session, arrived)
 
     def _waits_for_other_chain(self, session: ProducerSession, header: EntryHeader) -> bool:
-        """A batch is not written before those that came earlier are stored in the other chain: the
-        producer's last sequence id that is stored says that all below it are. If so, what the
-        session holds goes on afterwards."""
+        """Whether the producer has earlier batches in flight to the other ledger chain (log or
+        schedule); if so, the session resumes after them. A stored sequence id must imply that all
+        lower ones are stored."""
         other = self._newest_in_flight(session, delayed=not header.delayed)
         if other is None:
             return False
@@ -439,7 +437,7 @@ class Publishing:
         self._host.something_stored()
 
     def _count_and_release(self, messages: int, size_bytes: int, began_s: float) -> None:
-        """So much came from a producer and is stored, in the log or in the schedule."""
+        """Count a batch stored in the log or the schedule, and wake waiters if there is room."""
         self._counters.published_batches += 1
         self._counters.published_messages += messages
         self._counters.published_bytes += size_bytes
@@ -457,7 +455,7 @@ class Publishing:
             await self._for_room_or_end.wait()
 
     def release_if_room(self) -> None:
-        """Something is stored: let those look again who wait for that."""
+        """Wake waiters once the pending bytes have fallen to half the limit."""
         if self.pending_bytes <= self._limits.pending_publish_bytes // 2:
             self.release_waiters()
 
@@ -471,7 +469,7 @@ class Publishing:
             session.hold_up(reason)
 
     def end(self, error: MagnetarError) -> None:
-        """The topic ends here: end every producer, and whoever waits."""
+        """End all producers, including waiting ones, because the topic is closing."""
         self._storage.close()
         self.door.shut(error)
         self.release_waiters()
@@ -479,12 +477,13 @@ class Publishing:
             producer.end(error)
 
     def release_waiters(self) -> None:
-        """Let those look again who wait for room."""
+        """Wake the tasks that wait for room, so that they check again."""
         self._for_room_or_end.wake()
 
 
 def _taken_over(name: str, same_producer: bool) -> MagnetarError:
-    """A producer that reconnects may be overtaken by an opening it gave up: it tries again."""
+    """The error for a replaced session. It is retryable within one producer, whose abandoned
+    attempt to connect may overtake its current one."""
     if same_producer:
         return ConnectionFailed(f"another stream of producer {name!r} came later; open it again")
     return ProducerFenced(f"a newer producer took over the name {name!r}")

@@ -1,4 +1,4 @@
-"""A producer's batch beside what its source stored before."""
+"""Answers batches that a producer sends again."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from magnetar.runtime.network import Buffer
 def settle_if_known(
     session: ProducerSession, receipt: Receipt, source: Source, batch: Buffer, header: EntryHeader
 ) -> bool:
-    """True when the batch was seen before, and its receipt is taken care of. Raises
-    InvalidArgument when it was refused then, while later ones were stored."""
+    """Settle the receipt of a duplicate batch, now or later, and return True. Raises
+    InvalidArgument if the batch was rejected before and later ones were stored."""
     first, last = header.first_sequence_id, header.last_sequence_id
     if first > source.last_pushed:
         return False
@@ -28,7 +28,7 @@ def settle_if_known(
         session.barred = True
         overlap = error
         if source.in_flight:
-            # Told only once what it overlaps is durable: the producer drops that part.
+            # Answer only when the overlap is durable, since the producer then drops that part.
             source.in_flight[-1].waiting.append(
                 lambda _place: session.settle(receipt, error=overlap)
             )

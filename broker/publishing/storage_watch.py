@@ -16,12 +16,12 @@ _log = logging.getLogger(__name__)
 
 
 class StorageWatch:
-    """Of one topic; looks only while something waits to be stored."""
+    """Polls one topic's log, only while writes are pending."""
 
     def __init__(
         self, log: TopicLog, pending_bytes: Callable[[], int], tell: Callable[[str], None]
     ) -> None:
-        """`tell` gets the reason, again and again while it lasts, and then an empty one."""
+        """`tell` gets the reason repeatedly while it lasts, and then an empty one."""
         self._log = log
         self._pending_bytes = pending_bytes
         self._tell = tell
@@ -29,7 +29,7 @@ class StorageWatch:
         self._said = ""
 
     def appended(self) -> None:
-        """Something is on its way to the bookies."""
+        """Start polling after an append."""
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(TOLD_AFTER_S, self._look)
 
@@ -48,6 +48,5 @@ class StorageWatch:
             self.appended()
 
     def close(self) -> None:
-        """The topic ends here."""
         if self._timer is not None:
             self._timer.cancel()
