@@ -1,9 +1,9 @@
-"""Which topics of a namespace there are, told to its watchers now and whenever that changes.
+"""Sends watchers the list of a namespace's topics, at first and after every change.
 
-One reading of a namespace serves everybody who watches it. What a pattern may match is read
-anew when the namespace's generation changed; what is watched by name, when its record did. Both
-only say "look again": what counts is what is read afterwards, and what cannot be read leaves
-the view as it was. A watcher's first list comes from a reading that began after it came.
+All watchers share one read. The namespace is listed again when its generation changes, and a topic
+watched by name is read again when its record changes. Notifications only trigger reads, and a
+failed read leaves the view unchanged. A watcher's first list comes from a read that began after it
+was added.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from magnetar.topic import TopicName
 from metadata.store import Cancel
 
 MATCHED_A_TURN: Final = 1_000
-"""Names that a pattern is held against before other work gets its turn."""
+"""Names to match before yielding to the event loop."""
 NAMES_AT_ONCE: Final = 32
 LISTING_SHARE: Final = 0.25
-"""Share of the time that is spent on listing a namespace at the most."""
+"""The pause after a read is its duration divided by this, up to `LONGEST_PAUSE_S`."""
 LONGEST_PAUSE_S: Final = 1.0
 RETRY_S: Final = 0.5
 
@@ -36,7 +36,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(eq=False, slots=True)
 class TopicWatcher:
-    """One client's interest. `told` is called with everything that matches, by name."""
+    """One client's watch. `told` is called with all matching topics, sorted by name."""
 
     told: OnTopics
     ended: OnEnded
@@ -49,7 +49,7 @@ class TopicWatcher:
 
 @dataclass(eq=False, slots=True)
 class _Matching:
-    """A pattern, its watchers, and what it matches of the namespace's last listing."""
+    """A pattern, its watchers, and its matches in the last listing."""
 
     pattern: TopicPattern
     topics: dict[str, int] = field(default_factory=dict)
@@ -67,7 +67,7 @@ class _Named:
 
 
 class NamespaceWatch:
-    """What is known of one namespace while somebody watches it; one task reads."""
+    """The view of one watched namespace, kept current by one task."""
 
     def __init__(
         self, catalog: TopicCatalog, tenant: str, namespace: str, clock: Clock,
@@ -93,8 +93,8 @@ class NamespaceWatch:
         self.watchers: set[TopicWatcher] = set()
 
     def add(self, watcher: TopicWatcher) -> None:
-        """Tell it after the next reading. Raises InvalidArgument for a bad pattern, and
-        ConnectionFailed when too many names are watched."""
+        """Add a watcher, which is notified after the next read. Raises InvalidArgument for a bad
+        pattern, and ConnectionFailed if too many names are watched."""
         new_names = watcher.names - self._names.keys()
         if len(self._names) + len(new_names) > self._limits.watched_names:
             raise ConnectionFailed(
@@ -131,7 +131,7 @@ class NamespaceWatch:
             )
 
     def remove(self, watcher: TopicWatcher) -> None:
-        """Tell it nothing more."""
+        """Remove a watcher, and cancel the watches that only it needed."""
         self.watchers.discard(watcher)
         self._new.discard(watcher)
         self._changed.discard(watcher)
@@ -229,7 +229,7 @@ class NamespaceWatch:
                     self._changed |= named.watchers
 
     async def _match(self, topics: dict[str, int]) -> None:
-        """Hold what is new against every pattern, and everything against a new pattern."""
+        """Match new topics against all patterns, and all topics against new patterns."""
         gone = self._topics.keys() - topics.keys()
         came = {
             name: partitions for name, partitions in topics.items()

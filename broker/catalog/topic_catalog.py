@@ -1,10 +1,10 @@
-"""Which topics there are: created, grown and listed here, plain and partitioned alike.
+"""Creates, grows and lists plain and partitioned topics.
 
     T               plain: one log
     T               partitioned: no log, but partitions T-partition-0 .. T-partition-(n-1),
                     each a log of its own that comes into being by its first use
 
-A name is one of the two. What changed is told to the watchers of the namespace afterwards.
+A name belongs to only one kind. The namespace's watchers are notified after each change.
 """
 
 from __future__ import annotations
@@ -59,8 +59,8 @@ class TopicCatalog:
         self._creating: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
 
     async def obtain(self, name: TopicName, *, must_exist: bool = False) -> AnyTopicRecord:
-        """The topic's record, made now where the policy allows. With `must_exist` only that of a
-        partition is made, whose topic exists.
+        """Get the topic's record, creating it if the policy allows. With `must_exist`, only a
+        partition of an existing topic is created.
 
         Raises TopicNotFound, also for a partition that the topic does not have.
         """
@@ -83,8 +83,7 @@ class TopicCatalog:
         return await self._existing(name)
 
     async def partitions_of(self, name: TopicName) -> int:
-        """How many partitions the topic has; 0: it is plain, as every one that is not
-        persistent. Raises TopicNotFound."""
+        """The number of partitions; 0 for plain and non-persistent topics. Raises TopicNotFound."""
         if not name.persistent:
             return 0
         record = await self._existing(name)
@@ -152,10 +151,10 @@ class TopicCatalog:
             yield
 
     async def close_partitions(self, name: TopicName) -> list[TopicName]:
-        """Begin the deletion of a partitioned topic: no partition comes into being any more.
+        """Begin to delete a partitioned topic, so that no more partitions are created.
 
-        Answers with the partitions that may exist and are to be deleted next; `forget_topic`
-        ends the deletion. Raises TopicNotFound, also for a plain topic.
+        Returns the partitions that may exist; delete them, then call `forget_topic`. Raises
+        TopicNotFound, also for a plain topic.
         """
         try:
             record = await self._partitioned.mark_deleting(name.full)
@@ -165,8 +164,8 @@ class TopicCatalog:
         return [name.with_partition(number) for number in range(record.partitions)]
 
     async def ends(self, name: TopicName) -> bool:
-        """Whether the partitioned topic is being deleted, or gone; so is one whose name belongs
-        to a plain topic now."""
+        """Whether the partitioned topic is being deleted, is gone, or was replaced by a plain
+        one."""
         try:
             record = await self._partitioned.read(name.full)
         except NotFound:
@@ -174,7 +173,7 @@ class TopicCatalog:
         return isinstance(record, TopicRecord) or record.deleting
 
     async def forget_topic(self, name: TopicName) -> None:
-        """Delete a partitioned topic's record, its partitions being gone. Raises TopicNotFound."""
+        """Delete a partitioned topic's record after its partitions. Raises TopicNotFound."""
         try:
             await self._partitioned.delete(name.full)
         except NotFound:
@@ -184,8 +183,8 @@ class TopicCatalog:
     async def list_topics(
         self, tenant: str, namespace: str, pattern: str = ""
     ) -> list[CatalogTopic]:
-        """The namespace's topics, without their partitions, by name; with a `pattern` those
-        whose full name it matches. Raises InvalidArgument for a pattern that cannot be read."""
+        """The namespace's topics sorted by name, without partitions. A `pattern` must match the
+        full name; an invalid one raises InvalidArgument."""
         wanted = TopicPattern(pattern) if pattern else None
         found = await self.partitions_by_topic(tenant, namespace)
         return [
@@ -195,7 +194,7 @@ class TopicCatalog:
 
     async def partitions_by_topic(self, tenant: str, namespace: str) -> dict[str, int]:
         """How many partitions each of the namespace's topics has, by full name; 0: plain."""
-        # In this order: a base topic is in the index before it is among the names.
+        # The order matters: a partitioned topic enters the index before its name is listed.
         names = await self._topics.list(tenant, namespace)
         partitioned = await self._partitioned.list(tenant, namespace)
         found: dict[str, int] = {}

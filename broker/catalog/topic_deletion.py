@@ -1,4 +1,4 @@
-"""Deletes topics, and goes on with deletions that something interrupted.
+"""Deletes topics, and resumes interrupted deletions.
 
     mark the record      from here on the topic is not there any more, whatever happens
     fence                nobody's acknowledgement comes after this
@@ -6,8 +6,8 @@
     delete its policies  unless it is a partition: those belong to the whole topic
     delete the record    a topic of the same name is a new one
 
-Each step can be done twice. A deletion belongs to the topic's owner, as everything does: one that
-finds the mark takes the record by compare-and-set first, unless the owner lives and is at it.
+Each step is idempotent. Only the topic's owner deletes it: a broker that finds the mark first
+claims the record by compare-and-set, unless a live owner is already deleting it.
 """
 
 from __future__ import annotations
@@ -42,8 +42,7 @@ _log = logging.getLogger(__name__)
 
 
 class TopicDeletion:
-    """Of all topics. Every method may raise MetadataError, after which the deletion is to be
-    finished later."""
+    """Every method may raise MetadataError; the deletion must then be finished later."""
 
     def __init__(
         self, store: MetadataStore, catalog: TopicCatalog, ledgers: LedgerStore,
@@ -58,15 +57,14 @@ class TopicDeletion:
         self._forced: set[str] = set()
 
     async def complete(self, name: str, mine: Owner) -> None:
-        """The rest of a deletion that this broker marked, as the owner, and whose log it has
-        closed to everybody."""
+        """Complete a deletion after this broker, as the owner, marked the record and closed the
+        log."""
         record, version = await self._topics.get(name)
         if record.deleting and record.owner == mine:
             await self._delete(record, version)
 
     async def by_force(self, name: str, reason: MagnetarError) -> None:
-        """Of a topic that cannot be loaded. An operator gives it up, so it goes also when nobody
-        can say for certain that its former owner is stopped."""
+        """Delete a topic that cannot be loaded, even if its former owner cannot be fenced."""
         record, version = await self._topics.get(name)
         _log.warning("deleting %s by force although it cannot be loaded: %s", name, reason)
         with contextlib.suppress(BadVersion):  # it changed meanwhile, or is being deleted
@@ -78,8 +76,8 @@ class TopicDeletion:
             self._forced.discard(name)
 
     async def finish(self, name: str) -> None:
-        """Go on with an interrupted deletion. Raises ConnectionFailed while too few bookies
-        answer to be sure that the former owner is stopped."""
+        """Resume an interrupted deletion. Raises ConnectionFailed if too few bookies respond to
+        fence the former owner."""
         task = self._finishing.get(name)
         if task is None:
             task = asyncio.get_running_loop().create_task(self._finish(name))
@@ -88,13 +86,13 @@ class TopicDeletion:
         await asyncio.shield(task)
 
     async def stop(self) -> None:
-        """Leave what is not finished to others."""
+        """Cancel the running deletions; other brokers finish them."""
         tasks = [*self._finishing.values()]
         self.abandon()
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def abandon(self) -> None:
-        """As `stop`, without waiting."""
+        """Like `stop`, without waiting."""
         for task in self._finishing.values():
             task.cancel()
 
@@ -105,7 +103,7 @@ class TopicDeletion:
             if not record.deleting:
                 return
             _log.info("resuming the deletion of %s", name)
-            # Of this very record: a topic that is made again meanwhile is none to be claimed.
+            # Claim this exact version, never a topic that was recreated meanwhile.
             epoch = record.owner.epoch + 1 if record.owner is not None else 1
             record = replace(record, owner=Owner(me.broker_id, me.incarnation, epoch))
             version = await self._topics.update(record, version)
@@ -151,4 +149,4 @@ class TopicDeletion:
             _, version = await self._policies.get_topic(name)
             await self._policies.delete_topic(name, version)
         except (NotFound, BadVersion):
-            return  # there were none, or somebody sets them for the topic to come
+            return  # there were none, or they are being set for a future topic

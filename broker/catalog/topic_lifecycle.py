@@ -1,6 +1,6 @@
-"""The end of topics and of their messages: terminated, truncated, deleted.
+"""Terminates, truncates and deletes topics.
 
-Called at the topic's owner; elsewhere every method raises NotOwner with who that is.
+This runs at the topic's owner; elsewhere every method raises NotOwner, which names the owner.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from magnetar.errors import InvalidArgument, LedgerError, ResourceInUse, Storage
 from magnetar.topic import TopicName
 
 SHOWN_NAMES = 3
-"""Of what is in the way of a deletion."""
+"""Maximum number of subscriptions named when a deletion is refused."""
 
 
 class TopicLifecycle:
-    """Every method raises TopicNotFound for a topic that does not exist, and makes none;
-    InvalidArgument for a partitioned topic, which is to be ended partition by partition."""
+    """Every method raises TopicNotFound for a missing topic, and InvalidArgument for a partitioned
+    one, which the caller must handle partition by partition."""
 
     def __init__(
         self, catalog: TopicCatalog, registry: TopicRegistry, deletion: TopicDeletion,
@@ -34,23 +34,21 @@ class TopicLifecycle:
         self._open_topic = open_topic
 
     async def terminate(self, topic: str) -> MessagePosition | None:
-        """Take no more messages, for ever; answers with the last one, None if there is none.
-        Consumers read on to it. Doing it again answers the same. Raises ResourceInUse while
-        messages wait in the topic's schedule."""
+        """Permanently reject new messages, and return the last one, if any. Consumers can still
+        read up to it. Idempotent. Raises ResourceInUse while the topic has delayed messages."""
         return await (await self._existing(topic)).terminate()
 
     async def truncate(self, topic: str) -> int:
-        """Delete all messages there are now, consumed or not, with their ledgers; answers how
-        many messages the topic held. What is published meanwhile may stay."""
+        """Delete all current messages, consumed or not, and return their number. Messages published
+        meanwhile may remain."""
         return await (await self._existing(topic)).truncate()
 
     async def delete(self, topic: str, *, force: bool = False) -> None:
         """Delete the topic with its messages, subscriptions and policies.
 
-        Raises ResourceInUse while producers or consumers are connected, subscriptions exist or
-        messages wait for their time, unless `force`, which ends them with TopicNotFound. Once it
-        has begun it is finished by whoever comes across the topic next, should this broker fail.
-        By `force` a topic goes as well that cannot be loaded because something of it is lost.
+        Raises ResourceInUse if it has clients, subscriptions or delayed messages. `force` instead
+        disconnects clients with TopicNotFound, and also deletes a topic too damaged to load. If
+        this broker fails midway, the next one to find the topic finishes the deletion.
         """
         try:
             found = await self._existing(topic)
@@ -60,7 +58,7 @@ class TopicLifecycle:
             await self._deletion.by_force(TopicName.parse(topic).full, error)
             return
         name = TopicName.parse(topic)
-        # Asked after it was found: a partition made later is one of a topic made again.
+        # Check after loading: a partition created later belongs to a recreated topic.
         if name.partition >= 0 and not await self._catalog.ends(name.base):
             raise ResourceInUse(f"{name.full} is a partition, and goes with {name.base.full}")
         if not force:

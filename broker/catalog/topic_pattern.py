@@ -1,4 +1,4 @@
-"""Regular expressions over topic names, matched in time that grows with the name only.
+"""Regular expressions for topic names, matched in linear time.
 
 Patterns come from clients, and the standard library's engine can be made to search for hours by
 a pattern of twenty characters. RE2 cannot: it has no backreferences and no look-around, and says
@@ -19,7 +19,7 @@ MAX_COMPILED_BYTES: Final = 1 << 20
 
 
 class TopicPattern:
-    """A pattern for whole full names; raises InvalidArgument when it cannot be used."""
+    """A pattern that must match a topic's whole full name. Raises InvalidArgument if invalid."""
 
     __slots__ = ("_compiled", "text")
 
@@ -39,7 +39,6 @@ class TopicPattern:
         self.text = text
 
     def matches(self, full_name: str) -> bool:
-        """Whether the pattern is that of the whole name."""
         return self._compiled.fullmatch(full_name) is not None
 
 

@@ -1,4 +1,4 @@
-"""Everybody who watches topics at this broker, by namespace."""
+"""This broker's topic watchers, by namespace."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ class TopicWatches:
     async def open(
         self, namespace: str, pattern: str, topics: Iterable[str], told: OnTopics, ended: OnEnded
     ) -> TopicWatcher:
-        """Tell of the topics of a namespace that match the pattern or are named.
+        """Watch the topics of a namespace that are named or match the pattern.
 
-        Raises NamespaceNotFound, InvalidArgument for names and patterns that cannot be used,
-        NotServing when this broker has all the watchers it may have.
+        Raises NamespaceNotFound, InvalidArgument for bad names or patterns, and NotServing at the
+        broker's limit of watchers.
         """
         tenant, local = namespace_of(namespace)
         names = self._checked(topics, tenant, local)
@@ -57,7 +57,6 @@ class TopicWatches:
         return watcher
 
     def close(self, watcher: TopicWatcher) -> None:
-        """Tell it nothing more."""
         self.watchers -= 1
         watcher.watch.remove(watcher)
         if not watcher.watch.watchers:
@@ -66,7 +65,7 @@ class TopicWatches:
             }
 
     def stop(self) -> None:
-        """Send everybody to another broker."""
+        """End all watches, so that their clients move to another broker."""
         self._stopped = True
         namespaces, self._namespaces = self._namespaces, {}
         for watch in namespaces.values():
