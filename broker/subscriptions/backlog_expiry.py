@@ -68,7 +68,11 @@ class BacklogExpiry:
         ttl_ms = host.policies.message_ttl_ms
         if ttl_ms and not host.policies.dead_letter_expired:
             await self._expire_until(now_ms - ttl_ms, owed=True)
-        await self._read_head()
+        try:
+            await self._read_head()
+        except BaseException:
+            self._quiet_until_ms = 0  # the scan is incomplete, so the next round must repeat it
+            raise
         if host.backlog_messages < before:
             host.wake()  # expired messages may have counted towards a limit
 

@@ -13,7 +13,7 @@ from broker.settings import BrokerLimits
 from broker.subscriptions.backlog import clear_backlog, expire_messages, skip_messages
 from broker.subscriptions.subscription import Subscription
 from magnetar.entry import EntryView, parse_prefix
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, OperationTimeout
 from magnetar.runtime.clock import SystemClock
 from tenants.policies import TopicPolicies
 from tests.broker.world import Node, Publisher, Subscriber, position_of, settle, until, world
@@ -579,3 +579,24 @@ async def test_what_is_at_several_consumers_is_left_out_of_a_range() -> None:
         subscription = await subscription_of(node)
         assert subscription.cursor.mask(0, 3) == 0b011
         assert subscription.backlog_messages == 1
+
+
+async def test_a_backlog_that_could_not_be_read_expires_in_a_later_round(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def unavailable(*_arguments: object) -> None:
+        raise OperationTimeout("no bookie answers")
+
+    async with world() as made:
+        node = await made.broker()
+        await Subscriber.open(node, permits=0)
+        await publish_with(await Publisher.open(node), 1000)
+        node.clock.wall_offset_ms = 61_000
+        with monkeypatch.context() as patch:
+            patch.setattr((await node.topic()).log, "read", unavailable)
+            await maintained(node)
+        assert (await subscription_of(node)).backlog_messages == 1
+
+        await maintained(node)
+
+        assert (await subscription_of(node)).backlog_messages == 0
