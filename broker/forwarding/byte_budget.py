@@ -32,7 +32,7 @@ class ByteBudget:
             except asyncio.CancelledError:
                 if granted.done() and not granted.cancelled():
                     self._give_back(size_bytes)
-                else:
+                elif (size_bytes, granted) in self._waiting:  # `_grant` drops cancelled claims
                     self._waiting.remove((size_bytes, granted))
                     self._grant()
                 raise

@@ -168,3 +168,20 @@ async def test_a_byte_budget_grants_in_order_and_survives_cancelling() -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
     await claim("d", 20)  # above the whole budget, and alone
     assert order == ["a", "c", "d"] and budget.taken_bytes == 0
+
+
+async def test_a_claim_can_be_cancelled_together_with_the_one_it_waits_for() -> None:
+    budget = ByteBudget(10)
+
+    async def claim() -> None:
+        async with budget.claim(8):
+            await asyncio.Event().wait()
+
+    tasks = [asyncio.ensure_future(claim()) for _ in range(2)]
+    await settle()
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+    assert [task.cancelled() for task in tasks] == [True, True]
+    assert (budget.taken_bytes, budget.waiting) == (0, 0)
