@@ -187,7 +187,8 @@ set. To see what holds and where it comes from, before or after a change:
     magnetar config show broker --config magnetar.toml
 
 The defaults suit most clusters. Policies of topics, such as retention and copies, are set while the
-cluster runs: see [policies](../policies.md).
+cluster runs: see [policies](../policies.md). Clients have
+[limits of their own](../cookbook/limits.md).
 """
 
 

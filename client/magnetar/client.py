@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING, TypeVar
 
+from magnetar.argument_range import check_range
 from magnetar.authentication import (
     Authentication,
     AuthenticationTLS,
@@ -22,6 +22,7 @@ from magnetar.concurrency.together import all_done
 from magnetar.dead_letter import REDRIVE
 from magnetar.dead_letter_policy import DeadLetterPolicy
 from magnetar.entry import Codec
+from magnetar.entry.layout import MAX_MESSAGES_A_BATCH
 from magnetar.enums import (
     CompressionType,
     ConsumerType,
@@ -40,6 +41,7 @@ from magnetar.interceptors import (
     checked,
     those_of,
 )
+from magnetar.links.backoff import LONGEST_MS
 from magnetar.links.connection import Connections, ConnectionSettings
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.topic_watch import TopicWatches
@@ -93,7 +95,8 @@ class Client(Handling, Closable):
 
     Both sides of a connection send something every `keep_alive_interval_seconds`, so that proxies
     do not close it as idle. If a broker is silent for three intervals and then does not respond,
-    the client reconnects.
+    the client reconnects. The pause between failed attempts doubles from
+    `initial_backoff_interval_ms` up to `max_backoff_interval_ms`, less a random part of up to half.
     """
 
     def __init__(
@@ -103,6 +106,8 @@ class Client(Handling, Closable):
         operation_timeout_seconds: float = 30,
         connection_timeout_ms: int = 5000,
         keep_alive_interval_seconds: float = 10,
+        initial_backoff_interval_ms: int = 50,
+        max_backoff_interval_ms: int = 1000,
         tls_trust_certs_file_path: str | None = None,
         tls_certificate_file_path: str | None = None,
         tls_private_key_file_path: str | None = None,
@@ -117,6 +122,8 @@ class Client(Handling, Closable):
             raise InvalidArgument("timeouts must be above 0")
         if keep_alive_interval_seconds < 0.05:
             raise InvalidArgument("keep_alive_interval_seconds is 0.05 or more")
+        check_range("initial_backoff_interval_ms", initial_backoff_interval_ms, 1, LONGEST_MS)
+        check_range("max_backoff_interval_ms", max_backoff_interval_ms, 1, LONGEST_MS)
         if isinstance(authentication, AuthenticationTLS) and not url.tls:
             raise InvalidArgument("AuthenticationTLS needs a URL that begins with magnetar+tls://")
         certificate, key = certificate_files(
@@ -124,7 +131,9 @@ class Client(Handling, Closable):
         tls = ClientTls(tls_trust_certs_file_path, certificate, key, tls_server_name)
         self._settings = ConnectionSettings(
             operation_timeout_seconds, connection_timeout_ms / 1000, tls,
-            keep_alive_interval_seconds, authentication or from_environment())
+            keep_alive_interval_seconds, authentication or from_environment(),
+            first_backoff_s=min(initial_backoff_interval_ms, max_backoff_interval_ms) / 1000,
+            most_backoff_s=max_backoff_interval_ms / 1000)
         self._clock = clock or SystemClock()
         self._connections = Connections(url, self._settings, self._clock, random or Random())
         self._interceptors = checked(interceptors)
@@ -143,6 +152,7 @@ class Client(Handling, Closable):
         send_timeout_millis: int = 30_000,
         compression_type: CompressionType = CompressionType.NONE,
         batching_enabled: bool = True,
+        batching_max_messages: int = 16_384,
         batching_max_allowed_size_in_bytes: int = 128 * 1024,
         max_pending_bytes: int = 16 << 20,
         properties: Mapping[str, str] | None = None,
@@ -158,7 +168,8 @@ class Client(Handling, Closable):
         `initial_sequence_id` they continue from that number instead, so that messages sent again
         are recognised as duplicates. A message that is not durable within `send_timeout_millis` (0:
         no limit) fails with OperationTimeout; the timeout does not run while the topic's publish
-        rate holds the producer back. Messages are batched while earlier batches are in flight.
+        rate holds the producer back. Messages are batched while earlier batches are in flight,
+        up to `batching_max_messages` and `batching_max_allowed_size_in_bytes`.
 
         `access_mode` says who else may publish to the topic; raises ProducerBusy if that is not
         possible now. WaitForExclusive waits for its turn without a time limit; cancel it to give
@@ -171,17 +182,15 @@ class Client(Handling, Closable):
         Interceptors see each message and may change it; those of the client come first.
         """
         name = self._topic(topic)
-        if batching_max_allowed_size_in_bytes < 1 or max_pending_bytes < 1:
-            raise InvalidArgument("limits in bytes must be above 0")
         if initial_sequence_id is not None and initial_sequence_id < -1:
             raise InvalidArgument("initial_sequence_id is -1 or more")
         check_choice("compression_type", compression_type, CompressionType)
         check_choice("access_mode", access_mode, ProducerAccessMode)
         check_choice("message_routing_mode", message_routing_mode, PartitionsRoutingMode)
         check_choice("hashing_scheme", hashing_scheme, HashingScheme)
-        limits = replace(
-            ProducerLimits(), batch_bytes=batching_max_allowed_size_in_bytes,
-            queue_bytes=max_pending_bytes, batching=batching_enabled)
+        limits = _producer_limits(
+            batching_enabled, batching_max_messages, batching_max_allowed_size_in_bytes,
+            max_pending_bytes)
 
         def make(topic: TopicName, kind: type[Producer] = Producer) -> Producer:
             core = ProducerCore(
@@ -219,6 +228,7 @@ class Client(Handling, Closable):
         negative_ack_redelivery_delay_ms: int = 1000,
         redelivery_backoff: RedeliveryBackoff | Sequence[Delay] | None = None,
         unacked_messages_timeout_ms: int = 0,
+        ack_grouping_time_ms: int = 50,
         hold_failed_keys: bool | None = None,
         dead_letter_policy: DeadLetterPolicy | None = None,
         batch_receive_policy: BatchReceivePolicy | None = None,
@@ -247,6 +257,9 @@ class Client(Handling, Closable):
         messages with the same key wait for the failed one; None: only if the subscription is
         key-shared. A `dead_letter_policy` says when to give up.
 
+        Acknowledgements that are not awaited are sent in groups, after at most
+        `ack_grouping_time_ms` (0: at once).
+
         `on_active_changed(consumer, active)` is called when a failover consumer becomes active or
         inactive.
 
@@ -262,7 +275,7 @@ class Client(Handling, Closable):
             subscription_name, consumer_type, initial_position, consumer_name,
             receiver_queue_size, negative_ack_redelivery_delay_ms, redelivery_backoff,
             unacked_messages_timeout_ms, hold_failed_keys, dead_letter_policy,
-            batch_receive_policy, filter, tags, on_active_changed, chain,
+            batch_receive_policy, filter, tags, on_active_changed, chain, ack_grouping_time_ms,
         ))
 
     async def _subscribe(
@@ -440,3 +453,12 @@ class Client(Handling, Closable):
             raise
         self._parts = [*(known for known in self._parts if not known.closed), part]
         return part
+
+
+def _producer_limits(
+    batching: bool, batch_messages: int, batch_bytes: int, queue_bytes: int
+) -> ProducerLimits:
+    if batch_bytes < 1 or queue_bytes < 1:
+        raise InvalidArgument("limits in bytes must be above 0")
+    check_range("batching_max_messages", batch_messages, 1, MAX_MESSAGES_A_BATCH)
+    return ProducerLimits(batch_bytes, batch_messages, queue_bytes=queue_bytes, batching=batching)

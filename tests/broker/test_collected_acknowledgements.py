@@ -3,24 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 
 import pytest
 
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
-from magnetar.receiving import collecting
+from magnetar.receiving.consumer import TopicConsumer
+from magnetar.runtime.clock import SystemClock
 from tenants.policies import TopicPolicies
 from tests.broker.served import served
 from tests.broker.world import until, world
 
 MESSAGES = 12
-
-
-@pytest.fixture(autouse=True)
-def _for_ever(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """So long that whatever waits for the end of it fails its test."""
-    monkeypatch.setattr(collecting, "TOGETHER_S", 3600.0)
-    yield
+HOUR_MS = 3_600_000
+"""So long that whatever waits for the end of it fails its test."""
 
 
 async def publish(client: Client, count: int = MESSAGES) -> None:
@@ -30,6 +25,7 @@ async def publish(client: Client, count: int = MESSAGES) -> None:
 
 
 async def subscribe(client: Client, **options: object) -> Consumer:
+    options.setdefault("ack_grouping_time_ms", HOUR_MS)
     return await client.subscribe(
         "orders", "s", initial_position=InitialPosition.Earliest, **options)  # type: ignore[arg-type]
 
@@ -109,3 +105,23 @@ async def test_consumers_at_the_bound_of_their_subscription_wait_for_none() -> N
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+
+class StoppedClock(SystemClock):
+    def monotonic_s(self) -> float:
+        return 100.0
+
+
+async def test_with_a_grouping_time_of_zero_none_is_held() -> None:
+    async with (
+        world() as made, served(made) as broker, Client(broker.url, clock=StoppedClock()) as client
+    ):
+        await publish(client, 2)
+        one = await subscribe(client, ack_grouping_time_ms=0)
+        topic = await broker.node.topic("persistent://public/default/orders")
+        await one.acknowledge(await one.receive(5000))
+
+        one.acknowledge(await one.receive(5000))
+
+        assert isinstance(one, TopicConsumer) and not one._collecting.holds
+        await until(lambda: topic.state.subscriptions["s"].backlog_messages == 0)

@@ -19,9 +19,11 @@ NO_TIME_S: Final = 0.01
 class Attempts:
     """The attempts at one operation. `deadline_s` is on the monotonic clock; None: no deadline."""
 
-    def __init__(self, clock: Clock, random: Random, deadline_s: float | None) -> None:
+    def __init__(
+        self, clock: Clock, random: Random, deadline_s: float | None, backoff: Backoff | None = None
+    ) -> None:
         self._clock = clock
-        self._backoff = Backoff(random)
+        self._backoff = backoff or Backoff(random)
         self._failure: MagnetarError | None = None
         self.deadline_s = deadline_s
 

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 from random import Random
+from typing import Final
+
+LONGEST_MS: Final = 3_600_000
+"""The longest pause that a client may configure."""
 
 
 class Backoff:

@@ -32,6 +32,7 @@ from magnetar.errors import (
     made_before_fork,
 )
 from magnetar.links.attempts import Attempts
+from magnetar.links.backoff import Backoff
 from magnetar.links.channels import Channels
 from magnetar.links.detours import Detours
 from magnetar.links.service_url import DEFAULT_PORT, ServiceUrl
@@ -71,6 +72,8 @@ class ConnectionSettings:
     keep_alive_s: float = 10.0
     """Longest time without a frame, in either direction of a stream."""
     authentication: Authentication | None = field(default=None, repr=False)
+    first_backoff_s: float = 0.05
+    most_backoff_s: float = 1.0
 
     @property
     def keep_alive_ms(self) -> int:
@@ -361,8 +364,12 @@ class Connections:
         self._closed = True
         await self._channels.close()
 
+    def backoff(self) -> Backoff:
+        """A new series of pauses between attempts to reach a broker."""
+        return Backoff(self.random, self.settings.first_backoff_s, self.settings.most_backoff_s)
+
     def _attempts(self, deadline_s: float | None) -> Attempts:
-        return Attempts(self.clock, self.random, deadline_s)
+        return Attempts(self.clock, self.random, deadline_s, self.backoff())
 
     def attempts_for(self, seconds: float | None = None) -> Attempts:
         """Attempts within this time; None: the operation timeout."""

@@ -9,7 +9,6 @@ from typing import Any, ClassVar, NoReturn
 
 from magnetar.concurrency.together import last_chance, until_one_fails
 from magnetar.errors import AlreadyClosed, MagnetarError
-from magnetar.links.backoff import Backoff
 from magnetar.links.connection import Connections, Stream
 from magnetar.links.keep_alive import KeepAlive
 
@@ -99,7 +98,7 @@ class KeptLink(ABC):
             raise
 
     async def _keep_link(self) -> None:
-        backoff = Backoff(self._connections.random)
+        backoff = self._connections.backoff()
         while True:
             if self._stream is None:
                 self._stream = await self._reconnect()

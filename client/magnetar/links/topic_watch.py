@@ -24,8 +24,6 @@ from magnetar.wire.errors import RETRYABLE, to_exception
 
 COLLECT_S: Final = 0.05
 """Wait this long for more names before opening a new stream."""
-MOST_S: Final = 1.0
-"""Longest wait between attempts."""
 
 _log = logging.getLogger(__name__)
 
@@ -64,7 +62,7 @@ class WatchStream:
 
     async def _run(self) -> None:
         clock = self._connections.clock
-        backoff = Backoff(self._connections.random, most_s=MOST_S)
+        backoff = self._connections.backoff()
         while True:
             try:
                 await self._follow(backoff)

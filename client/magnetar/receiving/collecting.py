@@ -5,19 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from math import inf
-from typing import Final
 
 from magnetar.runtime.clock import Clock
 
-TOGETHER_S: Final = 0.05
-"""Minimum time between two requests, since each costs the broker a write to its bookies."""
-
 
 class Collecting:
-    """The delay of one consumer; it calls `go` when held acknowledgements must be sent."""
+    """Keeps one consumer's requests `interval_s` apart, since each costs the broker a write to its
+    bookies. Calls `go` when held acknowledgements must be sent."""
 
-    def __init__(self, clock: Clock, go: Callable[[], None]) -> None:
+    def __init__(self, clock: Clock, interval_s: float, go: Callable[[], None]) -> None:
         self._clock = clock
+        self._interval_s = interval_s
         self._go = go
         self._sent_s = -inf
         self._timer: asyncio.TimerHandle | None = None
@@ -30,7 +28,7 @@ class Collecting:
     def hold(self) -> bool:
         """Hold acknowledgements until `go` is called; returns False if they must be sent now."""
         if self._timer is None:
-            left_s = self._sent_s + TOGETHER_S - self._clock.monotonic_s()
+            left_s = self._sent_s + self._interval_s - self._clock.monotonic_s()
             if left_s <= 0:
                 return False
             self._timer = asyncio.get_running_loop().call_later(left_s, self._over)

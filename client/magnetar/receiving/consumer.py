@@ -62,7 +62,8 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._backoff = options.backoff
         self._returns = Returns(self.topic, queue, self._return)
         self._acknowledger = Acknowledger(queue, self._awaited)
-        self._collecting = Collecting(connections.clock, self._wake)
+        self._collecting = Collecting(
+            connections.clock, options.ack_grouping_time_ms / 1000, self._wake)
         self._said_in_hand: dict[Position, int] = {}
         """The messages in hand as told to the broker on reconnecting; it does not deliver them
         again."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from magnetar.argument_range import check_range
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.dead_letter_policy import DeadLetterPolicy
 from magnetar.enums import ConsumerType, InitialPosition, check_choice
@@ -18,6 +19,7 @@ from magnetar.wire import broker_pb2 as pb
 
 SHARED_QUEUE_SIZE = 1000
 """Messages to prefetch if other consumers could receive them instead."""
+LONGEST_ACK_GROUPING_MS = 3_600_000
 
 _TYPES = {
     ConsumerType.Exclusive: pb.EXCLUSIVE,
@@ -48,6 +50,7 @@ class ConsumerOptions:
     tags: str = "*"
     on_active_changed: OnActiveChanged | None = None
     interceptors: tuple[ConsumerInterceptor, ...] = ()
+    ack_grouping_time_ms: int = 50
 
     def __post_init__(self) -> None:
         if not self.subscription_name:
@@ -58,6 +61,7 @@ class ConsumerOptions:
             raise InvalidArgument(
                 "a broadcast consumer needs a consumer_name: its position is kept under it")
         check_size(self.receiver_queue_size)
+        check_range("ack_grouping_time_ms", self.ack_grouping_time_ms, 0, LONGEST_ACK_GROUPING_MS)
         if self.unacked_messages_timeout_ms < 0:
             raise InvalidArgument("unacked_messages_timeout_ms is 0 (never) or more")
         if self.on_active_changed and self.consumer_type is not ConsumerType.Failover:
