@@ -20,10 +20,10 @@ from bookie.index import Index
 from bookie.ledger_state import ALL_LEDGERS
 from bookie.repair.service import RepairService
 from bookie.repair.status import RepairStatus
+from bookie.restore_detector import RestoreDetector
 from bookie.server import BookieServer
 from bookie.settings import BookieSettings
 from bookie.storage import BookieStorage
-from bookie.witness import Witness
 from ledger.bookie_client import FramedBookieClient
 from ledger.repair.assembly import RepairParts
 from magnetar.errors import MetadataError
@@ -93,7 +93,7 @@ class BookieNode:
             self.storage, self._ledger_exists, self._ledgers.listed_beside, compactor, clock,
             interval_s=settings.gc_interval_s, absent_for_s=settings.absent_for_s,
         )
-        self._witness = Witness(
+        self._restore_detector = RestoreDetector(
             self.storage, disk, store, settings.bookie_id, clock, settings.mark_interval_s
         )
         self._restorations = Restorations(store)
@@ -144,11 +144,11 @@ class BookieNode:
         settings = self.settings
         cluster = await read_cluster(self._store)
         self.keys.update(cluster)
-        promised = await self._witness.recall()
+        promised = await self._restore_detector.recall()
         replaced = await establish_identity(
             self._disk, self._bookies, settings.bookie_id, cluster.cluster_id, self._random,
             accept_loss=settings.accept_loss,
-            newer_than_metadata=await self._witness.knows_more(),
+            newer_than_metadata=await self._restore_detector.knows_more(),
         )
         await self.storage.start(promised, only_copy=settings.only_copy)
         if replaced is not None:
@@ -157,7 +157,7 @@ class BookieNode:
                     "the disk is too full to record that data was lost; free some space first")
             await adopt(self._disk, replaced)
         self._cookie, _ = await self._bookies.get_cookie(settings.bookie_id)
-        await self._witness.check_held()
+        await self._restore_detector.check_held()
         await self._bound_limbo()
         if settings.accept_loss and (replaced is None or settings.only_copy):
             self.storage.reader.damage_accepted = True
@@ -177,7 +177,7 @@ class BookieNode:
         self._tasks += [
             asyncio.create_task(self._announce_forever(), name="bookie announce"),
             asyncio.create_task(self.garbage.run(), name="bookie garbage"),
-            asyncio.create_task(self._witness.run(), name="bookie witness"),
+            asyncio.create_task(self._restore_detector.run(), name="bookie restore detector"),
         ]
 
     async def _start_repair(self) -> None:
@@ -211,7 +211,7 @@ class BookieNode:
         started = self.storage.serving
         await self.storage.stop()
         if started:
-            await self._witness.tell_last()
+            await self._restore_detector.tell_last()
 
     async def _close_admin(self) -> None:
         admin, self._admin = self._admin, None
@@ -232,7 +232,7 @@ class BookieNode:
         cookie, _ = await self._bookies.get_cookie(self.settings.bookie_id)
         if cookie != self._cookie:
             raise MetadataError("the metadata has another disk registered for this bookie")
-        await self._witness.check(ledger_id + 1)
+        await self._restore_detector.check(ledger_id + 1)
         if not (await self._restorations.read()).may_lack(ledger_id):
             return False
         return await self._unclaimed.report(ledger_id) is Claim.OPEN
@@ -270,6 +270,7 @@ class BookieNode:
         if self._admin_address is not None and self.settings.advertised is not None:
             admin = Address(self.settings.advertised.host, self._admin_address.port)
             registration = replace(registration, admin_address=admin)
-        await self._witness.check()  # others may create ledgers as soon as they see this bookie
+        # Others may create ledgers as soon as they see this bookie.
+        await self._restore_detector.check()
         await self._bookies.register(registration)
         self.registered = True

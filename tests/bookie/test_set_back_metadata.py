@@ -11,7 +11,7 @@ import pytest
 
 from bookie.identity import WrongIdentity
 from bookie.index import MemoryIndex
-from bookie.witness import TOLD_NAME
+from bookie.restore_detector import TOLD_NAME
 from ledger.wire import Status
 from magnetar.errors import NotFound
 from magnetar.ids import BookieId, LedgerId
@@ -173,7 +173,7 @@ async def test_a_replica_that_lags_behind_is_no_restoration(
 ) -> None:
     await allocate(place, 1)
     node = await place.node()
-    await node._witness.tell()
+    await node._restore_detector.tell()
     behind: dict[str, Record] = {paths.NEXT_LEDGER: await place.session.get(paths.NEXT_LEDGER)}
     (newer,) = await allocate(place, 1)
     get, put = place.session.get, place.session.put
@@ -188,7 +188,7 @@ async def test_a_replica_that_lags_behind_is_no_restoration(
     monkeypatch.setattr(place.session, "get", get_behind)
     monkeypatch.setattr(place.session, "put", put_and_catch_up)
 
-    assert await node._witness.check(LedgerId(newer + 1)) == newer + 1
+    assert await node._restore_detector.check(LedgerId(newer + 1)) == newer + 1
 
     assert not (await Restorations(place.session).read()).restorations
 
@@ -197,7 +197,7 @@ async def test_metadata_set_back_under_a_running_bookie_delete_nothing(place: Pl
     node = await place.node()
     (newer,) = await allocate(place, 1)
     assert await add(node, newer) is Status.OK
-    await node._witness.tell()
+    await node._restore_detector.tell()
     counter = await place.session.get(paths.NEXT_LEDGER)
     await place.session.put(paths.NEXT_LEDGER, b'{"next":0,"v":1}', counter.version)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Any
 
-from bookie.witness import TOLD_NAME
+from bookie.restore_detector import TOLD_NAME
 from metadata.bookie_marks import decode_mark
 from metadata.paths import bookie_mark
 from tests.sim.disk_faults import LOOK_AGAIN_S, Undo, nothing

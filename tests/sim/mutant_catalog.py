@@ -253,7 +253,7 @@ CATALOG: tuple[Mutant, ...] = (
          "            if asked_s - since_s >= self._absent_for_s:\n",
          "            if since_s >= 0:\n"),
         ("bookie/node.py",
-         "        await self._witness.check(ledger_id + 1)\n",
+         "        await self._restore_detector.check(ledger_id + 1)\n",
          ""),
     ),
     _mutant(

@@ -37,7 +37,7 @@ _NOTHING: Final = BookieMark(0, 0)
 _log = logging.getLogger(__name__)
 
 
-class Witness:
+class RestoreDetector:
     """Compares one bookie's disk with the metadata, from its start to its stop."""
 
     def __init__(
