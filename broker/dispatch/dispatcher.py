@@ -272,7 +272,7 @@ class Dispatcher:
         self.schedule()
 
     def _bodies_came(self) -> None:
-        self.returns.bury()
+        self.returns.forward_exhausted()
         self.schedule()
 
     def _body_is_gone(self, key: Key) -> None:

@@ -78,7 +78,7 @@ class Returns:
         self.order: Order | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due_s = 0.0
-        self._burials: deque[Key] = deque()
+        self._exhausted: deque[Key] = deque()
         self._given: dict[Key, int] = {}
         """Messages being dead-lettered; this survives a restart of the dispatcher."""
         self._closed = False
@@ -182,7 +182,7 @@ class Returns:
     ) -> None:
         due_s = 0.0
         if 0 < self._host.max_deliveries <= redelivered:
-            wait = Wait.BURIAL
+            wait = Wait.DEAD_LETTER
         elif delay_s > 0:
             wait, due_s = Wait.TIME, self._clock.monotonic_s() + delay_s
         else:
@@ -196,12 +196,12 @@ class Returns:
         if keyed and self.order is not None and keys is not None:
             put_back = self.order.returned if was_out else self.order.kept
             put_back(
-                first, keys, keyed, entry, failed=holds or wait is Wait.BURIAL,
+                first, keys, keyed, entry, failed=holds or wait is Wait.DEAD_LETTER,
                 now=wait is Wait.TURN,
             )
-        if wait is Wait.BURIAL:
-            self._burials.append(key)
-            asyncio.get_running_loop().call_soon(self.bury)
+        if wait is Wait.DEAD_LETTER:
+            self._exhausted.append(key)
+            asyncio.get_running_loop().call_soon(self.forward_exhausted)
         elif wait is Wait.TIME:
             self._arm()
 
@@ -235,13 +235,13 @@ class Returns:
 
     # --- dead-lettering
 
-    def bury(self) -> None:
+    def forward_exhausted(self) -> None:
         """Dead-letter the waiting messages that reached `max_deliveries`."""
-        while self._burials and not self._closed:
-            key = self._burials[0]
+        while self._exhausted and not self._closed:
+            key = self._exhausted[0]
             entry = self._waiting.get(key)
             given_up = [] if entry is None else [
-                part for part in entry.parts if part.wait is Wait.BURIAL and not part.given
+                part for part in entry.parts if part.wait is Wait.DEAD_LETTER and not part.given
             ]
             if given_up:
                 body = self._bodies.get(key)
@@ -250,7 +250,7 @@ class Returns:
                 for part in given_up:
                     part.given = True
                     self.give_up(body, part.mask, part.redelivered, part.reason)
-            self._burials.popleft()
+            self._exhausted.popleft()
 
     def give_up(self, entry: StoredEntry, mask: int, redelivered: int, reason: str) -> None:
         """Dead-letter these messages, unless that has already begun."""
@@ -260,7 +260,7 @@ class Returns:
             return
         self._given[key] = self._given.get(key, 0) | mask
 
-        def buried(error: MagnetarError | None) -> None:
+        def forwarded(error: MagnetarError | None) -> None:
             if epoch == self._host.epoch:
                 self._given[key] &= ~mask
                 if not self._given[key]:
@@ -268,7 +268,7 @@ class Returns:
 
         self._host.dead_letters.give(
             self._host.name, entry, mask, redelivered,
-            reason or f"delivered {redelivered} times, never acknowledged", buried,
+            reason or f"delivered {redelivered} times, never acknowledged", forwarded,
         )
 
     def take_all_up_again(self) -> None:
@@ -336,7 +336,7 @@ class Returns:
         """Forget all in-flight and waiting messages."""
         self._in_flight.clear()
         self._waiting.clear()
-        self._burials.clear()
+        self._exhausted.clear()
         if self.order is not None:
             self.order.clear()
         if self._timer is not None:

@@ -22,7 +22,7 @@ class Wait(IntEnum):
     """The end of a redelivery delay."""
     PATH = 2
     """First delivery: their key or its consumer is busy."""
-    BURIAL = 3
+    DEAD_LETTER = 3
     """The dead-letter topic."""
 
 
@@ -101,7 +101,7 @@ class Waiting:
     def delivered(self) -> int:
         """Messages that were delivered before and are not acknowledged."""
         counts = self.messages
-        return counts[Wait.TURN] + counts[Wait.TIME] + counts[Wait.BURIAL]
+        return counts[Wait.TURN] + counts[Wait.TIME] + counts[Wait.DEAD_LETTER]
 
     def entry(
         self, key: Key, first_ordinal: int, count: int, keys: Sequence[str | None] | None

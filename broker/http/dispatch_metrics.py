@@ -11,7 +11,8 @@ from broker.subscriptions.subscription import Subscription
 from metadata.metric_table import Value
 
 WAITS = {
-    Wait.TURN: "again", Wait.TIME: "delayed", Wait.PATH: "set_aside", Wait.BURIAL: "dead_letter",
+    Wait.TURN: "again", Wait.TIME: "delayed", Wait.PATH: "set_aside",
+    Wait.DEAD_LETTER: "dead_letter",
 }
 
 

@@ -212,7 +212,7 @@ class Subscription:
         """See Topic.is_forwarding."""
         return bool(
             self.forward_plans or self.dead_letter_recovery.running
-            or self.dispatcher.waiting.messages[Wait.BURIAL]
+            or self.dispatcher.waiting.messages[Wait.DEAD_LETTER]
         )
 
     @property

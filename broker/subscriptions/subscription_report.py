@@ -22,7 +22,7 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
         name=subscription.name, kind=subscription.kind, durable=subscription.durable,
         backlog=subscription.backlog_messages, unacknowledged=dispatcher.in_flight.messages,
         waiting=dispatcher.waiting.delivered, delayed=waiting[Wait.TIME],
-        dead_lettering=waiting[Wait.BURIAL] + subscription.expiry.given_messages,
+        dead_lettering=waiting[Wait.DEAD_LETTER] + subscription.expiry.given_messages,
         set_aside=waiting[Wait.PATH],
         held_keys=0 if dispatcher.order is None else dispatcher.order.held_keys,
         draining_keys=draining,
@@ -84,10 +84,10 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
     waiting = dispatcher.waiting.messages
     if waiting[Wait.TIME]:
         yield Blocked(Block.DELAYED, f"{waiting[Wait.TIME]} messages are delivered again later")
-    if waiting[Wait.BURIAL]:
+    if waiting[Wait.DEAD_LETTER]:
         yield Blocked(
             Block.DEAD_LETTERING,
-            f"{waiting[Wait.BURIAL]} messages are on their way to"
+            f"{waiting[Wait.DEAD_LETTER]} messages are on their way to"
             f" {subscription.dead_letter_target}",
         )
 
