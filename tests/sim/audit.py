@@ -58,6 +58,7 @@ class MetadataAudit:
         self.on_closed: Callable[[], None] | None = None
         self.on_ensemble: Callable[[set[str]], None] | None = None
         self.on_repair: Callable[[LedgerMetadata, LedgerMetadata], None] = lambda *_: None
+        self.on_new_ensemble: Callable[[LedgerMetadata], None] = lambda _: None
         self.repairs = 0
         tree.observers.append(self.observe)
 
@@ -158,6 +159,7 @@ class MetadataAudit:
                 self._fail(f"R13 {name} changed fragments in mid-recovery: {old} to {new}")
         if after.state is LedgerState.OPEN and old != new:
             self.ensemble_changes += 1
+            self.on_new_ensemble(after)
             if self.on_ensemble is not None:
                 self.on_ensemble(set(after.fragments[-1].ensemble))
         if any(f.under_replicated for f in after.fragments) and not any(

@@ -169,8 +169,8 @@ def _draw_repair(config: Config) -> None:
         close_timeout_s=chance.choice((0.3, 2.0)), scrub_interval_s=6.0)
     if config.faults[0].kind not in ("set_back_metadata", "set_back_disk", "lagging_replica"):
         config.faults += [
-            PlannedFault(chance.uniform(1.0, config.fault_phase_s), kind, chance.uniform(0.0, 1.0))
-            for kind in ("wipe_disk", "decommission") if chance.random() < 0.5
+            PlannedFault(chance.uniform(0.5, 3.5), kind, chance.uniform(0.5, 2.0))
+            for kind in ("wipe_disk", "decommission", "lose_ensemble") if chance.random() < 0.5
         ]
 
 

@@ -87,7 +87,36 @@ class DiskFaults:
         bookie.stop()
         bookie.set_back(Snapshot({}), MemoryIndex())
         world.repair.disk_wiped()
-        return bookie.start
+        if self._chance.random() < 0.3:
+            return bookie.start
+        bookie.start()
+        return self._keep_quiet()
+
+    def _lose_ensemble(self) -> Undo | None:
+        """All bookies of an idle ledger are away for so long that they count as lost."""
+        world = self._world
+        if not world.history.acks or (place := world.history.acks[-1].place) is None:
+            return None
+        ledger = world.audit.ledgers.get(place.ledger_id)
+        if ledger is None:
+            return None
+        lost = [one for one in world.bookies if one.name in ledger.fragments[-1].ensemble]
+        wake = self._keep_quiet()
+        for bookie in lost:
+            bookie.stop()
+            world.service.expire(bookie.store)
+
+        def undo() -> None:
+            wake()
+            for bookie in lost:
+                bookie.start()
+
+        return undo
+
+    def _keep_quiet(self) -> Undo:
+        """Idle writers notice no failure, so their open ledgers are left to repair."""
+        self._world.quiet = True
+        return lambda: setattr(self._world, "quiet", False)
 
     def _decommission(self) -> Undo | None:
         """An operator retires a bookie that the ensembles can do without."""

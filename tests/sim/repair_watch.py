@@ -40,6 +40,14 @@ class RepairWatch:
         self._at_loss: dict[int, LedgerMetadata] = {}
         self.leaving = ""
         world.audit.on_repair = self._repaired
+        world.audit.on_new_ensemble = self._new_ensemble
+
+    def _new_ensemble(self, ledger: LedgerMetadata) -> None:
+        first = ledger.fragments[-1].first_entry
+        for place in filter(None, (acked.place for acked in self._world.history.acks)):
+            if place.ledger_id == ledger.ledger_id and place.entry_id >= first:
+                self._fail(f"R6 {place} was acknowledged, and got other bookies without a copy")
+                return
 
     def _repaired(self, before: LedgerMetadata, after: LedgerMetadata) -> None:
         for name, entry in sorted(promised(after) - promised(before)):
