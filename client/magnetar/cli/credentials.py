@@ -16,6 +16,7 @@ from magnetar.authentication import (
     USERNAME_VARIABLE,
     VARIABLES,
 )
+from magnetar.cli.option_sources import source_of
 from magnetar.errors import InvalidArgument
 
 TokenFile = Annotated[str, typer.Option(
@@ -41,7 +42,7 @@ def export(context: typer.Context) -> None:
     typed = {
         str(option.envvar): context.params[option.name] for option in context.command.params
         if option.name and option.envvar in ours
-        and getattr(context.get_parameter_source(option.name), "name", "") == "COMMANDLINE"}
+        and source_of(context, option.name) == "COMMANDLINE"}
     identities = typed.keys() & VARIABLES
     if len(identities) > 1:
         raise InvalidArgument("give only one of --token-file, --oauth2-file and --username")

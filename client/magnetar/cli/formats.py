@@ -11,6 +11,7 @@ from typing import Annotated, Any
 
 import typer
 
+from magnetar.cli.option_groups import option
 from magnetar.cli.option_sources import source_of
 
 
@@ -40,9 +41,7 @@ OutputFormat = Annotated[
     Format, typer.Option(
         "-o", "--output", case_sensitive=False, help="Text for people, or JSON or YAML.")
 ]
-_JSON_SWITCH = inspect.Parameter(
-    "json", inspect.Parameter.KEYWORD_ONLY, default=False,
-    annotation=Annotated[bool, typer.Option("--json", help="Same as -o json.")])
+_JSON_SWITCH = option("json", bool, False, help="Same as -o json.")
 _CONTEXT = inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
 
 
