@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.test_readme import REPOSITORY, run, url
+from tests.documented_programs import REPOSITORY, run, url
 
 COOKBOOK = REPOSITORY / "docs" / "cookbook"
 PAGES = sorted(page for page in COOKBOOK.glob("*.md") if page.name != "README.md")

@@ -6,7 +6,7 @@ import json
 import subprocess
 import sys
 
-from tests.test_readme import run, url
+from tests.documented_programs import run, url
 
 MAGNETAR = (sys.executable, "-m", "magnetar")
 

@@ -9,9 +9,9 @@ from bookie.limits import BookieLimits
 from ledger.wire import AddRequest, Status
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.disk import DiskFull
+from tests.bookie.collecting import Metadata, collector
 from tests.bookie.house import LIMITS, House, house, request
 from tests.bookie.memory_disk import MemoryDisk, MemoryFile
-from tests.bookie.test_garbage import Metadata, collector
 
 STATE = 9
 """A topic's state ledger."""
@@ -87,7 +87,6 @@ async def test_a_bookie_set_read_only_by_an_operator_takes_no_state_either() -> 
         assert await it.add(state(0)) is Status.READ_ONLY
         it.storage.space.force(False)
         assert await it.add(state(0)) is Status.OK
-
 
 
 async def test_the_file_in_use_goes_on_when_a_new_one_has_no_room() -> None:

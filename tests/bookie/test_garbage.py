@@ -13,52 +13,14 @@ from bookie.garbage import TOMBSTONE_AGE_MS, GarbageCollector
 from bookie.log import files_record
 from bookie.storage import BookieStorage
 from ledger.wire import Status
-from magnetar.errors import ConnectionLoss
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.disk import DiskFull
-from tests.bookie.house import LIMITS, ONCE_IS_ENOUGH, House, house, request
+from tests.bookie.collecting import Metadata, collector
+from tests.bookie.house import LIMITS, House, house, request
 from tests.bookie.memory_disk import MemoryDisk
 
 SMALL_FILES = dataclasses.replace(LIMITS, file_bytes=2000, cache_bytes=0)
-
-
-class Metadata:
-    """Which ledgers exist, and whether it answers."""
-
-    def __init__(self, *ledgers: int) -> None:
-        self.ledgers = set(ledgers)
-        self.silent = False
-        self.lying = False
-        """Lists are empty, as after a reconnect to a server that lags."""
-        self.lists_read = 0
-        self.asked: list[int] = []
-
-    async def exists(self, ledger_id: LedgerId) -> bool:
-        await asyncio.sleep(0)
-        if self.silent:
-            raise ConnectionLoss("no answer")
-        self.asked.append(ledger_id)
-        return ledger_id in self.ledgers
-
-    async def listed_beside(self, ledger_id: LedgerId) -> frozenset[LedgerId]:
-        await asyncio.sleep(0)
-        if self.silent:
-            raise ConnectionLoss("no answer")
-        self.lists_read += 1
-        if self.lying:
-            return frozenset()
-        return frozenset(
-            LedgerId(one) for one in self.ledgers if one >> 12 == ledger_id >> 12
-        )
-
-
-def collector(it: House, metadata: Metadata, live_ratio: float = 0.6) -> GarbageCollector:
-    compactor = Compactor(it.storage, random.Random(2), live_ratio=live_ratio, max_victims=100)
-    return GarbageCollector(
-        it.storage, metadata.exists, metadata.listed_beside, compactor, SystemClock(),
-        absent_for_s=ONCE_IS_ENOUGH,
-    )
 
 
 async def two_ledgers(it: House, entries: int = 60) -> None:

@@ -15,46 +15,15 @@ from bookie.identity import COOKIE_NAME, WrongIdentity
 from bookie.index import MemoryIndex
 from bookie.ledger_state import NO_LEDGERS
 from bookie.node import BookieNode
-from bookie.settings import BookieSettings
-from ledger.wire import AddRequest, ReadRequest, Status
+from ledger.wire import Status
 from magnetar.errors import NotFound
-from magnetar.ids import BookieId, EntryId, LedgerId
+from magnetar.ids import LedgerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
-from magnetar.runtime.tcp import TcpNetwork
-from metadata.bookies import BookieRepository
 from metadata.cluster import initialize_cluster
-from metadata.embedded import EmbeddedSession, EmbeddedStore
 from metadata.ledgers import LedgerRepository
-from tests.bookie.house import LIMITS, ONCE_IS_ENOUGH
 from tests.bookie.memory_disk import MemoryDisk
-
-BOOKIE = BookieId("b1")
-SETTINGS = BookieSettings(
-    BOOKIE, admin_listen=Address("127.0.0.1", 0), rack="r1", limits=LIMITS,
-    absent_for_s=ONCE_IS_ENOUGH,
-)
-
-
-class Place:
-    """Metadata and a disk for one bookie."""
-
-    def __init__(self) -> None:
-        self.store = EmbeddedStore.open(None)
-        self.session: EmbeddedSession = self.store.open_session()
-        self.bookies = BookieRepository(self.store.open_session())
-        self.disk = MemoryDisk()
-        self.index = MemoryIndex()
-        self.nodes: list[BookieNode] = []
-
-    async def node(self, settings: BookieSettings = SETTINGS) -> BookieNode:
-        node = BookieNode(
-            settings, self.session, TcpNetwork(), self.disk, self.index, SystemClock(),
-            random.Random(4), on_fatal=lambda _: None, admin=BookieHttp,
-        )
-        await node.start()
-        self.nodes.append(node)
-        return node
+from tests.bookie.place import BOOKIE, SETTINGS, Place, add, status_of
 
 
 @pytest.fixture
@@ -68,18 +37,6 @@ async def place() -> AsyncIterator[Place]:
     for node in made.nodes:
         await node.stop()
     await made.store.close()
-
-
-async def add(node: BookieNode, ledger: int, entry: int = 0) -> Status:
-    future: asyncio.Future[Status] = asyncio.get_running_loop().create_future()
-    request = AddRequest.make(LedgerId(ledger), EntryId(entry), EntryId(-1), b"body")
-    node.storage.add(request, future.set_result)
-    return await future
-
-
-async def status_of(node: BookieNode, ledger: int, entry: int = 0) -> Status:
-    request = ReadRequest(LedgerId(ledger), EntryId(entry), 1, 100)
-    return (await node.storage.read(request)).status
 
 
 async def test_a_bookie_announces_itself_and_withdraws(place: Place) -> None:

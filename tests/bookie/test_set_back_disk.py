@@ -21,7 +21,7 @@ from metadata.cluster import initialize_cluster
 from metadata.ledgers import LedgerRepository
 from tests.bookie.house import LIMITS, House, request
 from tests.bookie.memory_disk import MemoryDisk
-from tests.bookie.test_node import BOOKIE, SETTINGS, Place, add, status_of
+from tests.bookie.place import BOOKIE, SETTINGS, Place, add, status_of
 
 LEDGER = 1
 QUICK = replace(SETTINGS, mark_interval_s=0.005, admin_listen=None)

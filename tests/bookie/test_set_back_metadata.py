@@ -19,36 +19,13 @@ from magnetar.runtime.clock import SystemClock
 from metadata import paths
 from metadata.bookies import BookieRepository
 from metadata.cluster import initialize_cluster
-from metadata.embedded import EmbeddedStore
 from metadata.ledgers import LedgerRepository
 from metadata.restorations import ID_LEAP, Restorations
-from metadata.store import MetadataStore, Record, child_names
+from metadata.store import Record
 from metadata.unclaimed_ledgers import UnclaimedLedgers
 from tests.bookie.memory_disk import MemoryDisk
-from tests.bookie.test_node import BOOKIE, SETTINGS, Place, add, status_of
-
-Nodes = dict[str, bytes]
-
-
-async def copy_of(store: MetadataStore, path: str = "/") -> Nodes:
-    """What a backup has below `path`: lasting nodes only."""
-    nodes: Nodes = {}
-    for name in await child_names(store, path):
-        child = f"{path.rstrip('/')}/{name}"
-        if child != paths.BOOKIES:
-            nodes[child] = (await store.get(child)).value
-            nodes |= await copy_of(store, child)
-    return nodes
-
-
-async def restored(backup: Nodes) -> EmbeddedStore:
-    """Metadata made of a backup."""
-    store = EmbeddedStore.open(None)
-    session = store.open_session()
-    for path, value in sorted(backup.items()):
-        if value:
-            await session.create(path, value)
-    return store
+from tests.bookie.place import BOOKIE, SETTINGS, Place, add, status_of
+from tests.metadata.backups import Nodes, copy_of, restored
 
 
 async def allocate(place: Place, count: int) -> list[LedgerId]:

@@ -14,19 +14,10 @@ from magnetar.errors import ConnectionFailed, OperationTimeout
 from magnetar.receiving import negative_acknowledgements
 from metadata.levels import FIRST_LEVEL
 from tenants.policies import TopicPolicies
+from tests.broker.dead_lettering import dead_payloads
+from tests.broker.redeliveries import next_owner, subscription_of
 from tests.broker.served import served
-from tests.broker.test_dead_letters import dead_payloads
-from tests.broker.test_failures_of_an_earlier_owner import next_owner
-from tests.broker.test_negative_acknowledgement import subscription_of
-from tests.broker.world import (
-    Node,
-    Publisher,
-    Subscriber,
-    positions_of,
-    settle,
-    until,
-    world,
-)
+from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, until, world
 
 RETURN_MS = 100
 SHORT = TopicPolicies(consumer_return_ms=RETURN_MS)

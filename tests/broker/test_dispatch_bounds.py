@@ -12,9 +12,8 @@ from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.settings import BrokerLimits
 from tenants.policies import TopicPolicies
-from tests.broker.test_failures_of_an_earlier_owner import next_owner
-from tests.broker.test_key_shared import publish
-from tests.broker.test_negative_acknowledgement import later, subscription_of
+from tests.broker.keyed_batches import publish
+from tests.broker.redeliveries import later, next_owner, subscription_of
 from tests.broker.world import Publisher, Subscriber, positions_of, settle, world
 
 

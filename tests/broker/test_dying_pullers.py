@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.broker.test_dead_letters import dead_letters
-from tests.broker.test_pull import Puller, filled, numbered
+from tests.broker.dead_lettering import dead_letters
+from tests.broker.puller import Puller, filled, numbered
 from tests.broker.world import until, world
 
 

@@ -10,33 +10,11 @@ from broker.conversation import HoldFailedKeys, SubscriptionKind
 from broker.state.state_records import Redelivered, RedeliveryCount, StateRecord
 from magnetar.dead_letter import DeadLetter
 from magnetar.errors import MagnetarError
-from tests.broker.test_dead_letters import DEAD, dead_letters
-from tests.broker.test_negative_acknowledgement import HOUR_MS, later, publish, subscription_of
-from tests.broker.world import (
-    Node,
-    Publisher,
-    Subscriber,
-    World,
-    positions_of,
-    settle,
-    until,
-    world,
-)
+from tests.broker.dead_lettering import DEAD, dead_letters
+from tests.broker.redeliveries import HOUR_MS, KINDS, later, next_owner, publish, subscription_of
+from tests.broker.world import Publisher, Subscriber, positions_of, settle, until, world
 
 HOLD = HoldFailedKeys.HOLD
-KINDS = [
-    SubscriptionKind.EXCLUSIVE, SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED,
-    SubscriptionKind.FAILOVER,
-]
-
-
-async def next_owner(made: World, node: Node, *, compacted: bool = False) -> Node:
-    """Another broker, after the first was killed. `compacted`: all it gets is a snapshot."""
-    await (await subscription_of(node)).flushed()
-    if compacted:
-        await (await node.topic()).state.compact()
-    await made.kill(node)
-    return await made.broker(f"b{len(made.nodes) + 2}")
 
 
 @pytest.mark.parametrize("compacted", [False, True])

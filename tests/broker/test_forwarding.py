@@ -15,8 +15,8 @@ from broker.forwarding.sdk_forwarder import ForwarderLimits, SdkForwarder
 from magnetar.entry import encode_batch
 from magnetar.errors import AlreadyClosed, InvalidTopicName, ProducerFenced
 from magnetar.runtime.network import Address
+from tests.broker.dead_lettering import DEAD, Giver, dead_payloads
 from tests.broker.served import Served, served
-from tests.broker.test_dead_letters import DEAD, Giver, dead_payloads
 from tests.broker.world import TOPIC, Publisher, TestClock, settle, until, world
 
 ELSEWHERE = "persistent://public/default/elsewhere"

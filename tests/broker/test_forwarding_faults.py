@@ -10,9 +10,9 @@ import pytest
 
 from broker.forwarding.redrive import Redrive
 from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
+from tests.broker.dead_lettering import DEAD, Giver, dead_payloads
 from tests.broker.memory_forwarder import MemoryForwarder, MemoryOutlet
-from tests.broker.test_dead_letters import DEAD, Giver, dead_payloads
-from tests.broker.test_redrive import REQUEST, payloads
+from tests.broker.redriving import REQUEST, payloads
 from tests.broker.world import LANE_LIMITS, TOPIC, Node, Publisher, World, until, world
 
 MESSAGES = [b"%d" % number for number in range(60)]

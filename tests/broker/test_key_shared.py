@@ -19,6 +19,7 @@ from broker.settings import BrokerLimits
 from broker.subscriptions.subscription import Subscription
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import InvalidArgument
+from tests.broker.keyed_batches import publish
 from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, until, world
 
 EARLIEST = InitialPosition.EARLIEST
@@ -27,17 +28,6 @@ KEY_SHARED = SubscriptionKind.KEY_SHARED
 
 async def subscription_of(node: Node) -> Subscription:
     return (await node.topic()).state.subscriptions["s"]
-
-
-async def publish(publisher: Publisher, keys: list[str | None], **columns: object) -> None:
-    """One batch; each payload tells its key and its number among all."""
-    payloads = [
-        f"{key}/{publisher.next_sequence_id + n}".encode() for n, key in enumerate(keys)
-    ]
-    expected = len(publisher.receipts) + 1
-    publisher.session.publish(publisher.batch(*payloads, partition_keys=keys, **columns))
-    await until(lambda: len(publisher.receipts) >= expected)
-    assert publisher.receipts[-1].error is None
 
 
 def keys_of(consumer: Subscriber) -> set[str]:

@@ -14,8 +14,8 @@ from magnetar.errors import AlreadyClosed
 from magnetar.message import Message
 from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
+from tests.broker.dead_lettering import dead_payloads
 from tests.broker.served import Served, served
-from tests.broker.test_dead_letters import dead_payloads
 from tests.broker.world import world
 
 SOON = TopicPolicies(consumer_return_ms=50)

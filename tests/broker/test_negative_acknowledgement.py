@@ -19,9 +19,9 @@ from broker.log.stored_entry import StoredEntry
 from broker.subscriptions.subscription import Subscription
 from magnetar.dead_letter import MAX_REASON_BYTES
 from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError
+from tests.broker.redeliveries import HOUR_MS, later, publish, subscription_of
 from tests.broker.world import (
     TOPIC,
-    Node,
     Publisher,
     Subscriber,
     payloads_of,
@@ -33,26 +33,6 @@ from tests.broker.world import (
 
 EARLIEST = InitialPosition.EARLIEST
 HOLD, PASS = HoldFailedKeys.HOLD, HoldFailedKeys.PASS
-HOUR_MS = 3_600_000
-
-
-async def subscription_of(node: Node) -> Subscription:
-    return (await node.topic()).state.subscriptions["s"]
-
-
-async def publish(publisher: Publisher, **keys: str) -> None:
-    """One batch: payload = key."""
-    expected = len(publisher.receipts) + 1
-    publisher.session.publish(publisher.batch(
-        *(name.encode() for name in keys), partition_keys=list(keys.values())))
-    await until(lambda: len(publisher.receipts) >= expected)
-
-
-async def later(node: Node, seconds: float) -> None:
-    """Move the clock, and let dispatch look at it."""
-    node.clock.ahead_s += seconds
-    (await node.topic()).wake_dispatch()
-    await settle()
 
 
 async def test_a_delayed_message_comes_again_when_its_time_has_come() -> None:

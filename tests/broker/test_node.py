@@ -3,78 +3,16 @@
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 
 import aiohttp
 
-from bookie.index import MemoryIndex
-from bookie.node import BookieNode
-from bookie.settings import BookieSettings
 from broker.node import BrokerNode
-from broker.settings import AccessSettings, BrokerSettings
+from broker.settings import BrokerSettings
 from magnetar import Client, InitialPosition
-from magnetar.ids import BookieId, BrokerId
+from magnetar.ids import BrokerId
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.network import Address
 from magnetar.runtime.tcp import TcpNetwork
-from magnetar.runtime.tls import Tls, TlsSettings
-from metadata.cluster import initialize_cluster
-from metadata.embedded import EmbeddedStore
-from tenants.policies import TopicPolicies
-from tests.bookie.house import LIMITS
-from tests.bookie.memory_disk import MemoryDisk
-
-ANY_PORT = Address("127.0.0.1", 0)
-
-
-class Machine:
-    """Metadata and one bookie; brokers come and go."""
-
-    def __init__(self, store: EmbeddedStore) -> None:
-        self.store = store
-
-    @asynccontextmanager
-    async def broker(
-        self, name: str, listen: Address = ANY_PORT, advertised: Address | None = None,
-        access: AccessSettings | None = None, tls: TlsSettings | None = None,
-    ) -> AsyncIterator[BrokerNode]:
-        session = self.store.open_session()
-        own_tls = None if tls is None else Tls(tls)
-        node = BrokerNode(
-            BrokerSettings(
-                BrokerId(name), listen=listen, advertised=advertised, admin_listen=ANY_PORT,
-                tls_port=0 if own_tls and not own_tls.required else None,
-                access=access or AccessSettings()),
-            session, TcpNetwork(), SystemClock(), random.Random(name),
-            defaults=TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1), tls=own_tls,
-        )
-        await node.start()
-        try:
-            yield node
-        finally:
-            await node.stop()
-            await session.close()
-
-
-@asynccontextmanager
-async def machine() -> AsyncIterator[Machine]:
-    store = EmbeddedStore.open(None)
-    session = store.open_session()
-    await initialize_cluster(
-        session, random_bytes=random.Random(1).randbytes, clock=SystemClock()
-    )
-    bookie = BookieNode(
-        BookieSettings(BookieId("k1"), limits=LIMITS), session, TcpNetwork(), MemoryDisk(),
-        MemoryIndex(), SystemClock(), random.Random(2), on_fatal=lambda _error: None,
-    )
-    await bookie.start()
-    try:
-        yield Machine(store)
-    finally:
-        await bookie.stop()
-        await session.close()
-        await store.close()
+from tests.broker.machine import ANY_PORT, machine
 
 
 async def test_messages_outlive_a_graceful_restart() -> None:

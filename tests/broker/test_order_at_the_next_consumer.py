@@ -7,8 +7,7 @@ import pytest
 from broker.conversation import HoldFailedKeys, SubscriptionKind
 from magnetar.errors import InvalidArgument
 from tenants.policies import TopicPolicies
-from tests.broker.test_failures_of_an_earlier_owner import KINDS, next_owner
-from tests.broker.test_negative_acknowledgement import later, publish, subscription_of
+from tests.broker.redeliveries import KINDS, later, next_owner, publish, subscription_of
 from tests.broker.world import Publisher, Subscriber, positions_of, settle, until, world
 
 HOLD = HoldFailedKeys.HOLD

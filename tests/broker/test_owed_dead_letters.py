@@ -9,10 +9,9 @@ from broker.settings import BrokerLimits
 from broker.subscriptions.backlog import expire_messages
 from magnetar.errors import ConnectionFailed
 from tenants.policies import TopicPolicies
-from tests.broker.test_dead_letters import dead_payloads
-from tests.broker.test_failures_of_an_earlier_owner import next_owner
-from tests.broker.test_negative_acknowledgement import subscription_of
-from tests.broker.test_topic_rounds import prepared
+from tests.broker.dead_lettering import dead_payloads
+from tests.broker.prepared_topics import prepared
+from tests.broker.redeliveries import next_owner, subscription_of
 from tests.broker.world import (
     Node,
     Publisher,

@@ -6,9 +6,8 @@ import pytest
 
 from magnetar.errors import ConnectionFailed, TopicNotFound, TopicTerminated
 from magnetar.topic import TopicName
-from tests.broker.test_dead_letters import DEAD, dead_payloads
-from tests.broker.test_failures_of_an_earlier_owner import next_owner
-from tests.broker.test_negative_acknowledgement import subscription_of
+from tests.broker.dead_lettering import DEAD, dead_payloads
+from tests.broker.redeliveries import next_owner, subscription_of
 from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, until, world
 
 KEYS = ["a", "b", None, "c", "a", "b", None, "d"]

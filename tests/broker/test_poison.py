@@ -13,8 +13,8 @@ from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.errors import OperationTimeout, TopicTerminated
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
+from tests.broker.dead_lettering import DEAD, dead_letters, dead_payloads
 from tests.broker.served import Served, served
-from tests.broker.test_dead_letters import DEAD, dead_letters, dead_payloads
 from tests.broker.world import settle, until, world
 
 EARLIEST = InitialPosition.Earliest

@@ -14,7 +14,7 @@ from magnetar.dead_letter_policy import DeadLetterPolicy
 from magnetar.runtime.network import Address
 from magnetar.wire import broker_pb2 as pb
 from metadata.brokers import BrokerRepository
-from tests.broker.test_node import machine
+from tests.broker.machine import machine
 
 NOWHERE = Address("127.0.0.1", free_port())
 """Where nobody listens: an address of the broker that its clients cannot reach."""

@@ -10,46 +10,19 @@ import pytest
 from broker.forwarding.redrive import Redrive, RedriveProgress, RedriveRequest
 from broker.selector import parse_filter
 from magnetar.dead_letter import DeadLetter
-from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import ConnectionFailed, ConsumerBusy, InvalidArgument, TopicTerminated
 from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
-from tests.broker.test_dead_letters import DEAD, Giver, dead_payloads
+from tests.broker.dead_lettering import DEAD, dead_payloads
+from tests.broker.redriving import REQUEST, given_up, messages, payloads
 from tests.broker.world import LANE_LIMITS, TOPIC, Node, Publisher, World, until, world
 
-REQUEST = RedriveRequest(DEAD, "redrive")
 OTHER = "persistent://public/default/other"
-
-
-async def given_up(node: Node, *payloads: bytes, **columns: object) -> Giver:
-    """These messages as dead letters of the subscription `s`."""
-    publisher = await Publisher.open(node, "p")
-    publisher.session.publish(publisher.batch(*payloads, **columns))
-    await until(lambda: bool(publisher.receipts))
-    stored = publisher.receipts[0]
-    publisher.session.close()
-    giver = await Giver.open(node)
-    await giver.give(stored.ledger_id, stored.entry_id, (1 << len(payloads)) - 1)
-    await giver.told()
-    return giver
 
 
 async def redrive(node: Node, request: RedriveRequest = REQUEST) -> RedriveProgress:
     topic = await node.topic(request.topic)
     return await Redrive(topic, request, node.clock, lambda _progress: None).run()
-
-
-async def messages(node: Node, topic: str = TOPIC) -> list[tuple[EntryView, int]]:
-    log = (await node.topic(topic)).log
-    found = []
-    for entry in await log.read(await log.before_ordinal(0), 1_000, 1 << 24):
-        view = EntryView(parse_prefix(entry.body)[1])
-        found += [(view, index) for index in range(view.count)]
-    return found
-
-
-async def payloads(node: Node, topic: str = TOPIC) -> list[bytes]:
-    return [view.payload(index) for view, index in await messages(node, topic)]
 
 
 async def left(node: Node) -> int:

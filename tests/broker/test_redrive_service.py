@@ -19,9 +19,9 @@ from magnetar.errors import (
 from magnetar.redrive import RedriveReport
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
+from tests.broker.dead_lettering import DEAD
+from tests.broker.redriving import given_up, payloads
 from tests.broker.served import Served, channel_to, served
-from tests.broker.test_dead_letters import DEAD
-from tests.broker.test_redrive import given_up, payloads
 from tests.broker.world import TOPIC, Publisher, until, world
 
 DEAD_NAME = "orders-s-dead"

@@ -5,18 +5,10 @@ from __future__ import annotations
 from broker.conversation import InitialPosition
 from broker.settings import BrokerLimits
 from tenants.policies import TopicPolicies
+from tests.broker.prepared_topics import three_ledgers
 from tests.broker.world import Node, Publisher, Subscriber, World, position_of, settle, until, world
 
 EARLIEST = InitialPosition.EARLIEST
-
-
-async def three_ledgers(made: World, policies: TopicPolicies) -> tuple[Node, Publisher]:
-    node = await made.broker(policies=policies)
-    publisher = await Publisher.open(node, "p")
-    for number in range(3):
-        await publisher.publish(b"%d" % number)
-        await (await node.topic()).log.managed.roll()
-    return node, publisher
 
 
 async def kept(node: Node) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from broker.conversation import InitialPosition
 from broker.topic.space_report import Hold, LedgerSpace, LedgerUse, space_report
 from tenants.policies import TopicPolicies
-from tests.broker.test_retention import three_ledgers
+from tests.broker.prepared_topics import three_ledgers
 from tests.broker.world import Node, Publisher, Subscriber, position_of, world
 
 EARLIEST = InitialPosition.EARLIEST

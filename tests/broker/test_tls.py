@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-import itertools
 import json
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import aiohttp
 import pytest
 
-from broker.conversation import ITSELF
-from broker.node import BrokerNode
 from broker.ownership.ownership import ProbeResult
 from broker.rpc.peer_channels import tls_channels
 from broker.rpc.probe import GrpcProbe
@@ -22,9 +17,10 @@ from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.enums import TlsMode
 from magnetar.errors import ConnectionFailed
 from magnetar.links.connection import Owner
-from magnetar.runtime.tls import Tls, TlsSettings, client_context
-from tests.broker.test_node import Machine, machine
-from tests.certificates import Authority, client_arguments
+from magnetar.runtime.tls import Tls, TlsSettings
+from tests.broker.machine import Machine, machine
+from tests.broker.tls_clients import client, get, topic_of
+from tests.certificates import Authority
 
 WAIT_MS = 30_000
 
@@ -38,33 +34,6 @@ async def made() -> AsyncIterator[Machine]:
 @pytest.fixture
 def authority(tmp_path: Path) -> Authority:
     return Authority(tmp_path)
-
-
-def client(node: BrokerNode, tls: TlsSettings, **more: Any) -> Client:
-    assert node.tls_address is not None
-    url = f"magnetar+tls://127.0.0.1:{node.tls_address.port}"
-    return Client(url, **client_arguments(tls), **more)
-
-
-async def get(node: BrokerNode, path: str, tls: TlsSettings | None) -> tuple[int, str]:
-    url = f"{'https' if tls else 'http'}://{node.admin_address}{path}"
-    async with (
-        aiohttp.ClientSession() as session,
-        session.get(url, ssl=client_context(tls) if tls else True) as answer,
-    ):
-        return answer.status, await answer.text()
-
-
-async def topic_of(owner: BrokerNode, name: str, asked: BrokerNode) -> str:
-    """A topic that `owner` serves, once `asked` knows that broker."""
-    assert owner.broker is not None and asked.broker is not None
-    while asked.broker.directory.get(owner.settings.broker_id) is None:
-        await asyncio.sleep(0.01)
-    for number in itertools.count():
-        topic = f"persistent://public/default/{name}-{number}"
-        if (await owner.broker.lookup(ITSELF, topic)).here:
-            break
-    return topic
 
 
 async def test_brokers_reach_each_other_with_mutual_tls(

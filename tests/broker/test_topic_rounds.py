@@ -2,38 +2,20 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import replace
 
 import pytest
 
 from broker.ownership.ownership import preferred
 from broker.ownership.topic_rounds import dues_ms_of
-from broker.settings import BrokerLimits
-from magnetar.errors import AlreadyExists, ConnectionFailed, ConnectionLoss, NotFound
+from magnetar.errors import ConnectionFailed, ConnectionLoss, NotFound
 from magnetar.ids import LedgerId
 from magnetar.topic import TopicName
-from metadata.tenants import NamespaceRecord, NamespaceRepository, TenantRecord, TenantRepository
 from metadata.topics import LedgerInfo, TopicRecord
 from tenants.administration import TenantAdministration
 from tenants.policies import BacklogQuotaPolicy, TopicPolicies
+from tests.broker.prepared_topics import FAST, prepared
 from tests.broker.world import TOPIC, Node, Publisher, Subscriber, World, position_of, until, world
-
-FAST = BrokerLimits(
-    idle_unload_s=0.0, topic_round_reads_a_second=1e6, topic_round_visits_a_second=1e6,
-)
-
-
-async def prepared(made: World, policies: TopicPolicies) -> Node:
-    """A broker, and the tenant and namespace of the topic."""
-    node = await made.broker(policies=policies, limits=FAST)
-    for work in (
-        TenantRepository(node.session).create(TenantRecord("public")),
-        NamespaceRepository(node.session).create(NamespaceRecord("public", "default")),
-    ):
-        with suppress(AlreadyExists):
-            await work
-    return node
 
 
 async def consumed_and_unloaded(made: World, policies: TopicPolicies) -> Node:

@@ -11,9 +11,9 @@ from broker.administration.unclaimed import MESSAGES
 from magnetar import Client
 from magnetar.admin.values import UnclaimedLedger
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound
-from tests.bookie.test_set_back_metadata import copy_of, restored
 from tests.chaos.traffic import read_log
 from tests.features.embedded_cluster import BOOKIES, BROKERS, EmbeddedCluster
+from tests.metadata.backups import copy_of, restored
 
 LIMIT_S = 60.0
 

@@ -15,7 +15,7 @@ from demo.cluster import ProcessCluster
 from magnetar import Client
 from magnetar.errors import MagnetarError
 from tests.chaos.traffic import read_log
-from tests.server.test_standalone import Standalone
+from tests.server.standalone import Standalone
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

@@ -15,7 +15,7 @@ import pytest
 from magnetar import Client
 from tests.chaos.nginx import Nginx
 from tests.chaos.worker import MAX_DELIVERIES, POISON
-from tests.server.test_standalone import Standalone
+from tests.server.standalone import Standalone
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 

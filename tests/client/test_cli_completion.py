@@ -15,7 +15,7 @@ from demo.ports import free_port
 from magnetar import AuthenticationToken
 from magnetar.sync import Client
 from tests.broker.rest.world import SECRET, token_of
-from tests.server.test_standalone import Standalone
+from tests.server.standalone import Standalone
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

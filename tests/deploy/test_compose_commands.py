@@ -16,7 +16,7 @@ import pytest
 from demo.cluster import READY, magnetar
 from demo.ports import LOOPBACK, free_port
 from demo.processes import Child, start, stop
-from tests.deploy.test_compose_file import SERVICES
+from tests.deploy.compose_file import SERVICES
 from tests.server.commands import run
 from tests.zookeeper_server import running_zookeeper
 

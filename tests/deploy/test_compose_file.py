@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
-from typing import Any
 
 import pytest
-import yaml
 
-DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
-FILE = yaml.safe_load((DEPLOY / "docker-compose.yml").read_text())
-SERVICES: dict[str, dict[str, Any]] = FILE["services"]
+from tests.deploy.compose_file import DEPLOY, FILE, SERVICES
 
 
 def test_all_are_stopped_before_zookeeper() -> None:

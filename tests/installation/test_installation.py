@@ -18,8 +18,8 @@ from pathlib import Path
 import pytest
 
 from magnetar.cli.rooms import ROOMS
+from tests.documented_programs import EXAMPLES, URL_IN_README
 from tests.installation.environment import INSTALLING_LIMIT_S, Environment
-from tests.test_readme import EXAMPLES, URL_IN_README
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 NOT_COMMITTED = shutil.ignore_patterns(

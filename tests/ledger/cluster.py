@@ -11,6 +11,7 @@ from ledger.driver import LedgerLimits, LedgerStore
 from ledger.managed_log import LogPolicy, ManagedLog
 from ledger.position import Position
 from ledger.quorum import Quorums
+from ledger.writer_handle import LedgerWriterHandle
 from magnetar.errors import LedgerError
 from magnetar.ids import BookieId, BrokerId, EntryId
 from magnetar.runtime.clock import SystemClock
@@ -139,6 +140,11 @@ async def read_all(log: ManagedLog) -> list[bytes]:
     return found
 
 
+async def fill(writer: LedgerWriterHandle, count: int, start: int = 0) -> None:
+    for number in range(start, start + count):
+        assert await writer.add(b"entry %d" % number) == number
+
+
 __all__ = [
-    "LIMITS", "TOPIC", "Cluster", "Results", "append", "cluster", "read_all", "until",
+    "LIMITS", "TOPIC", "Cluster", "Results", "append", "cluster", "fill", "read_all", "until",
 ]

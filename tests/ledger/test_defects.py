@@ -15,7 +15,7 @@ from magnetar.ids import BookieId, EntryId
 from metadata.ledgers import Fragment
 from tests.ledger.cluster import Results, cluster, until
 from tests.ledger.cores import WriterRun, bookies, metadata, writer
-from tests.ledger.test_recovery import NO_ENTRY, OK_LAC, RecoveryRun, found
+from tests.ledger.recovery_run import NO_ENTRY, OK_LAC, RecoveryRun, found
 
 THREE = Quorums(3, 3, 2)
 

@@ -22,14 +22,9 @@ from magnetar.errors import (
 from magnetar.ids import EntryId, LedgerId
 from metadata import paths
 from metadata.ledgers import LedgerState
-from tests.ledger.cluster import LIMITS, Cluster, Results, cluster, until
+from tests.ledger.cluster import LIMITS, Cluster, Results, cluster, fill, until
 
 THREE = Quorums(3, 3, 2)
-
-
-async def fill(writer: LedgerWriterHandle, count: int, start: int = 0) -> None:
-    for number in range(start, start + count):
-        assert await writer.add(b"entry %d" % number) == number
 
 
 async def bodies(made: Cluster, ledger_id: LedgerId) -> list[bytes]:

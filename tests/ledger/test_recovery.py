@@ -2,89 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
 
 import pytest
 
 from ledger.quorum import Quorums
-from ledger.recovery import (
-    TRANSITIONS,
-    Aborted,
-    Closed,
-    LedgerRecovery,
-    RecoveryState,
-    SendRead,
-    SendReadLac,
-)
+from ledger.recovery import TRANSITIONS, Aborted, Closed, RecoveryState, SendRead, SendReadLac
 from ledger.wire import ReadLacReply, ReadReply, Status
 from ledger.writer import SendAdd, WriteMetadata
 from magnetar.errors import RecoveryAborted
 from magnetar.ids import EntryId
-from metadata.ledgers import Fragment, LedgerMetadata, LedgerState
-from tests.ledger.cores import bookies, candidates, metadata, placement, stored
+from metadata.ledgers import Fragment, LedgerState
+from tests.ledger.cores import bookies, metadata
+from tests.ledger.recovery_run import NO_ENTRY, OK_LAC, RecoveryRun, found
 
-OK_LAC = ReadLacReply(Status.OK, EntryId(-1), EntryId(-1))
 NO_LEDGER = ReadLacReply(Status.NO_LEDGER)
 SILENT_LAC = ReadLacReply(Status.UNKNOWN)
-NO_ENTRY = ReadReply(Status.NO_ENTRY)
 SILENT = ReadReply(Status.UNKNOWN)
-
-
-class RecoveryRun:
-    """A recovery with its effects collected."""
-
-    def __init__(
-        self, found: LedgerMetadata | None = None, version: int = 3, spare: Sequence[str] = ()
-    ) -> None:
-        found = found or metadata("a", "b", "c")
-        self.core = LedgerRecovery(found, version, placement(), candidates(*spare))
-        self.effects: list[object] = []
-        self.take(self.core.begin())
-
-    def take(self, effects: Sequence[object]) -> None:
-        self.effects += effects
-
-    def new(self, kind: type) -> list[object]:
-        found = [effect for effect in self.effects if isinstance(effect, kind)]
-        self.effects = [effect for effect in self.effects if not isinstance(effect, kind)]
-        return found
-
-    def write(self) -> WriteMetadata:
-        (write,) = self.new(WriteMetadata)
-        assert isinstance(write, WriteMetadata)
-        return write
-
-    def win(self) -> LedgerMetadata:
-        write = self.write()
-        self.take(self.core.metadata_written(write.metadata, write.version + 1))
-        return write.metadata
-
-    def fenced(self, *replies: ReadLacReply) -> None:
-        """Mark, then these answers of slots 0, 1, .. to the fence."""
-        self.win()
-        for slot, reply in enumerate(replies):
-            self.take(self.core.lac_reply(slot, reply))
-
-    def read(self, entry: int, *replies: ReadReply) -> None:
-        for reply in replies:
-            self.take(self.core.read_reply(entry, reply))
-
-    def acked(self, *slots: int) -> None:
-        for send in self.new(SendAdd):
-            assert isinstance(send, SendAdd)
-            for target in send.targets:
-                if target.slot in slots:
-                    self.take(self.core.add_reply(
-                        target.slot, target.generation, send.request.entry_id, Status.OK
-                    ))
-
-    def aborted(self) -> bool:
-        return self.core.state is RecoveryState.ABORTED
-
-
-def found(*entries: int) -> ReadReply:
-    return ReadReply(Status.OK, tuple(stored(entry) for entry in entries))
 
 
 def test_a_closed_ledger_is_taken_as_it_is() -> None:

@@ -14,9 +14,8 @@ from metadata.bookies import BookieRepository
 from metadata.ledgers import LedgerState
 from metadata.restorations import Restorations
 from metadata.unclaimed_ledgers import Claim, UnclaimedLedgers
-from tests.ledger.cluster import Cluster, cluster, until
+from tests.ledger.cluster import Cluster, cluster, fill, until
 from tests.ledger.memory_bookies import MemoryBookie
-from tests.ledger.test_driver import fill
 
 THREE = Quorums(3, 3, 2)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.server.test_standalone import ENVIRONMENT, RUN_LIMIT_S, Standalone
+from tests.server.standalone import ENVIRONMENT, RUN_LIMIT_S, Standalone
 
 README = (Path(__file__).parents[2] / "README.md").read_text()
 SECTION = README.partition("\n## Tenants and access control\n")[2].partition("\n## ")[0]

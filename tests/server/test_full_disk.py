@@ -13,7 +13,7 @@ import pytest
 import magnetar
 from magnetar.errors import ConnectionFailed, OperationTimeout
 from tests.server.small_disk import small_disk
-from tests.server.test_standalone import Standalone
+from tests.server.standalone import Standalone
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.server.test_stopping import magnetar, process, wait_until_ready
+from tests.server.processes import magnetar, process, wait_until_ready
 
 FORWARDED = "10.99.0.1:17000"
 LIMIT_S = 120

@@ -27,7 +27,7 @@ from metadata.credentials import Login
 from tests.certificates import Authority, options
 from tests.chaos.traffic import Traffic, read_log
 from tests.server.commands import run
-from tests.server.test_standalone import Standalone
+from tests.server.standalone import Standalone
 from tests.zookeeper_server import running_zookeeper
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]

@@ -8,16 +8,16 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import time
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
 from demo.ports import free_port
 from server.process import _serve
+from tests.server.processes import magnetar, process, wait_until_ready
 
 PATIENCE_S = 60.0
 SOON_S = 10.0
@@ -59,25 +59,6 @@ async def test_what_serves_is_left_in_order(caplog: pytest.LogCaptureFixture) ->
             await _serve(ready)
     assert left.is_set()
     assert "SIGTERM: stopping" in caplog.text
-
-
-@contextmanager
-def process(*command: str) -> Iterator[subprocess.Popen[str]]:
-    running = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
-    try:
-        yield running
-    finally:
-        running.kill()
-        running.communicate()
-
-
-def magnetar(*arguments: str) -> tuple[str, ...]:
-    return (sys.executable, "-m", "magnetar", *arguments)
-
-
-def wait_until_ready(running: subprocess.Popen[str]) -> None:
-    assert running.stderr is not None
-    assert any("ready on" in line for line in running.stderr), "it ended before it was ready"
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tests.broker.access.guarded import SECRET
-from tests.broker.test_node import Machine, machine
+from tests.broker.machine import Machine, machine
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ from magnetar.errors import InvalidArgument, MagnetarError, Unauthorized
 from magnetar.runtime.clock import SystemClock
 from magnetar.wire import broker_pb2 as pb
 from tests.broker.access.guarded import KEY, ORDERS, access, client, prepare
-from tests.broker.test_node import Machine
+from tests.broker.machine import Machine
 
 
 async def test_a_producer_may_not_consume_and_learns_what_it_lacks(

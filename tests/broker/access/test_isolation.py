@@ -13,7 +13,7 @@ from magnetar.dead_letter import DeadLetter, with_dead_letter
 from magnetar.errors import InvalidArgument, Unauthorized
 from metadata.levels import LEDGER_PAGES, STORED_ROLES
 from tests.broker.access.guarded import ORDERS, WAIT_MS, access, bearer, client, get, prepare
-from tests.broker.test_node import Machine
+from tests.broker.machine import Machine
 
 THEIRS = "persistent://other/sales/orders"
 FAILING = {

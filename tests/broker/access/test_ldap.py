@@ -31,7 +31,7 @@ from tests.broker.access.guarded import (
     get,
     prepare,
 )
-from tests.broker.test_node import Machine
+from tests.broker.machine import Machine
 from tests.certificates import Authority
 
 SLAPD = shutil.which("slapd", path=f"{os.environ['PATH']}:/usr/sbin")

@@ -23,7 +23,7 @@ from broker.rpc.operations import OPERATIONS
 from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2, broker_pb2
 from tests.broker.access.guarded import access, bearer, client, prepare
-from tests.broker.test_node import Machine
+from tests.broker.machine import Machine
 
 ROLES = ("", "stranger", "app", "reader", "boss", "root")
 ALLOWED = {

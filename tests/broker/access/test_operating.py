@@ -23,8 +23,8 @@ from magnetar.runtime.network import Address
 from magnetar.tokens import Key, Verifier
 from magnetar.wire import broker_pb2 as pb
 from tests.broker.access.guarded import KEY, QUICK, TENANTS, WAIT_MS, access, bearer, client, get
-from tests.broker.test_node import Machine
-from tests.broker.test_tls import topic_of
+from tests.broker.machine import Machine
+from tests.broker.tls_clients import topic_of
 
 P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 

@@ -30,7 +30,6 @@ from magnetar.identity import Credentials
 from magnetar.runtime.clock import SystemClock
 from magnetar.tokens import Key
 from magnetar.users import read_users
-from tests.broker import test_tls
 from tests.broker.access.guarded import (
     KEY,
     ORDERS,
@@ -43,7 +42,9 @@ from tests.broker.access.guarded import (
     get,
     prepare,
 )
-from tests.broker.test_node import Machine
+from tests.broker.machine import Machine
+from tests.broker.tls_clients import client as tls_client
+from tests.broker.tls_clients import get as tls_get
 from tests.certificates import Authority
 from tests.identity_provider import AUDIENCE, IdentityProvider, SkippingClock
 
@@ -169,9 +170,9 @@ async def test_client_certificates(made: Machine, tmp_path: Path, kind: str, rol
             authentication=AuthenticationTLS(alice.certificate, alice.key),
         ) as one:
             await (await one.create_producer("orders")).send(b"1")
-        assert [(await test_tls.get(node, TENANTS, tls))[0] for tls in (alice, bob)] == [200, 403]
+        assert [(await tls_get(node, TENANTS, tls))[0] for tls in (alice, bob)] == [200, 403]
         token = AuthenticationToken(KEY.sign({"sub": "app"}))
-        async with test_tls.client(node, alice, authentication=token) as both:
+        async with tls_client(node, alice, authentication=token) as both:
             with pytest.raises(Unauthorized, match="role 'app'"):
                 await both.admin.tenants.list()
 
@@ -182,9 +183,9 @@ async def test_a_certificate_that_nobody_verified_gives_no_role(
     authority = Authority(tmp_path)
     root, settings = authority.issue("root"), access(certificate_role="cn")
     async with (
-        made.broker("b1", access=settings, tls=root) as node, test_tls.client(node, root) as one,
+        made.broker("b1", access=settings, tls=root) as node, tls_client(node, root) as one,
     ):
-        assert (await test_tls.get(node, TENANTS, root))[0] == 401
+        assert (await tls_get(node, TENANTS, root))[0] == 401
         with pytest.raises(Unauthorized, match="asks who you are"):
             await one.admin.tenants.list()
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from threading import Thread
 from urllib.request import urlopen
 
-from tests.server.test_standalone import Standalone
+from tests.server.standalone import Standalone
 
 HTTP_PORT = 8080
 

@@ -9,8 +9,8 @@ import aiohttp
 from broker.http.rest.routes import ROUTES
 from magnetar import Client
 from magnetar.dead_letter import REDRIVE
+from tests.broker.machine import machine
 from tests.broker.rest.world import Rest
-from tests.broker.test_node import machine
 
 ABOUT_ONE_BROKER = "/admin/v2/broker-stats/topics"
 QUESTIONS = [

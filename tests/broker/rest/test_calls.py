@@ -9,8 +9,8 @@ import pytest
 
 from magnetar import Client
 from magnetar.dead_letter import REDRIVE, DeadLetter
+from tests.broker.machine import machine
 from tests.broker.rest.world import Rest, rest
-from tests.broker.test_node import machine
 
 LATEST = {"ledgerId": 2**63 - 1, "entryId": 2**63 - 1, "partitionIndex": -1}
 

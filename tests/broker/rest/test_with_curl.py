@@ -7,7 +7,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests.server.test_standalone import Standalone, standalone
+from tests.server.standalone import Standalone, standalone
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "rest.md"
 COMMANDS = re.findall(r"^\| .*\| `(curl .*)` \|$", PAGE.read_text(), re.M)

@@ -13,7 +13,7 @@ from broker.node import BrokerNode
 from broker.settings import AccessSettings
 from magnetar.enums import AccessControlMode
 from magnetar.tokens import Key
-from tests.broker.test_node import machine
+from tests.broker.machine import machine
 
 SECRET = b"a secret of thirty-two bytes or more"
 

@@ -1,0 +1,51 @@
+"""A garbage collector, and metadata that a test controls."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+from bookie.compaction import Compactor
+from bookie.garbage import GarbageCollector
+from magnetar.errors import ConnectionLoss
+from magnetar.ids import LedgerId
+from magnetar.runtime.clock import SystemClock
+from tests.bookie.house import ONCE_IS_ENOUGH, House
+
+
+class Metadata:
+    """Which ledgers exist, and whether it answers."""
+
+    def __init__(self, *ledgers: int) -> None:
+        self.ledgers = set(ledgers)
+        self.silent = False
+        self.lying = False
+        """Lists are empty, as after a reconnect to a server that lags."""
+        self.lists_read = 0
+        self.asked: list[int] = []
+
+    async def exists(self, ledger_id: LedgerId) -> bool:
+        await asyncio.sleep(0)
+        if self.silent:
+            raise ConnectionLoss("no answer")
+        self.asked.append(ledger_id)
+        return ledger_id in self.ledgers
+
+    async def listed_beside(self, ledger_id: LedgerId) -> frozenset[LedgerId]:
+        await asyncio.sleep(0)
+        if self.silent:
+            raise ConnectionLoss("no answer")
+        self.lists_read += 1
+        if self.lying:
+            return frozenset()
+        return frozenset(
+            LedgerId(one) for one in self.ledgers if one >> 12 == ledger_id >> 12
+        )
+
+
+def collector(it: House, metadata: Metadata, live_ratio: float = 0.6) -> GarbageCollector:
+    compactor = Compactor(it.storage, random.Random(2), live_ratio=live_ratio, max_victims=100)
+    return GarbageCollector(
+        it.storage, metadata.exists, metadata.listed_beside, compactor, SystemClock(),
+        absent_for_s=ONCE_IS_ENOUGH,
+    )

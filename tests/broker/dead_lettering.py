@@ -1,0 +1,69 @@
+"""Makes dead letters, and reads them back."""
+
+from __future__ import annotations
+
+from broker.conversation import InitialPosition
+from broker.forwarding.dead_letters import TopicDeadLetters
+from broker.forwarding.lane import ForwardLane
+from broker.subscriptions.subscription import Subscription
+from broker.topic.topic import Topic
+from magnetar.entry import EntryView, parse_prefix
+from magnetar.errors import MagnetarError
+from tests.broker.world import TOPIC, Node, Subscriber, until
+
+DEAD = f"{TOPIC}-s-dead"
+EARLIEST = InitialPosition.EARLIEST
+
+
+class Giver:
+    """A subscription on a topic with something in it, and what it is told."""
+
+    def __init__(self, node: Node, topic: Topic) -> None:
+        self.node = node
+        self.topic = topic
+        self.done: list[MagnetarError | None] = []
+
+    @classmethod
+    async def open(cls, node: Node) -> Giver:
+        consumer = await Subscriber.open(node, permits=0, initial_position=EARLIEST)
+        consumer.session.close()
+        return cls(node, await node.topic())
+
+    @property
+    def subscription(self) -> Subscription:
+        return self.topic.state.subscriptions["s"]
+
+    @property
+    def letters(self) -> TopicDeadLetters:
+        return self.topic.dead_letters
+
+    @property
+    def lane(self) -> ForwardLane:
+        [lane] = self.topic.lanes.of("s").values()
+        return lane
+
+    async def give(
+        self, ledger_id: int, entry_id: int, mask: int = 1, reason: str = "it fails",
+        attempts: int = 5,
+    ) -> None:
+        entry = await self.topic.log.entry_at(ledger_id, entry_id)
+        self.letters.give("s", entry, mask, attempts, reason, self.done.append)
+
+    async def told(self, times: int = 1) -> None:
+        await until(lambda: len(self.done) >= times)
+        assert self.done == [None] * times
+
+
+async def dead_letters(node: Node, topic: str = DEAD) -> list[tuple[EntryView, int]]:
+    """Everything that lies in the dead-letter topic: views with an index each."""
+    log = (await node.topic(topic)).log
+    found: list[tuple[EntryView, int]] = []
+    if log.end_ordinal:
+        for entry in await log.read(await log.before_ordinal(0), 1_000, 1 << 24):
+            view = EntryView(parse_prefix(entry.body)[1])
+            found += [(view, index) for index in range(view.count)]
+    return found
+
+
+async def dead_payloads(node: Node, topic: str = DEAD) -> list[bytes]:
+    return [view.payload(index) for view, index in await dead_letters(node, topic)]

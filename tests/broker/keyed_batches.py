@@ -1,0 +1,16 @@
+"""Publishes numbered messages with keys."""
+
+from __future__ import annotations
+
+from tests.broker.world import Publisher, until
+
+
+async def publish(publisher: Publisher, keys: list[str | None], **columns: object) -> None:
+    """One batch; each payload tells its key and its number among all."""
+    payloads = [
+        f"{key}/{publisher.next_sequence_id + n}".encode() for n, key in enumerate(keys)
+    ]
+    expected = len(publisher.receipts) + 1
+    publisher.session.publish(publisher.batch(*payloads, partition_keys=keys, **columns))
+    await until(lambda: len(publisher.receipts) >= expected)
+    assert publisher.receipts[-1].error is None

@@ -1,0 +1,37 @@
+"""Topics prepared for tests of retention and maintenance."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from broker.settings import BrokerLimits
+from magnetar.errors import AlreadyExists
+from metadata.tenants import NamespaceRecord, NamespaceRepository, TenantRecord, TenantRepository
+from tenants.policies import TopicPolicies
+from tests.broker.world import Node, Publisher, World
+
+
+async def three_ledgers(made: World, policies: TopicPolicies) -> tuple[Node, Publisher]:
+    node = await made.broker(policies=policies)
+    publisher = await Publisher.open(node, "p")
+    for number in range(3):
+        await publisher.publish(b"%d" % number)
+        await (await node.topic()).log.managed.roll()
+    return node, publisher
+
+
+FAST = BrokerLimits(
+    idle_unload_s=0.0, topic_round_reads_a_second=1e6, topic_round_visits_a_second=1e6,
+)
+
+
+async def prepared(made: World, policies: TopicPolicies) -> Node:
+    """A broker, and the tenant and namespace of the topic."""
+    node = await made.broker(policies=policies, limits=FAST)
+    for work in (
+        TenantRepository(node.session).create(TenantRecord("public")),
+        NamespaceRepository(node.session).create(NamespaceRecord("public", "default")),
+    ):
+        with suppress(AlreadyExists):
+            await work
+    return node

@@ -1,0 +1,41 @@
+"""Steps of redelivery tests: publish, let time pass, change the owner."""
+
+from __future__ import annotations
+
+from broker.conversation import SubscriptionKind
+from broker.subscriptions.subscription import Subscription
+from tests.broker.world import Node, Publisher, World, settle, until
+
+HOUR_MS = 3_600_000
+KINDS = [
+    SubscriptionKind.EXCLUSIVE, SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED,
+    SubscriptionKind.FAILOVER,
+]
+
+
+async def next_owner(made: World, node: Node, *, compacted: bool = False) -> Node:
+    """Another broker, after the first was killed. `compacted`: all it gets is a snapshot."""
+    await (await subscription_of(node)).flushed()
+    if compacted:
+        await (await node.topic()).state.compact()
+    await made.kill(node)
+    return await made.broker(f"b{len(made.nodes) + 2}")
+
+
+async def subscription_of(node: Node) -> Subscription:
+    return (await node.topic()).state.subscriptions["s"]
+
+
+async def publish(publisher: Publisher, **keys: str) -> None:
+    """One batch: payload = key."""
+    expected = len(publisher.receipts) + 1
+    publisher.session.publish(publisher.batch(
+        *(name.encode() for name in keys), partition_keys=list(keys.values())))
+    await until(lambda: len(publisher.receipts) >= expected)
+
+
+async def later(node: Node, seconds: float) -> None:
+    """Move the clock, and let dispatch look at it."""
+    node.clock.ahead_s += seconds
+    (await node.topic()).wake_dispatch()
+    await settle()

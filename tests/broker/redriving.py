@@ -1,0 +1,36 @@
+"""Dead letters to redrive, and the messages that arrive."""
+
+from __future__ import annotations
+
+from broker.forwarding.redrive import RedriveRequest
+from magnetar.entry import EntryView, parse_prefix
+from tests.broker.dead_lettering import DEAD, Giver
+from tests.broker.world import TOPIC, Node, Publisher, until
+
+REQUEST = RedriveRequest(DEAD, "redrive")
+
+
+async def given_up(node: Node, *payloads: bytes, **columns: object) -> Giver:
+    """These messages as dead letters of the subscription `s`."""
+    publisher = await Publisher.open(node, "p")
+    publisher.session.publish(publisher.batch(*payloads, **columns))
+    await until(lambda: bool(publisher.receipts))
+    stored = publisher.receipts[0]
+    publisher.session.close()
+    giver = await Giver.open(node)
+    await giver.give(stored.ledger_id, stored.entry_id, (1 << len(payloads)) - 1)
+    await giver.told()
+    return giver
+
+
+async def messages(node: Node, topic: str = TOPIC) -> list[tuple[EntryView, int]]:
+    log = (await node.topic(topic)).log
+    found = []
+    for entry in await log.read(await log.before_ordinal(0), 1_000, 1 << 24):
+        view = EntryView(parse_prefix(entry.body)[1])
+        found += [(view, index) for index in range(view.count)]
+    return found
+
+
+async def payloads(node: Node, topic: str = TOPIC) -> list[bytes]:
+    return [view.payload(index) for view, index in await messages(node, topic)]

@@ -1,0 +1,42 @@
+"""Reaches broker nodes over TLS."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from typing import Any
+
+import aiohttp
+
+from broker.conversation import ITSELF
+from broker.node import BrokerNode
+from magnetar import Client
+from magnetar.runtime.tls import TlsSettings, client_context
+from tests.certificates import client_arguments
+
+
+def client(node: BrokerNode, tls: TlsSettings, **more: Any) -> Client:
+    assert node.tls_address is not None
+    url = f"magnetar+tls://127.0.0.1:{node.tls_address.port}"
+    return Client(url, **client_arguments(tls), **more)
+
+
+async def get(node: BrokerNode, path: str, tls: TlsSettings | None) -> tuple[int, str]:
+    url = f"{'https' if tls else 'http'}://{node.admin_address}{path}"
+    async with (
+        aiohttp.ClientSession() as session,
+        session.get(url, ssl=client_context(tls) if tls else True) as answer,
+    ):
+        return answer.status, await answer.text()
+
+
+async def topic_of(owner: BrokerNode, name: str, asked: BrokerNode) -> str:
+    """A topic that `owner` serves, once `asked` knows that broker."""
+    assert owner.broker is not None and asked.broker is not None
+    while asked.broker.directory.get(owner.settings.broker_id) is None:
+        await asyncio.sleep(0.01)
+    for number in itertools.count():
+        topic = f"persistent://public/default/{name}-{number}"
+        if (await owner.broker.lookup(ITSELF, topic)).here:
+            break
+    return topic

@@ -1,0 +1,30 @@
+"""Backs up and restores a metadata store."""
+
+from __future__ import annotations
+
+from metadata import paths
+from metadata.embedded import EmbeddedStore
+from metadata.store import MetadataStore, child_names
+
+Nodes = dict[str, bytes]
+
+
+async def copy_of(store: MetadataStore, path: str = "/") -> Nodes:
+    """What a backup has below `path`: lasting nodes only."""
+    nodes: Nodes = {}
+    for name in await child_names(store, path):
+        child = f"{path.rstrip('/')}/{name}"
+        if child != paths.BOOKIES:
+            nodes[child] = (await store.get(child)).value
+            nodes |= await copy_of(store, child)
+    return nodes
+
+
+async def restored(backup: Nodes) -> EmbeddedStore:
+    """Metadata made of a backup."""
+    store = EmbeddedStore.open(None)
+    session = store.open_session()
+    for path, value in sorted(backup.items()):
+        if value:
+            await session.create(path, value)
+    return store
