@@ -32,7 +32,7 @@ class NotServing(ConnectionFailed):
 
 
 class NotPermitted(Unauthorized):
-    """It is known who asks, and that role may not do this."""
+    """The caller is authenticated, but lacks the permission."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class Principal:
 
     @property
     def roles(self) -> tuple[str, ...]:
-        """It has the permissions of all of them."""
+        """The caller's role and groups; the permissions of all apply."""
         return (self.role, *self.groups) if self.role else ()
 
     @property
@@ -243,7 +243,7 @@ class OpenConsumer:
     in_hand: Sequence[MessagePosition] = ()
     """Messages of that connection that its application still has."""
     roles: tuple[str, ...] = ()
-    """Of the client that names `dead_letter_topic`; set by the broker."""
+    """The roles of the client that names `dead_letter_topic`; set by the broker."""
     host: str = ""
     """Where the client is; the broker fills it in."""
 

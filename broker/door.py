@@ -33,7 +33,7 @@ class Served:
 
 
 class Door(Protocol):
-    """It only translates: rules are those of `Broker` and of `Administration`."""
+    """Translates one protocol; the rules are in `Broker` and `Administration`."""
 
     @property
     def protocol(self) -> str:

@@ -49,7 +49,7 @@ def _interfaces() -> list[str]:
 
 
 def _default_interface() -> str:
-    """Of the IPv4 route with the lowest metric; empty when there is none."""
+    """The interface of the IPv4 route with the lowest metric; empty if there is none."""
     routes = []
     for line in _lines(_ROUTES)[1:]:
         name, destination, _, _, _, _, metric, mask, *_ = line.split()

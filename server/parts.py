@@ -84,7 +84,7 @@ class Bookie:
     only_copy: bool = False
     settings: Settings = field(default_factory=dict)
     prefix: str = ""
-    """Of the bookie's keys in `settings`."""
+    """The prefix of the bookie's keys in `settings`."""
     security: Security = field(default_factory=Security)
 
 

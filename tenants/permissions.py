@@ -16,7 +16,7 @@ from tenants.administration import no_namespace, no_tenant, until_unopposed
 ADMIN: Final = "admin"
 ACTIONS: Final = ("produce", "consume")
 MAX_GRANTS: Final = 1_000
-"""Of a namespace, which has them in its record."""
+"""Per namespace, since its record holds them all."""
 
 
 class PermissionAdministration:

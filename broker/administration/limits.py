@@ -20,12 +20,12 @@ PAGE_ITEMS: Final = 1_000
 PAGE_ITEMS_MAX: Final = 10_000
 PEEK_MESSAGES_MAX: Final = 1_000
 PEEK_BYTES: Final = 4 << 20
-"""Of the payloads in one answer."""
+"""Maximum total size of the payloads in one answer."""
 PAYLOAD_BYTES: Final = 1 << 20
-"""Of one message's payload; what is longer is cut."""
+"""Longer payloads are truncated."""
 PEEK_ENTRIES: Final = 10_000
 """Entries read to find unacknowledged messages."""
 PEEK_READ_BYTES: Final = 1 << 20
 PATTERN_CHARACTERS: Final = 1_024
 PROPERTIES_BYTES: Final = 64 << 10
-"""Of a topic's or tenant's properties."""
+"""Maximum size of a topic's or tenant's properties."""

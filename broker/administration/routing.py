@@ -81,7 +81,7 @@ class OwnerUnreachable(ConnectionFailed):
 
 
 UNDONE = (NotOwner, NotServing)
-"""Of one topic or partition: nobody did anything, so that the client asks again by itself."""
+"""These mean that nothing was done to the topic or partition, so the client retries."""
 
 Work = Callable[[OwnerAdministration, str], Awaitable[Result]]
 """Is given the owner and the topic's full name."""

@@ -31,7 +31,7 @@ UNKNOWN = -1
 
 
 async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
-    """Of a topic served by this broker, which is called `owner`."""
+    """The statistics of a topic that this broker, named `owner`, serves."""
     log, record = topic.log.managed, topic.log.managed.record
     subscriptions = _subscriptions(topic, now_s)
     return TopicStats(
@@ -145,7 +145,7 @@ def stats_of(
     name: str, subscriptions: Sequence[Subscription], topic: Topic, now_s: float, *,
     as_group: bool = True,
 ) -> SubscriptionStats:
-    """Of one subscription, or of a broadcast group that has these members."""
+    """The statistics of one subscription, or of a broadcast group with these members."""
     found = [_stats(one, topic, now_s) for one in subscriptions]
     if as_group and subscriptions[0].member:
         return group_of_members(name, found)

@@ -154,7 +154,7 @@ async def _measured(found: ReadHandle, follows: int) -> tuple[LedgerInfo, int]:
 
 
 async def _numbers(found: ReadHandle, entry_id: EntryId) -> tuple[int, int, int]:
-    """Of an entry: the number of its first message, how many it has, and when it was stored."""
+    """An entry's first ordinal, message count and append time."""
     entry = (await found.read(entry_id, 1, 1))[0]
     prefix, batch = parse_prefix(entry.body)
     return prefix.first_ordinal, parse_header(batch).count, prefix.append_time_ms

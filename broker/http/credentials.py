@@ -23,7 +23,7 @@ OPERATIONS: Final = {
     "/metrics": "cluster.metrics",
     "/v1/broker": "cluster.state",
 }
-"""Of the pages beside the REST API, whose routes name theirs. Others are for superusers."""
+"""The operation of each page outside the REST API. Unlisted pages are for superusers."""
 REST: Final = ("/admin/", "/lookup/")
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]

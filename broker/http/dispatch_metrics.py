@@ -17,7 +17,7 @@ WAITS = {
 
 
 def dispatch_metrics(subscriptions: Sequence[Subscription]) -> dict[str, Value]:
-    """Of all subscriptions together, without a series for each."""
+    """Totals over all subscriptions, without a series for each."""
     dispatchers = [one.dispatcher for one in subscriptions]
     orders = [one.order for one in dispatchers if one.order is not None]
     met = Counter(block for one in subscriptions for block in bounds_met(one))

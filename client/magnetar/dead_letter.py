@@ -37,7 +37,7 @@ REDRIVE: Final = "redrive"
 dead letter, and not again when somebody deletes it."""
 
 MAX_REASON_BYTES: Final = 1024
-"""Of why a message failed, so much is sent and kept."""
+"""Longer failure reasons are truncated."""
 DEAD_SUFFIX: Final = "-dead"
 
 

@@ -50,7 +50,7 @@ class ConsumerInterceptor:
     def on_negative_acknowledge(
         self, consumer: Consumer, message: Message | MessageId, reason: str
     ) -> None:
-        """It failed, or was not acknowledged in time."""
+        """Called when a message failed, or was not acknowledged in time."""
 
 
 Interceptor = ProducerInterceptor | ConsumerInterceptor

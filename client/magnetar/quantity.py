@@ -17,7 +17,7 @@ from magnetar.errors import InvalidArgument
 SPAN_EXAMPLES: Final = "500ms, 90s, 30m, 1.5h or 7d"
 SIZE_EXAMPLES: Final = "500KB, 10MB or 1.5GB"
 MAX_CHARACTERS: Final = 64
-"""Of one quantity; longer ones are nobody's, and slow to calculate with."""
+"""Longer quantities are refused, since they would be slow to parse."""
 
 _PART = re.compile(r"\s*([0-9]+(?:\.[0-9]*)?|\.[0-9]+)\s*([a-z]+)", re.ASCII | re.IGNORECASE)
 _NUMBER = re.compile(r"[+-]?[0-9][0-9_]*(\.[0-9]*)?", re.ASCII)
@@ -108,7 +108,7 @@ def count_of(text: str, unit: Unit) -> int | float:
 
 
 def _sum(text: str, words: Mapping[str, int]) -> int | None:
-    """Of parts such as `1h 30m`; None when it is not written so."""
+    """Add up parts such as `1h 30m`; None if the text has another form."""
     text = text.strip()
     if len(text) > MAX_CHARACTERS:
         return None

@@ -97,7 +97,7 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
 
 
 def _span_id(properties: Mapping[str, str]) -> int:
-    """Of the span that the properties name; 0 if there is none."""
+    """The id of the span that the properties name; 0 if there is none."""
     found = propagate.extract(properties, context.Context())
     return trace.get_current_span(found).get_span_context().span_id
 

@@ -38,7 +38,7 @@ LEVELS: Final = {
 
 
 class Quota(Model):
-    """Of which kind."""
+    """Selects the kind of backlog quota."""
 
     backlog_quota_type: QuotaType = "destination_storage"
 

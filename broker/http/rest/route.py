@@ -59,7 +59,7 @@ class Route:
     query: Any = None
     """A model of the query's parameters."""
     media: str = JSON
-    """Of the answer."""
+    """The media type of the response."""
     in_use: HTTPStatus = HTTPStatus.PRECONDITION_FAILED
     """Says that something is used, and therefore not deleted."""
     bad_value: HTTPStatus = HTTPStatus.PRECONDITION_FAILED

@@ -86,7 +86,7 @@ class Ledger(Model):
 
 
 class Cursor(Model):
-    """Of a subscription."""
+    """A subscription's cursor."""
 
     messages_backlog: int
     messages_unacknowledged: int
@@ -144,7 +144,7 @@ def _rates(incoming: Traffic, outgoing: Traffic) -> dict[str, float]:
 
 
 def topic_statistics(found: TopicStats, details: Details) -> Topic:
-    """Of one topic, or the sums of a partitioned one."""
+    """The statistics of one topic, or the sums over its partitions."""
     quotas = [one.quota for one in (found.partitions or (found,)) if one.quota is not None]
     return Topic.model_validate({
         **_rates(found.incoming, found.outgoing),

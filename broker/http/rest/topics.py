@@ -144,7 +144,7 @@ async def _partitioned_statistics(call: Call) -> Partitioned:
 
 
 async def _refuse_partitioned(call: Call) -> None:
-    """Of a partitioned topic each partition has its own answer."""
+    """Refuse a partitioned topic, since each partition has its own answer."""
     name = TopicName.parse(call.topic)
     if name.persistent and name.partition < 0:
         found = await call.administration.topics.topics.get(call.topic)

@@ -49,7 +49,7 @@ class Peers:
         return found
 
     def metadata(self) -> Metadata:
-        """Of a call that this task makes."""
+        """The gRPC metadata for a call made by the current task."""
         return passed_on(self._access(), asking.get())
 
     async def let_go(self) -> None:

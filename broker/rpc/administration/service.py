@@ -33,7 +33,7 @@ from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotOwn
 from magnetar.wire import broker_pb2
 
 SHOWN_CHARACTERS = 500
-"""Of a request in the log."""
+"""Requests are truncated to this length in the log."""
 
 _log = logging.getLogger(__name__)
 

@@ -15,11 +15,11 @@ class ScheduleOutcome(Enum):
     """What became of a message that was to be cancelled or moved. Each is certain."""
 
     CANCELLED = "cancelled"
-    """It was not delivered, and will not be: cancelled now, or before."""
+    """The message will not be delivered; it was cancelled now or earlier."""
     MOVED = "moved"
-    """It waits, for the new time only."""
+    """The message will be delivered only at the new time."""
     DELIVERED = "delivered"
-    """It is in the topic already."""
+    """The message is already in the topic."""
     UNKNOWN = "unknown"
     """There is no such message, or it was delivered or cancelled long ago."""
 

@@ -48,7 +48,7 @@ class SettingsFile:
         """By command, as the command line takes defaults."""
 
     def settings(self, command: str) -> list[Given]:
-        """Of a server command: what its table has beside its options."""
+        """The keys in a server command's table that are not options of the command."""
         return self._settings.get(command, [])
 
     def place(self, *path: str) -> str:

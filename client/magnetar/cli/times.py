@@ -26,7 +26,7 @@ def due_ms(text: str) -> int:
 
 
 def age_ms(text: str) -> int:
-    """Of messages to give up; raises InvalidArgument."""
+    """Parse the age of messages to discard; raises InvalidArgument."""
     number = plain_number(text)
     return number if isinstance(number, int) and number >= LEAST_AGE_MS else span_ms(text)
 

@@ -95,7 +95,7 @@ class EntryView:
         return self._number_or_zero(Flag.DELIVER_AT, index)
 
     def delivery_times_ms(self) -> Sequence[int]:
-        """Of all messages, as `deliver_at_ms` gives one; only for entries that have them."""
+        """Each message's `deliver_at_ms`; only for entries that have delivery times."""
         return self.numbers(Flag.DELIVER_AT)
 
     def expires_after_ms(self, index: int) -> int:
@@ -120,7 +120,7 @@ class EntryView:
         return self.partition_key(index) if ordering_key is None else ordering_key
 
     def keys(self) -> Sequence[str | None] | None:
-        """Of all messages, as `key` tells it; None when none has one."""
+        """Each message's `key`; None if no message has one."""
         columns = [
             self.texts(flag) for flag in (Flag.ORDERING_KEYS, Flag.PARTITION_KEYS)
             if self.header.flags & flag

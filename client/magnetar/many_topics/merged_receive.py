@@ -30,7 +30,7 @@ it has ended."""
 
 
 def _ignore(*_: object) -> None:
-    """Nobody is to be told."""
+    """A callback that does nothing."""
 
 
 class MergedReceive(Generic[Link]):

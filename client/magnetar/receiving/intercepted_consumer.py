@@ -25,7 +25,7 @@ def topic_consumer(
 
 
 class InterceptedConsumer(TopicConsumer):
-    """Of one topic, or of one of several."""
+    """A consumer of one topic or partition that calls interceptors."""
 
     def __init__(
         self, connections: Connections, topic: TopicName, options: ConsumerOptions

@@ -77,7 +77,7 @@ class KeyedQueue(ReceiveQueue):
                 self._of_key.setdefault(key, deque()).append((entry, index))
 
     def _forget(self, message: Message) -> None:
-        """It is the first of its key, for both lists are in the order of arrival."""
+        """The message is the first of its key, since both lists are in arrival order."""
         key = key_of(message.entry.view, message.index)
         if key is not None:
             waiting = self._of_key[key]

@@ -102,7 +102,7 @@ class ReceiveQueue:
         self.refuse: Refuse | None = None
         self._held: dict[Position, Held] = {}
         self._out: dict[Position, None] = {}
-        """Of those held, where something was handed out."""
+        """The held entries from which the application has received messages."""
         self.on_suspects: Callable[[], None] = _ignore
         self._last_suspects: ReceivedEntry | None = None
         """The last entry that waits here and has some."""
@@ -412,7 +412,7 @@ class ReceiveQueue:
 
 
 def _ignore() -> None:
-    """Nobody is to be told."""
+    """A callback that does nothing."""
 
 
 def _fitting(

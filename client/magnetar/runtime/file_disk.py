@@ -90,7 +90,7 @@ class _Descriptors:
         self._files: OrderedDict[FileAppendFile, None] = OrderedDict()
 
     def used(self, file: FileAppendFile) -> None:
-        """It is open and needed now; others may have to close for it."""
+        """Mark an open file as most recently used; this may close others."""
         self._files[file] = None
         self._files.move_to_end(file)
         if len(self._files) > self._most:

@@ -116,7 +116,7 @@ class Blocking:
 
     @property
     def _left_behind(self) -> bool:
-        """It was made before this process was forked."""
+        """Whether this object was created before the process forked."""
         return self._process != THREAD.process
 
     def _leave(self, closing: Coroutine[Any, Any, None]) -> None:

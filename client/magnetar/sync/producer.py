@@ -41,7 +41,7 @@ class Producer(Closable):
 
     @property
     def topic_epoch(self) -> int:
-        """Of an exclusive producer; see the asynchronous one."""
+        """See the asynchronous `topic_epoch`."""
         return self._producer.topic_epoch
 
     @property
