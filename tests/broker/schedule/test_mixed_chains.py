@@ -28,8 +28,8 @@ def later(publisher: Publisher, node: Node) -> None:
     publisher.session.publish(delayed(publisher, (b"%d" % publisher.next_sequence_id, due_ms)))
 
 
-async def both_lanes_open(made: World) -> tuple[Node, Publisher]:
-    """Sequence ids 0 and 1 are stored, one in each lane."""
+async def both_chains_open(made: World) -> tuple[Node, Publisher]:
+    """Sequence ids 0 and 1 are stored, one in each chain."""
     node = await made.broker("b1")
     publisher = await Publisher.open(node, "p")
     at_once(publisher, node)
@@ -38,11 +38,11 @@ async def both_lanes_open(made: World) -> tuple[Node, Publisher]:
     return node, publisher
 
 
-async def lose(made: World, lane: Send) -> None:
-    """From now on nothing of this lane reaches the bookies."""
+async def lose(made: World, chain: Send) -> None:
+    """From now on nothing of this chain reaches the bookies."""
     record, _ = await made.ground.topics.get(TOPIC)
     made.ground.bookies.unreachable |= (
-        {info.ledger_id for info in record.ledgers} if lane is at_once
+        {info.ledger_id for info in record.ledgers} if chain is at_once
         else set(record.schedule_ledgers)
     )
 
@@ -62,7 +62,7 @@ async def test_what_is_not_stored_is_never_below_the_last_sequence_id(
     lost: Send, other: Send
 ) -> None:
     async with world() as made:
-        node, publisher = await both_lanes_open(made)
+        node, publisher = await both_chains_open(made)
         await lose(made, lost)
         lost(publisher, node)
         other(publisher, node)
@@ -84,7 +84,7 @@ async def test_a_resend_of_what_was_stored_without_a_word_is_stored_once(
     first: Send, second: Send
 ) -> None:
     async with world() as made:
-        node, publisher = await both_lanes_open(made)
+        node, publisher = await both_chains_open(made)
         first(publisher, node)
         second(publisher, node)
         first(publisher, node)
@@ -102,24 +102,24 @@ async def test_a_resend_of_what_was_stored_without_a_word_is_stored_once(
         assert await everything(node) == [b"0", b"1", b"2", b"3", b"4", b"5"]
 
 
-async def test_receipts_come_in_the_order_of_the_batches_however_lanes_change() -> None:
+async def test_receipts_come_in_the_order_of_the_batches_however_chains_change() -> None:
     async with world() as made:
-        node, publisher = await both_lanes_open(made)
-        lanes = [at_once, later, later, at_once, at_once, at_once, later, at_once] * 5
+        node, publisher = await both_chains_open(made)
+        chains = [at_once, later, later, at_once, at_once, at_once, later, at_once] * 5
 
-        for send in lanes:
+        for send in chains:
             send(publisher, node)
-        await until(lambda: len(publisher.receipts) == 2 + len(lanes))
+        await until(lambda: len(publisher.receipts) == 2 + len(chains))
 
         assert [one.first_sequence_id for one in publisher.receipts] == list(range(42))
         assert [one.scheduled for one in publisher.receipts[2:]] == [
-            send is later for send in lanes
+            send is later for send in chains
         ]
 
 
-async def test_batches_of_one_lane_are_under_way_together() -> None:
+async def test_batches_of_one_chain_are_under_way_together() -> None:
     async with world() as made:
-        node, publisher = await both_lanes_open(made)
+        node, publisher = await both_chains_open(made)
         await lose(made, at_once)
         for _ in range(3):
             at_once(publisher, node)
@@ -129,7 +129,7 @@ async def test_batches_of_one_lane_are_under_way_together() -> None:
         await made.kill(node)
 
 
-async def test_what_waits_for_another_lane_counts_as_under_way() -> None:
+async def test_what_waits_for_another_chain_counts_as_under_way() -> None:
     async with world() as made:
         node = await made.broker("b1", limits=BrokerLimits(pending_publish_bytes=1_000))
         publisher = await Publisher.open(node, "p")
@@ -148,9 +148,9 @@ async def test_what_waits_for_another_lane_counts_as_under_way() -> None:
         await made.kill(node)
 
 
-async def test_what_waits_for_another_lane_goes_with_its_session() -> None:
+async def test_what_waits_for_another_chain_goes_with_its_session() -> None:
     async with world() as made:
-        node, publisher = await both_lanes_open(made)
+        node, publisher = await both_chains_open(made)
         for name in made.ground.names:
             made.ground.bookies[name].held = True
         at_once(publisher, node)
@@ -168,7 +168,7 @@ async def test_what_waits_for_another_lane_goes_with_its_session() -> None:
 
 async def test_after_an_overlap_nothing_that_waits_is_stored() -> None:
     async with world() as made:
-        node, publisher = await both_lanes_open(made)
+        node, publisher = await both_chains_open(made)
         due_ms = node.clock.wall_ms() + HOUR_MS
         at_once(publisher, node)
         publisher.session.publish(delayed(publisher, (b"1", due_ms), (b"2", due_ms), first=1))
@@ -183,7 +183,7 @@ async def test_after_an_overlap_nothing_that_waits_is_stored() -> None:
 
 async def test_a_damaged_message_that_waited_is_refused() -> None:
     async with world() as made:
-        node, publisher = await both_lanes_open(made)
+        node, publisher = await both_chains_open(made)
         damaged = encode_batch(
             "p", 3, [b"x" * 1_000], publish_time_ms=1, codec=Codec.LZ4,
             columns=Columns(deliver_at_ms=[node.clock.wall_ms() + HOUR_MS]),
