@@ -17,6 +17,7 @@ from bench.children import answer
 from bench.load import Paced
 from bench.magnetar_rows import in_loop, new_topic, next_number, resident_mb
 from bench.memory_rows import many_clients, peak_shaving
+from bench.noisy_neighbour import noisy_neighbour
 from bench.order_rows import global_order, scaling_up
 from bench.percentiles import Figures, latencies_ms
 from bench.scheduled_killed import scheduled_killed
@@ -278,6 +279,7 @@ MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "scaling-up": scaling_up,
     "global-order": global_order,
     "slow-consumers": slow_consumers,
+    "noisy-neighbour": noisy_neighbour,
     "many-clients": many_clients,
     "peak-shaving": peak_shaving,
     "soak": soak,

@@ -44,7 +44,7 @@ def new_topic() -> str:
     return f"persistent://public/default/bench-{next(_numbers)}"
 
 
-def _client(
+def start_load(
     cluster: ProcessCluster, name: str, *arguments: str, variables: Mapping[str, str] | None = None
 ) -> Child:
     command = [sys.executable, "-m", "bench.load", *arguments]
@@ -62,8 +62,8 @@ def beside(
     try:
         consumer = None
         if load.consume:
-            consumer = _client(cluster, "consumer", "drink", url, topic, "--count",
-                               str(load.messages), variables=variables)
+            consumer = start_load(cluster, "consumer", "drink", url, topic, "--count",
+                                  str(load.messages), variables=variables)
             children.append(consumer)
             consumer.wait_until_ready("ready")
         if load.kind == "saturate":
@@ -72,7 +72,7 @@ def beside(
         else:
             wanted = ["paced", url, topic, "--rate", str(load.first), "--seconds",
                       str(load.second)]
-        producer = _client(cluster, "producer", *wanted, variables=variables)
+        producer = start_load(cluster, "producer", *wanted, variables=variables)
         children.append(producer)
         return answer(producer, consumer, load.messages)
     finally:
@@ -83,10 +83,10 @@ def beside(
 def catch_up(cluster: ProcessCluster, quick: bool) -> Figures:
     """A reader from the first message on, while others are published; raises ProcessFailed."""
     count, topic, url = CATCH_UP_MESSAGES // (4 if quick else 1), new_topic(), cluster.service_url
-    backlog = _client(cluster, "backlog", "saturate", url, topic, "--count", str(count))
+    backlog = start_load(cluster, "backlog", "saturate", url, topic, "--count", str(count))
     answer(backlog, None, count)
     seconds = max(5, count // 20_000)
-    publisher = _client(
+    publisher = start_load(
         cluster, "publisher", "paced", url, topic, "--rate", str(CATCH_UP_RATE), "--seconds",
         str(seconds),
     )  # fmt: skip

@@ -164,6 +164,10 @@ ROWS: Final = (
         (Target("p99_ratio", most=1.2),), runs=1,
     ),
     Row(
+        "noisy-neighbour", "publish p99 at 1,000/s beside a tenant at ten times its rate limit",
+        Kind.FEATURE, (Target("p99_ratio", most=1.2),), runs=1,
+    ),
+    Row(
         "many-clients", "1,000 producers and 1,000 consumers of one broker, over 1,000 topics",
         Kind.FEATURE, (), runs=1,
     ),
