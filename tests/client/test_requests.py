@@ -46,6 +46,17 @@ async def test_a_request_gets_the_reply_of_its_handler(client: Client, server: C
     assert reply.properties["for"] == "me"
 
 
+async def test_a_client_without_credentials_replies_into_any_tenant(client: Client) -> None:
+    elsewhere = "persistent://other/tenant/replies"
+    requests, replies = [await client.subscribe(topic, "s") for topic in ("prices", elsewhere)]
+    await (await client.create_producer("prices")).send(
+        b"apples", properties={"reply_to": elsewhere, "correlation_id": "1"})
+
+    await client.reply_to(await requests.receive(30_000), b"2.49")
+
+    assert (await replies.receive(30_000)).data == b"2.49"
+
+
 async def test_many_are_under_way_at_once_and_each_gets_its_own(
     client: Client, server: Client, cluster: MemoryCluster
 ) -> None:

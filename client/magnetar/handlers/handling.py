@@ -115,8 +115,8 @@ class Handling:
     ) -> None:
         """Reply to a request that was received without `reply`; returns when the reply is sent.
 
-        Raises InvalidArgument if the message does not ask for a reply, or for one in another
-        tenant, and what `send` raises.
+        Raises InvalidArgument if the message does not ask for a reply, or asks a client with
+        credentials for one in another tenant, and what `send` raises.
         """
         await self._all_requests().reply(request, content, properties)
 
@@ -135,8 +135,10 @@ class Handling:
 
     def _all_requests(self) -> Requests:
         if self._requests is None:
+            settings = self._connections.settings
             self._requests = Requests(
-                self.subscribe, self.create_producer, self._connections.random)
+                self.subscribe, self.create_producer, self._connections.random,
+                authenticated=bool(settings.authentication or settings.tls.certificate))
         return self._requests
 
     def _all_listeners(self) -> Listeners:

@@ -48,7 +48,9 @@ class Requests:
     def __init__(
         self, subscribe: Callable[..., Awaitable[Consumer]],
         create_producer: Callable[[str], Awaitable[AnyProducer]], random: Random,
+        authenticated: bool = False,
     ) -> None:
+        self._authenticated = authenticated
         self._subscribe = subscribe
         self._producers = ProducerCache(create_producer, PRODUCERS)
         self._random = random
@@ -137,8 +139,7 @@ class Requests:
         """
         async def handle(message: Message) -> None:
             try:
-                if REPLY_TO in message.properties:
-                    _reply_address(message)
+                self._check_tenant(message)
             except InvalidArgument as error:  # delivering it again would not help
                 _log.warning(
                     "dropped the request %s of %s: %s", message.message_id, message.topic_name,
@@ -162,7 +163,11 @@ class Requests:
         self, request: Message, content: bytes, properties: Mapping[str, str] | None
     ) -> None:
         """See Handling.reply_to."""
-        reply_to, correlation_id = _reply_address(request)
+        asked = request.properties
+        reply_to, correlation_id = asked.get(REPLY_TO), asked.get(CORRELATION_ID)
+        if reply_to is None or correlation_id is None:
+            raise InvalidArgument("the message asks for no reply: it has no property 'reply_to'")
+        self._check_tenant(request)
         await (await self._producers.send(
             reply_to, content, {**(properties or {}), CORRELATION_ID: correlation_id}))
 
@@ -173,16 +178,13 @@ class Requests:
             await inbox.close()
         await self._producers.close()
 
-
-def _reply_address(request: Message) -> tuple[str, str]:
-    """The topic and the correlation id. The requester names the topic, but the reply is sent with
-    the replier's permissions, so it must stay in the request's tenant. Raises InvalidArgument."""
-    for name in (REPLY_TO, CORRELATION_ID):
-        if name not in request.properties:
-            raise InvalidArgument(f"the message asks for no reply: it has no property {name!r}")
-    reply_to = request.properties[REPLY_TO]
-    tenant = TopicName.parse(request.topic_name).tenant
-    if TopicName.parse(reply_to).tenant != tenant:
-        raise InvalidArgument(
-            f"the reply topic {reply_to!r} is outside the request's tenant {tenant}")
-    return reply_to, request.properties[CORRELATION_ID]
+    def _check_tenant(self, request: Message) -> None:
+        """The requester names the reply topic, but the reply is sent with this client's
+        permissions, so it must stay in the request's tenant. Raises InvalidArgument."""
+        reply_to = request.properties.get(REPLY_TO)
+        if reply_to is None or not self._authenticated:
+            return
+        tenant = TopicName.parse(request.topic_name).tenant
+        if TopicName.parse(reply_to).tenant != tenant:
+            raise InvalidArgument(
+                f"the reply topic {reply_to!r} is outside the request's tenant {tenant}")
