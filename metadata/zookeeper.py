@@ -73,7 +73,7 @@ _ERRORS: Final[tuple[tuple[type[Exception], type[MagnetarError]], ...]] = (
     (kazoo_errors.NoAuthError, Unauthorized),
     (kazoo_errors.AuthFailedError, Unauthorized),
 )
-_NO_ACCESS: Final = "; give --metadata-credentials with a user that `magnetar cluster protect` had"
+_NO_ACCESS: Final = "; give --metadata-credentials with a user that has access to this cluster"
 _WRONG_LOGIN: Final = (
     "ZooKeeper refused the user or password of --metadata-credentials; the section Server of its"
     ' JAAS file must have user_NAME="PASSWORD"')

@@ -183,7 +183,7 @@ async def test_an_ended_session_is_lost_and_renewed_and_announces_again(
 async def test_a_new_life_replaces_the_announcement_of_an_old_session(
     zookeeper: ZooKeeperServer, store: ZooKeeperStore
 ) -> None:
-    chroot = store._chroot
+    chroot = store.chroot
     old_life = await _connect(zookeeper, chroot)
     bookie = BookieRegistration(BookieId("b1"), Address("host", 1), None, incarnation="same")
     await BookieRepository(old_life).register(bookie)
@@ -212,4 +212,4 @@ async def test_absence_is_asked_for_twice(store: ZooKeeperStore) -> None:
     with pytest.raises(NotFound):
         await store.get("/absent")
 
-    assert synced == [f"{store._chroot}/absent"]
+    assert synced == [f"{store.chroot}/absent"]
