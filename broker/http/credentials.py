@@ -66,8 +66,9 @@ def judge_pages(control: Callable[[], AccessControl | None]) -> Any:
     return judge
 
 
-async def add_challenges(_: web.Request, response: web.StreamResponse) -> None:
+async def add_challenges(request: web.Request, response: web.StreamResponse) -> None:
     """For `on_response_prepare`. Some clients send a password only after such a challenge."""
     if response.status == 401:
         response.headers["WWW-Authenticate"] = 'Bearer realm="magnetar"'
-        response.headers.add("WWW-Authenticate", 'Basic realm="magnetar", charset="UTF-8"')
+        if "X-Requested-With" not in request.headers:  # /docs wants the reason, not a login dialog
+            response.headers.add("WWW-Authenticate", 'Basic realm="magnetar", charset="UTF-8"')
