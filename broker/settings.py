@@ -351,7 +351,7 @@ class LdapSettings:
 
 @dataclass(frozen=True, slots=True)
 class AccessSettings:
-    """`magnetar.cli.access_options` explains them."""
+    """`magnetar.cli.operating.access_options` explains them."""
 
     mode: AccessControlMode = AccessControlMode.OFF
     token_key: str = ""

@@ -87,7 +87,7 @@ class Security:
 
 
 def access_settings(options: Mapping[str, Any]) -> AccessSettings:
-    """From the values of `magnetar.cli.access_options`."""
+    """From the values of `magnetar.cli.operating.access_options`."""
     def repeated(name: str) -> tuple[str, ...]:
         return tuple(options[name] or ())
 

@@ -11,6 +11,11 @@ from types import ModuleType
 from typing import Final
 
 _ROOMS: Final = {
+    "cli.messaging": (
+        "consume", "dlq", "load", "perf", "produce", "pull", "read", "received", "request",
+        "subscribing",
+    ),
+    "cli.parsing": ("places", "times"),
     "concurrency": (
         "closable", "together", "waiters",
     ),
@@ -37,7 +42,7 @@ _ROOMS: Final = {
     ),
 }
 _HOMES: Final = {
-    f"magnetar.{module}": f"magnetar.{room}.{module}"
+    ".".join(["magnetar", *room.split(".")[:-1], module]): f"magnetar.{room}.{module}"
     for room, modules in _ROOMS.items() for module in modules
 }
 

@@ -12,9 +12,9 @@ import yaml
 from typer.testing import CliRunner, Result
 
 from broker.administration import stored_messages
-from magnetar.cli import places
 from magnetar.cli.admin import arguments
 from magnetar.cli.app import app
+from magnetar.cli.parsing import places
 from magnetar.cli.printing import size, when
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument, MagnetarError, ResourceInUse, TopicNotFound

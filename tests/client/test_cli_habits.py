@@ -14,7 +14,7 @@ import typer
 from typer.testing import CliRunner
 
 from magnetar.cli.app import app
-from magnetar.cli.words import of_same_noun, spelt_here
+from magnetar.cli.parsing.words import of_same_noun, spelt_here
 from magnetar.sync import Client
 
 LIMIT_S = 60

@@ -13,7 +13,7 @@ from typer.testing import CliRunner, Result
 
 from magnetar.admin.sync import Messages
 from magnetar.cli.app import app
-from magnetar.cli.read import up_to
+from magnetar.cli.messaging.read import up_to
 from magnetar.enums import InitialPosition
 from magnetar.errors import (
     InvalidArgument,
@@ -208,7 +208,7 @@ def test_messages_that_should_be_there_and_do_not_come_are_an_error(
     shell.lines("admin", "topics", "create", "truncated")
     last = MessageId(-1, 7, 0, 0)
     monkeypatch.setattr(Messages, "last_ids", lambda _messages, _topic: (last,))
-    monkeypatch.setattr("magnetar.cli.read.PATIENCE_MS", 1)
+    monkeypatch.setattr("magnetar.cli.messaging.read.PATIENCE_MS", 1)
 
     error = shell.error("read", "truncated")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from magnetar.cli.filters import (
+from magnetar.cli.messaging.filters import (
     OWN,
     checked_filter,
     checked_tags,

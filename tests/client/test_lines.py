@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from magnetar.cli.lines import check_encoding, lines_of, read_text
+from magnetar.cli.messaging.lines import check_encoding, lines_of, read_text
 from magnetar.errors import InvalidArgument
 
 TYPED = "grün\n\n日本 "

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 import typer
 
-from magnetar.cli import places, times
-from magnetar.cli.units import in_unit
+from magnetar.cli.parsing import places, times
+from magnetar.cli.parsing.units import in_unit
 from magnetar.errors import InvalidArgument
 from magnetar.quantity import count_of, span_ms, unit_of
 

@@ -308,7 +308,7 @@ def test_the_consume_command_ends_with_the_topic(cluster: MemoryCluster) -> None
 
 
 def test_perf_commands(cluster: MemoryCluster) -> None:
-    from magnetar.cli import load
+    from magnetar.cli.messaging import load
 
     def run(topic: str, rate: int, seconds: float, publish: bool, consume: bool) -> Any:
         return THREAD.run(

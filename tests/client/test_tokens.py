@@ -11,7 +11,7 @@ from typing import Any
 import jwt
 import pytest
 
-from magnetar.cli.new_key import new_key
+from magnetar.cli.operating.new_key import new_key
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.identity import Identity
 from magnetar.tokens import Key, Verifier

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from magnetar.cli.words import spelt_here
+from magnetar.cli.parsing.words import spelt_here
 from tests.compatibility.offer import commands, python_names
 
 MADE_BY_THE_SDK = (

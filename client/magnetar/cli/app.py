@@ -13,28 +13,16 @@ import typer
 from typer.core import TyperGroup
 
 from magnetar import __version__, errors
-from magnetar.cli import (
-    completion,
-    config,
-    consume,
-    contexts,
-    credentials,
-    dlq,
-    perf,
-    produce,
-    pull,
-    read,
-    request,
-    token,
-    users,
-)
+from magnetar.cli import completion, contexts, credentials
 from magnetar.cli.admin import group as admin
-from magnetar.cli.bash_words import whole_words
-from magnetar.cli.cluster_tools import add_cluster_tools
+from magnetar.cli.messaging import consume, dlq, perf, produce, pull, read, request
+from magnetar.cli.operating import config, token, users
+from magnetar.cli.operating.cluster_tools import add_cluster_tools
+from magnetar.cli.operating.servers import add_servers
+from magnetar.cli.parsing.bash_words import whole_words
+from magnetar.cli.parsing.settings_file import use_file
+from magnetar.cli.parsing.words import spelt_here
 from magnetar.cli.plugins import add_plugins
-from magnetar.cli.servers import add_servers
-from magnetar.cli.settings_file import use_file
-from magnetar.cli.words import spelt_here
 from magnetar.errors import ConnectionFailed, MagnetarError, NotSupported
 from magnetar.links.trust import TRUST_VARIABLE
 

@@ -20,7 +20,7 @@ from magnetar.authentication import (
 )
 from magnetar.cli import completion
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.option_sources import source_of
+from magnetar.cli.parsing.option_sources import source_of
 from magnetar.cli.printing import dump, table
 from magnetar.cli.saved_contexts import PASSWORDS, URL_VARIABLE, SavedContexts
 from magnetar.errors import InvalidArgument

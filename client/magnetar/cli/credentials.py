@@ -16,7 +16,7 @@ from magnetar.authentication import (
     USERNAME_VARIABLE,
     VARIABLES,
 )
-from magnetar.cli.option_sources import source_of
+from magnetar.cli.parsing.option_sources import source_of
 from magnetar.errors import InvalidArgument
 
 TokenFile = Annotated[str, typer.Option(

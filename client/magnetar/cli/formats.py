@@ -11,8 +11,8 @@ from typing import Annotated, Any
 
 import typer
 
-from magnetar.cli.option_groups import option
-from magnetar.cli.option_sources import source_of
+from magnetar.cli.operating.option_groups import option
+from magnetar.cli.parsing.option_sources import source_of
 
 
 class Format(StrEnum):

@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from magnetar.cli import completion
-from magnetar.cli.filters import checked_filter, checked_tags
+from magnetar.cli.messaging.filters import checked_filter, checked_tags
 from magnetar.cli.saved_contexts import URL_VARIABLE, apply_context
 from magnetar.errors import InvalidArgument
 

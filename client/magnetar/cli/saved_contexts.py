@@ -15,7 +15,7 @@ from typing import Final, Self
 import typer
 
 from magnetar.authentication import PASSWORD_FILE_VARIABLE, PASSWORD_VARIABLE, VARIABLES
-from magnetar.cli.option_sources import source_of
+from magnetar.cli.parsing.option_sources import source_of
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.small_files import text_of
 

@@ -15,7 +15,7 @@ from broker.access import opening
 from broker.node import BrokerNode
 from magnetar import AuthenticationToken
 from magnetar.cli.app import app
-from magnetar.cli.new_key import new_key
+from magnetar.cli.operating.new_key import new_key
 from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.identity import token_id

@@ -24,7 +24,7 @@ from magnetar import (
 )
 from magnetar.authentication.basic import basic_header
 from magnetar.cli.app import app
-from magnetar.cli.new_key import new_key
+from magnetar.cli.operating.new_key import new_key
 from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
 from magnetar.identity import Credentials
 from magnetar.runtime.clock import SystemClock

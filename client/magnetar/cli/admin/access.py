@@ -10,9 +10,9 @@ import typer
 
 from magnetar.cli.admin.arguments import administration
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.operating.token import token_in
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, table, when
-from magnetar.cli.token import token_in
 from magnetar.errors import InvalidArgument
 from magnetar.identity import token_id
 

@@ -8,7 +8,7 @@ from typing import Any
 import typer
 from typer.core import TyperGroup
 
-from magnetar.cli.words import of_same_noun
+from magnetar.cli.parsing.words import of_same_noun
 
 
 class LoadedWhenUsed(TyperGroup):

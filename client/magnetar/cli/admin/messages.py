@@ -12,7 +12,7 @@ from magnetar.cli.admin.arguments import administration
 from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, ServiceUrl, Topic
-from magnetar.cli.places import message_id
+from magnetar.cli.parsing.places import message_id
 from magnetar.cli.printing import dump, names, record, size, when
 from magnetar.errors import MessageNotFound
 

@@ -14,8 +14,8 @@ from magnetar.cli.admin.arguments import (
 )
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
+from magnetar.cli.parsing.times import WHEN, due_ms
 from magnetar.cli.printing import dump, plain, size, table, when
-from magnetar.cli.times import WHEN, due_ms
 
 if TYPE_CHECKING:
     from magnetar.admin.schedule_values import ScheduledMessage, ScheduleOutcome

@@ -17,9 +17,9 @@ from magnetar.cli.admin.messages import show
 from magnetar.cli.admin.topic_report import report_subscription
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
-from magnetar.cli.places import WHERE, where
+from magnetar.cli.parsing.places import WHERE, where
+from magnetar.cli.parsing.times import age_ms
 from magnetar.cli.printing import counted, dump, names, tell_where_stopped
-from magnetar.cli.times import age_ms
 from magnetar.quantity import SPAN_EXAMPLES
 
 app = typer.Typer(

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from magnetar.cli.formats import Format
-from magnetar.cli.output import Output
+from magnetar.cli.messaging.output import Output
 from magnetar.cli.printing import plain, readable
 from magnetar.errors import OperationTimeout
 

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import typer
 
-from magnetar.cli.lines import read_text
-from magnetar.cli.words import spelt_here
+from magnetar.cli.messaging.lines import read_text
+from magnetar.cli.parsing.words import spelt_here
 from magnetar.setting import Given
 
 _HEADER: Final = re.compile(r"\s*\[\s*([^\[\]]+?)\s*\]\s*(?:#.*)?$")

@@ -10,9 +10,8 @@ import typer
 from magnetar.cli import completion
 from magnetar.cli.connected import connected, now_ms, tell_of_new
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.options import DEFAULT_URL, TOPIC_HELP, Count, Filter, ServiceUrl, Tags
-from magnetar.cli.received import Details, Printer, messages_wanted
-from magnetar.cli.subscribing import (
+from magnetar.cli.messaging.received import Details, Printer, messages_wanted
+from magnetar.cli.messaging.subscribing import (
     DeadLetterTopic,
     HoldFailedKeys,
     Latest,
@@ -22,7 +21,8 @@ from magnetar.cli.subscribing import (
     SubscriptionType,
     dead_letter_policy,
 )
-from magnetar.cli.units import in_unit
+from magnetar.cli.options import DEFAULT_URL, TOPIC_HELP, Count, Filter, ServiceUrl, Tags
+from magnetar.cli.parsing.units import in_unit
 
 if TYPE_CHECKING:
     from magnetar import ConsumerType

@@ -13,7 +13,7 @@ import typer
 
 from magnetar.cli import completion
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.units import in_unit
+from magnetar.cli.parsing.units import in_unit
 
 app = typer.Typer(help="Measure publishing, consuming, or both.", no_args_is_help=True)
 
@@ -40,7 +40,7 @@ def produce(
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Publish, and print the rate and latencies as JSON."""
-    from magnetar.cli.load import run_load
+    from magnetar.cli.messaging.load import run_load
 
     _report(run_load(url, topic, rate, size, seconds, publish=True, consume=False))
 
@@ -48,7 +48,7 @@ def produce(
 @app.command("consume")
 def consume(topic: Topic, seconds: Seconds = 10, url: ServiceUrl = DEFAULT_URL) -> None:
     """Read from the earliest message, and print the rate as JSON."""
-    from magnetar.cli.load import run_load
+    from magnetar.cli.messaging.load import run_load
 
     _report(run_load(url, topic, 0, 0, seconds, publish=False, consume=True))
 
@@ -59,6 +59,6 @@ def end_to_end(
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Publish and consume, and print both latencies as JSON."""
-    from magnetar.cli.load import run_load
+    from magnetar.cli.messaging.load import run_load
 
     _report(run_load(url, topic, rate, size, seconds, publish=True, consume=True))

@@ -9,11 +9,11 @@ import typer
 
 from magnetar.cli import completion
 from magnetar.cli.connected import connected
-from magnetar.cli.filters import checked_filter
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.messaging.filters import checked_filter
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Tags
+from magnetar.cli.parsing.units import in_unit
 from magnetar.cli.printing import dump, iso_time, table, tell_where_stopped
-from magnetar.cli.units import in_unit
 from magnetar.dead_letter import REDRIVE, DeadLetter
 from magnetar.errors import SubscriptionNotFound
 

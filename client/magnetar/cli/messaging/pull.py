@@ -8,9 +8,8 @@ import typer
 
 from magnetar.cli.connected import connected, now_ms, tell_of_new
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.options import DEFAULT_URL, Filter, ServiceUrl, Tags, Topic
-from magnetar.cli.received import Details, Printer, messages_wanted
-from magnetar.cli.subscribing import (
+from magnetar.cli.messaging.received import Details, Printer, messages_wanted
+from magnetar.cli.messaging.subscribing import (
     DeadLetterTopic,
     HoldFailedKeys,
     Latest,
@@ -20,7 +19,8 @@ from magnetar.cli.subscribing import (
     SubscriptionType,
     dead_letter_policy,
 )
-from magnetar.cli.units import in_unit
+from magnetar.cli.options import DEFAULT_URL, Filter, ServiceUrl, Tags, Topic
+from magnetar.cli.parsing.units import in_unit
 
 if TYPE_CHECKING:
     from magnetar.sync.pull import PullConsumer

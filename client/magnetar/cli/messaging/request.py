@@ -7,9 +7,9 @@ from typing import Annotated
 import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.messaging.received import Details, Printer
 from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, Properties, ServiceUrl, Topic, pairs
-from magnetar.cli.received import Details, Printer
-from magnetar.cli.units import in_unit
+from magnetar.cli.parsing.units import in_unit
 
 
 @with_json_switch

@@ -13,21 +13,21 @@ from typing import Annotated, Any
 
 import typer
 
-from magnetar.cli.access_options import ACCESS_OPTIONS
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.option_groups import with_options
-from magnetar.cli.option_sources import ServerCommand, variables_of
-from magnetar.cli.options import LogFormat, LogLevel
-from magnetar.cli.rooms import open_rooms
-from magnetar.cli.settings_file import use_file
-from magnetar.cli.tls_options import (
+from magnetar.cli.operating.access_options import ACCESS_OPTIONS
+from magnetar.cli.operating.option_groups import with_options
+from magnetar.cli.operating.tls_options import (
     CERTIFICATE_OPTIONS,
     METADATA_CREDENTIALS,
     PLAIN_STORAGE,
     TLS_OPTIONS,
     TLS_PORT,
 )
-from magnetar.cli.units import in_unit
+from magnetar.cli.options import LogFormat, LogLevel
+from magnetar.cli.parsing.option_sources import ServerCommand, variables_of
+from magnetar.cli.parsing.settings_file import use_file
+from magnetar.cli.parsing.units import in_unit
+from magnetar.cli.rooms import open_rooms
 
 LOOPBACK = "127.0.0.1"
 
@@ -45,7 +45,7 @@ Port = Annotated[int, typer.Option("--port", min=0, max=65535, help="0 takes a f
 
 
 def _http_port(process: str) -> Any:
-    """Released versions called it `--admin-port`; `magnetar.cli.words` takes that, too."""
+    """Released versions called it `--admin-port`; `magnetar.cli.parsing.words` takes that, too."""
     variable = f"MAGNETAR_{process}_HTTP_PORT"
     return typer.Option(
         "--http-port", min=0, max=65535, envvar=[variable, f"MAGNETAR_{process}_ADMIN_PORT"],

@@ -10,10 +10,10 @@ import typer
 
 from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.messaging.received import Details, Printer, messages_wanted
 from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, Count, Filter, ServiceUrl, Tags, Topic
-from magnetar.cli.places import WHERE, where
-from magnetar.cli.received import Details, Printer, messages_wanted
-from magnetar.cli.units import in_unit
+from magnetar.cli.parsing.places import WHERE, where
+from magnetar.cli.parsing.units import in_unit
 from magnetar.errors import EndOfTopic, InvalidArgument, OperationTimeout
 
 if TYPE_CHECKING:

@@ -50,7 +50,7 @@ def create_key(
     magnetar token create-key cluster.key
     """
     require_libraries()
-    from magnetar.cli.new_key import new_key
+    from magnetar.cli.operating.new_key import new_key
 
     private, public = new_key(algorithm)
     _write(file, private, SECRET_MODE)

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from magnetar.cli.connected import connected, now_ms, tell_of_new
-from magnetar.cli.lines import check_encoding, lines_of, shown
+from magnetar.cli.messaging.lines import check_encoding, lines_of, shown
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic, pairs
+from magnetar.cli.parsing.times import POINT, WHEN, point_ms, time_ms
+from magnetar.cli.parsing.units import in_unit
 from magnetar.cli.printing import counted
-from magnetar.cli.times import POINT, WHEN, point_ms, time_ms
-from magnetar.cli.units import in_unit
 from magnetar.errors import InvalidArgument, MessageTooLarge
 from magnetar.quantity import span_or_none_ms
 

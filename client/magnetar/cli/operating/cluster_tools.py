@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.option_groups import with_options
+from magnetar.cli.operating.option_groups import with_options
+from magnetar.cli.operating.servers import MetadataUrl, cluster_commands
+from magnetar.cli.operating.tls_options import CERTIFICATE_OPTIONS, METADATA_CREDENTIALS
 from magnetar.cli.printing import counted, dump, plain, table
 from magnetar.cli.rooms import open_rooms
-from magnetar.cli.servers import MetadataUrl, cluster_commands
-from magnetar.cli.tls_options import CERTIFICATE_OPTIONS, METADATA_CREDENTIALS
 from magnetar.ids import BookieId
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from magnetar.cli.option_groups import option, text
+from magnetar.cli.operating.option_groups import option, text
 from magnetar.enums import TlsMode
 
 METADATA_CREDENTIALS: Final = text(

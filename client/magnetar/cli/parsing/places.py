@@ -6,7 +6,7 @@ import re
 import time
 from typing import TYPE_CHECKING
 
-from magnetar.cli.times import point_ms
+from magnetar.cli.parsing.times import point_ms
 from magnetar.errors import InvalidArgument
 from magnetar.quantity import span_or_none_ms
 

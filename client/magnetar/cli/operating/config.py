@@ -9,10 +9,10 @@ from typing import Annotated, Any
 import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.option_sources import place_of, tell_where
+from magnetar.cli.operating.servers import Changes, ConfigFile, settings_of
+from magnetar.cli.parsing.option_sources import place_of, tell_where
 from magnetar.cli.printing import dump, table
 from magnetar.cli.rooms import open_rooms
-from magnetar.cli.servers import Changes, ConfigFile, settings_of
 
 app = typer.Typer(help="Show the settings of servers.", no_args_is_help=True)
 

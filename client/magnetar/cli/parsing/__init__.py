@@ -1,0 +1,1 @@
+"""Reads what people type or save. A value with an uncertain meaning is refused, never guessed."""
