@@ -8,7 +8,7 @@ from broker.administration.merging import group_of_members
 from broker.conversation import SubscriptionKind
 from broker.state.subscription_name import group_of
 from broker.subscriptions.subscription import Subscription
-from broker.subscriptions.subscription_report import some_of
+from broker.subscriptions.subscription_report import snapshot_of, some_of
 from broker.topic import space_report
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import (
@@ -153,7 +153,7 @@ def stats_of(
 
 
 def _stats(subscription: Subscription, topic: Topic, now_s: float) -> SubscriptionStats:
-    now, name = subscription.snapshot_stats(), subscription.name
+    now, name = snapshot_of(subscription), subscription.name
     dropped = topic.quota.evicted.get(name, 0)
     if topic.memory is not None:
         dropped += topic.memory.dropped_of.get(name, 0)

@@ -10,17 +10,14 @@ consumer does not reconnect in time, messages that it began count, and the other
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from broker.conversation import OpenConsumer
 from broker.dispatch.consumer_session import ConsumerSession
-
-if TYPE_CHECKING:
-    from broker.subscriptions.subscription import Subscription
+from broker.subscriptions.view import SubscriptionView
 
 
 class Absences:
-    def __init__(self, subscription: Subscription) -> None:
+    def __init__(self, subscription: SubscriptionView) -> None:
         self._subscription = subscription
         self._timers: dict[ConsumerSession, asyncio.TimerHandle] = {}
 

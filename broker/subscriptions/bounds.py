@@ -4,14 +4,11 @@ consumers are told to send acknowledgements at once."""
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING
 
 from broker.conversation import ConsumerEvent
 from broker.dispatch.subscription_stats import Block
+from broker.subscriptions.view import SubscriptionView
 from magnetar.runtime.clock import Clock
-
-if TYPE_CHECKING:
-    from broker.subscriptions.subscription import Subscription
 
 BOUNDS = (
     Block.CONSUMER_BOUND, Block.SUBSCRIPTION_BOUND, Block.FLIGHT_BOUND, Block.LOOK_AHEAD_BOUND,
@@ -25,7 +22,7 @@ NOTICE_PAUSE_S = 60.0
 _log = logging.getLogger(__name__)
 
 
-def bounds_met(subscription: Subscription) -> list[Block]:
+def bounds_met(subscription: SubscriptionView) -> list[Block]:
     """The limits reached now. The cost does not grow with the number of consumers or messages."""
     sender = subscription.dispatcher.sender
     met = sender.bounds_met()
@@ -41,7 +38,7 @@ def bounds_met(subscription: Subscription) -> list[Block]:
     return met
 
 
-def text_of(subscription: Subscription, block: Block) -> str:
+def text_of(subscription: SubscriptionView, block: Block) -> str:
     """The reason as shown to operators."""
     problem = subscription.state_problem if block is Block.STATE_NOT_DURABLE else None
     return block.value if problem is None else f"{block.value}: {problem}"
@@ -50,7 +47,7 @@ def text_of(subscription: Subscription, block: Block) -> str:
 class BoundNotice:
     """Logs when a bound begins to hold a subscription back."""
 
-    def __init__(self, subscription: Subscription, clock: Clock) -> None:
+    def __init__(self, subscription: SubscriptionView, clock: Clock) -> None:
         self._subscription = subscription
         self._clock = clock
         self._met: list[Block] = []

@@ -28,7 +28,7 @@ from broker.dispatch.dispatcher import Dispatcher
 from broker.dispatch.expiry import Expiry
 from broker.dispatch.mode import Mode
 from broker.dispatch.returns import Failure
-from broker.dispatch.subscription_stats import Block, SubscriptionStats
+from broker.dispatch.subscription_stats import Block
 from broker.dispatch.waiting import Wait
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
@@ -57,7 +57,6 @@ from broker.subscriptions.bounds import BoundNotice
 from broker.subscriptions.dead_letter_recovery import DeadLetterRecovery
 from broker.subscriptions.subscription_filter import SubscriptionFilter
 from broker.subscriptions.subscription_options import SubscriptionOptions
-from broker.subscriptions.subscription_report import snapshot_of
 from magnetar.dead_letter import default_dead_letter_topic
 from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError, SubscriptionNotFound
 from magnetar.runtime.clock import Clock
@@ -219,9 +218,6 @@ class Subscription:
     def state_problem(self) -> str | None:
         """Why writes to the state ledger are stuck, or None."""
         return self._host.state_problem
-
-    def snapshot_stats(self) -> SubscriptionStats:
-        return snapshot_of(self)
 
     # --- dispatch
 

@@ -7,20 +7,16 @@ acknowledged.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from broker.selector import FilterSyntaxError, MessageFilter, parse_filter
 from broker.state.state_records import FilterSet, StateRecord
+from broker.subscriptions.view import SubscriptionView
 from magnetar.errors import ConsumerBusy
-
-if TYPE_CHECKING:
-    from broker.subscriptions.subscription import Subscription
 
 
 class SubscriptionFilter:
     """The filter as stored. It is compiled by the consumer that brings it."""
 
-    def __init__(self, subscription: Subscription) -> None:
+    def __init__(self, subscription: SubscriptionView) -> None:
         self._subscription = subscription
         self.tags = ""
         self.expression = ""

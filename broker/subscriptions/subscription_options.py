@@ -6,15 +6,11 @@ must give the same values or none.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from broker.conversation import HoldFailedKeys, OpenConsumer, SubscriptionKind
 from broker.state.state_records import OptionsSet, StateRecord
+from broker.subscriptions.view import SubscriptionView
 from magnetar.errors import ConsumerBusy, InvalidArgument, InvalidTopicName
 from magnetar.topic import TopicName
-
-if TYPE_CHECKING:
-    from broker.subscriptions.subscription import Subscription
 
 
 def dead_letter_name(topic: str) -> TopicName:
@@ -28,7 +24,7 @@ def dead_letter_name(topic: str) -> TopicName:
 class SubscriptionOptions:
     """The stored options. An empty `dead_letter_topic` means the default one."""
 
-    def __init__(self, subscription: Subscription) -> None:
+    def __init__(self, subscription: SubscriptionView) -> None:
         self._subscription = subscription
         self.hold = HoldFailedKeys.DEFAULT
         self.max_deliveries = 0

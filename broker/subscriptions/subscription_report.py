@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from broker.dispatch.subscription_stats import Block, Blocked, ConsumerSnapshot, SubscriptionStats
 from broker.dispatch.waiting import Wait
 from broker.subscriptions.bounds import text_of
-
-if TYPE_CHECKING:
-    from broker.subscriptions.subscription import Subscription
+from broker.subscriptions.subscription import Subscription
 
 
 def snapshot_of(subscription: Subscription) -> SubscriptionStats:

@@ -14,6 +14,7 @@ from broker.dispatch.subscription_stats import Block
 from broker.http.dispatch_metrics import dispatch_metrics
 from broker.settings import BrokerLimits
 from broker.state.state_records import StateRecord
+from broker.subscriptions.subscription_report import snapshot_of
 from magnetar.errors import MagnetarError
 from metadata.metric_table import Value
 from tenants.policies import TopicPolicies
@@ -37,7 +38,7 @@ async def bounded(node: Node) -> dict[str, float]:
 
 
 async def reasons(node: Node) -> set[Block]:
-    stats = (await node.topic()).state.subscriptions["s"].snapshot_stats()
+    stats = snapshot_of((await node.topic()).state.subscriptions["s"])
     return {one.reason for one in stats.blocked}
 
 

@@ -11,6 +11,7 @@ from broker.dispatch.waiting import Wait, Waiting
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.settings import BrokerLimits
+from broker.subscriptions.subscription_report import snapshot_of
 from tenants.policies import TopicPolicies
 from tests.broker.keyed_batches import publish
 from tests.broker.redeliveries import later, next_owner, subscription_of
@@ -120,7 +121,7 @@ async def test_more_failures_at_once_than_may_be_looked_at_are_all_heard() -> No
         one.session.negative(positions_of(one.deliveries), 60_000)
         await settle()
 
-        assert (await subscription_of(node)).snapshot_stats().delayed == 7
+        assert snapshot_of(await subscription_of(node)).delayed == 7
 
 
 async def test_what_expires_while_it_waits_makes_room_at_once() -> None:

@@ -8,6 +8,7 @@ from typing import Any
 from broker.conversation import ConsumerEvent, SubscriptionKind
 from broker.dispatch.subscription_stats import Block
 from broker.settings import BrokerLimits
+from broker.subscriptions.subscription_report import snapshot_of
 from magnetar.errors import ConsumerBusy
 from magnetar.topic import TopicName
 from tests.broker.world import (
@@ -90,7 +91,7 @@ async def test_a_join_that_moves_a_partition_waits_for_what_is_out() -> None:
         await settle()
         assert new.payloads == []
         assert old.payloads == [b"1"]
-        stats = (await node.topic(PARTITION)).state.subscriptions["s"].snapshot_stats()
+        stats = snapshot_of((await node.topic(PARTITION)).state.subscriptions["s"])
         assert Block.SWITCHING in [one.reason for one in stats.blocked]
         assert [one.active for one in stats.consumers] == [True, False]
 
@@ -184,7 +185,7 @@ async def test_no_member_is_served_while_another_broker_may_serve_one() -> None:
                 assert one.payloads == [b"x"]
             else:
                 assert one.payloads == []
-                reasons = [one.reason for one in subscription.snapshot_stats().blocked]
+                reasons = [one.reason for one in snapshot_of(subscription).blocked]
                 assert Block.HELD_BACK in reasons
 
             topic.let_go()

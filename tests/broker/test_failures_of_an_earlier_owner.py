@@ -8,6 +8,7 @@ import pytest
 
 from broker.conversation import HoldFailedKeys, SubscriptionKind
 from broker.state.state_records import Redelivered, RedeliveryCount, StateRecord
+from broker.subscriptions.subscription_report import snapshot_of
 from magnetar.dead_letter import DeadLetter
 from magnetar.errors import MagnetarError
 from tests.broker.dead_lettering import DEAD, dead_letters
@@ -35,7 +36,7 @@ async def test_a_delayed_message_is_not_given_out_before_its_time(
         await again.receive(2)
         await later(second, 50)
         assert again.payloads == [b"a1", b"c1"]
-        assert (await subscription_of(second)).snapshot_stats().delayed == 1
+        assert snapshot_of(await subscription_of(second)).delayed == 1
         await later(second, 11)
 
         assert again.payloads == [b"a1", b"c1", b"b1"]

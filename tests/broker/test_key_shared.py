@@ -17,6 +17,7 @@ from broker.conversation import (
 from broker.dispatch.subscription_stats import Block
 from broker.settings import BrokerLimits
 from broker.subscriptions.subscription import Subscription
+from broker.subscriptions.subscription_report import snapshot_of
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import InvalidArgument
 from tests.broker.keyed_batches import publish
@@ -87,7 +88,7 @@ async def test_others_pass_the_keys_of_a_consumer_without_permits_up_to_a_bound(
             await publish(publisher, keys)
         await settle()
         subscription = await subscription_of(node)
-        stats = subscription.snapshot_stats()
+        stats = snapshot_of(subscription)
         mine = keys_of(quick)
         assert 4 < len(mine) < 16
         assert len(quick.payloads) == 4 * len(mine)
@@ -97,7 +98,7 @@ async def test_others_pass_the_keys_of_a_consumer_without_permits_up_to_a_bound(
         for _ in range(20):
             await publish(publisher, keys)
         await settle()
-        stats = subscription.snapshot_stats()
+        stats = snapshot_of(subscription)
         assert 40 <= stats.set_aside < 60
         assert Block.LOOK_AHEAD_BOUND in [one.reason for one in stats.blocked]
         assert len(quick.payloads) < 24 * len(mine)
@@ -130,7 +131,7 @@ async def test_a_key_that_moves_is_drained_first() -> None:
         await publish(publisher, keys)
         await settle()
         subscription = await subscription_of(node)
-        stats = subscription.snapshot_stats()
+        stats = snapshot_of(subscription)
         moved = 80 - len(old.payloads)
         assert new.payloads == []
         assert stats.draining_keys == stats.set_aside == moved > 10
@@ -142,7 +143,7 @@ async def test_a_key_that_moves_is_drained_first() -> None:
         assert len(await new.receive(moved)) == moved
         assert not keys_of(new) & {
             payload.decode().split("/")[0] for payload in old.payloads[40:]}
-        assert subscription.snapshot_stats().draining_keys == 0
+        assert snapshot_of(subscription).draining_keys == 0
 
 
 async def test_what_a_leaving_consumer_had_comes_first_and_in_order() -> None:
@@ -215,7 +216,7 @@ async def test_a_seek_begins_anew_at_the_right_consumers() -> None:
 
         await until(lambda: sum(len(one.payloads) for one in consumers) == 40)
         assert [keys_of(one) for one in consumers] == before
-        assert (await subscription_of(node)).snapshot_stats().delayed == 0
+        assert snapshot_of(await subscription_of(node)).delayed == 0
 
 
 class Watcher:
@@ -377,7 +378,7 @@ async def drain(
     await until(all_of_it)
     first = min((numbers[0] for numbers in published.values()), default=0)
     assert watcher.settled == set(range(first, first + total))
-    stats = subscription.snapshot_stats()
+    stats = snapshot_of(subscription)
     assert (stats.unacknowledged, stats.waiting, stats.set_aside, stats.held_keys) == (0, 0, 0, 0)
     assert subscription.dispatcher.order is not None
     assert len(subscription.dispatcher.order) == 0

@@ -17,6 +17,7 @@ from broker.dispatch.subscription_stats import Block
 from broker.forwarding.dead_letters import TopicDeadLetters
 from broker.log.stored_entry import StoredEntry
 from broker.subscriptions.subscription import Subscription
+from broker.subscriptions.subscription_report import snapshot_of
 from magnetar.dead_letter import MAX_REASON_BYTES
 from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError
 from tests.broker.redeliveries import HOUR_MS, later, publish, subscription_of
@@ -68,7 +69,7 @@ async def test_one_timer_wakes_for_whatever_comes_first() -> None:
 
         assert await one.receive(5) == [b"1", b"2", b"3", b"3", b"2"]
         subscription = await subscription_of(node)
-        assert subscription.snapshot_stats().delayed == 1
+        assert snapshot_of(subscription).delayed == 1
 
 
 async def test_what_is_given_back_unused_is_not_counted() -> None:
@@ -137,7 +138,7 @@ async def test_a_failed_message_holds_its_key_and_no_other(kind: SubscriptionKin
         await publish(publisher, a2="a", b2="b", a3="a")
         await settle()
         assert one.payloads == [b"a1", b"b1", b"b2"]
-        stats = (await subscription_of(node)).snapshot_stats()
+        stats = snapshot_of(await subscription_of(node))
         assert (stats.held_keys, stats.set_aside, stats.delayed) == (1, 2, 1)
         assert Block.HELD_KEY in [one.reason for one in stats.blocked]
 
@@ -147,7 +148,7 @@ async def test_a_failed_message_holds_its_key_and_no_other(kind: SubscriptionKin
         await settle()
 
         assert one.payloads[4:] == [b"a2", b"a3"]
-        stats = (await subscription_of(node)).snapshot_stats()
+        stats = snapshot_of(await subscription_of(node))
         assert (stats.held_keys, stats.set_aside, stats.delayed) == (0, 0, 0)
 
 
@@ -260,14 +261,14 @@ async def test_a_message_is_given_up_after_so_many_deliveries(
         assert MAX_REASON_BYTES - 2 <= len(reason.encode()) <= MAX_REASON_BYTES
         assert one.payloads.count(b"a1") == 3
         assert b"a2" not in one.payloads
-        stats = subscription.snapshot_stats()
+        stats = snapshot_of(subscription)
         assert (stats.dead_lettering, stats.held_keys, stats.max_deliveries) == (1, 1, 3)
         assert stats.dead_letter_topic == "persistent://public/default/grave"
         assert Block.DEAD_LETTERING in [one.reason for one in stats.blocked]
 
         await undertaker.bury()
         await until(lambda: b"a2" in one.payloads)
-        assert subscription.snapshot_stats().dead_lettering == 0
+        assert snapshot_of(subscription).dead_lettering == 0
         assert subscription.backlog_messages == 2
 
 

@@ -11,6 +11,7 @@ from broker.dispatch.subscription_stats import Block
 from broker.http.dispatch_metrics import dispatch_metrics
 from broker.settings import BrokerLimits
 from broker.subscriptions.subscription import Subscription
+from broker.subscriptions.subscription_report import snapshot_of
 from tenants.policies import TopicPolicies
 from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, until, world
 
@@ -24,7 +25,7 @@ async def subscription_of(node: Node) -> Subscription:
 
 
 def reasons_of(subscription: Subscription) -> list[Block]:
-    return [one.reason for one in subscription.snapshot_stats().blocked]
+    return [one.reason for one in snapshot_of(subscription).blocked]
 
 
 @pytest.mark.parametrize("kind", [
@@ -93,7 +94,7 @@ async def test_messages_that_wait_for_their_time_count_as_well() -> None:
         await settle()
 
         assert len(one.payloads) == 5
-        stats = (await subscription_of(node)).snapshot_stats()
+        stats = snapshot_of(await subscription_of(node))
         assert (stats.unacknowledged, stats.waiting, stats.delayed) == (0, 5, 5)
         assert {Block.SUBSCRIPTION_BOUND, Block.DELAYED} <= {one.reason for one in stats.blocked}
 

@@ -1,0 +1,38 @@
+"""What the parts of a subscription know of it, so that none imports the class that holds them."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from broker.dispatch.consumer_session import ConsumerSession
+from broker.dispatch.dispatcher import Dispatcher
+from broker.dispatch.subscription_stats import Block
+from broker.state.redelivery import RedeliveryCounts
+from tenants.policies import TopicPolicies
+
+
+class SubscriptionView(Protocol):
+    """See `Subscription`."""
+
+    name: str
+    dispatcher: Dispatcher
+    counts: RedeliveryCounts
+
+    @property
+    def topic_name(self) -> str: ...
+
+    @property
+    def consumers(self) -> list[ConsumerSession]: ...
+
+    @property
+    def policies(self) -> TopicPolicies: ...
+
+    @property
+    def dead_letter_target(self) -> str: ...
+
+    @property
+    def state_problem(self) -> str | None: ...
+
+    def limit_waited_for(self) -> Block | None: ...
+
+    def lost(self, session: ConsumerSession) -> None: ...
