@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-all lint types sim sim-mutants bench proto reference packages images clean
+.PHONY: bytecode help setup demo test test-all lint types sim sim-mutants bench proto reference packages images clean
 
 python := .venv/bin/python
 rooms := client/magnetar metadata ledger bookie tenants broker server
@@ -16,14 +16,18 @@ setup: $(installed) ## Create .venv with everything that this tree needs (Python
 $(installed): pyproject.toml constraints.txt scripts/setup
 	@PYTHON="$(PYTHON)" scripts/setup
 
-demo: $(installed) ## Send flights through a cluster, kill a bookie and a broker, compare the result
+# As pip does for a package. With PYTHONDONTWRITEBYTECODE, each process would compile all it imports.
+bytecode: $(installed)
+	@$(python) -m compileall -q $(rooms)
+
+demo: bytecode ## Send flights through a cluster, kill a bookie and a broker, compare the result
 	@$(python) -m demo
 
-test: $(installed) lint types ## Run what every change must pass: style, types, architecture, tests
+test: bytecode lint types ## Run what every change must pass: style, types, architecture, tests
 	@scripts/system-packages
 	@$(python) -m pytest -n 2 --dist loadfile -m "not slow"
 
-test-all: $(installed) lint types ## Run all tests, including the slow ones
+test-all: bytecode lint types ## Run all tests, including the slow ones
 	@scripts/system-packages all
 	@$(python) -m pytest -n 2 --dist loadfile
 
@@ -42,7 +46,7 @@ sim: $(installed) ## Run the simulator over SEEDS seeds from SEED on (make sim S
 sim-mutants: $(installed) ## Check that the simulator finds each known defect
 	@PYTHONHASHSEED=0 $(python) -m tests.sim.mutants --jobs 2
 
-bench: $(installed) ## Measure Magnetar and a bare data path on the same disk
+bench: bytecode ## Measure Magnetar and a bare data path on the same disk
 	@$(python) -m bench
 
 proto: $(installed) ## Generate the committed code from proto/

@@ -7,6 +7,7 @@ is killed.
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 
@@ -15,8 +16,11 @@ def main() -> None:
     """Run the command."""
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, _end)
+    gc.disable()  # what imports create lives as long as the process
     from magnetar.cli.app import main as run
 
+    gc.freeze()
+    gc.enable()
     run()
 
 
