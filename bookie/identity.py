@@ -99,7 +99,7 @@ async def establish_identity(
         )
     if not accept_loss:
         raise WrongIdentity(
-            f"the data of bookie {bookie_id} are missing: its folder holds no {COOKIE_NAME}."
+            f"the data of bookie {bookie_id} are missing: there is no log/{COOKIE_NAME}."
             " Bring the right disk back; or, if it is lost for good, start once with"
             " --accept-loss, which keeps the bookie from denying entries it once held"
         )

@@ -18,6 +18,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable
+from itertools import count
 from typing import Final
 
 from bookie.counters import StorageCounters
@@ -28,7 +29,7 @@ from bookie.ledger_state import LedgerState, NodeState
 from bookie.ledger_table import Ledger, LedgerTable
 from bookie.limits import BookieLimits
 from bookie.log import PENDING, Log, LogRecord, files_record
-from bookie.log_files import LogFiles
+from bookie.log_files import LogFiles, file_name
 from bookie.loss import answer_loss
 from bookie.pending import PendingRecords
 from bookie.record import LOG_START, LogPosition, RecordKind
@@ -50,6 +51,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.disk import Disk
 
 _NEW: Final = Status.NO_ENTRY  # answer of `_repeated` for an entry that is not here
+_CHECKS_A_LISTING: Final = 5
 
 _log = logging.getLogger(__name__)
 
@@ -303,13 +305,21 @@ class BookieStorage:
         return self._disk
 
     async def _watch_space(self) -> None:
-        while True:
+        for check in count(1):
             await self._clock.sleep(self._limits.space_check_interval_s)
             await self.indexer.retry()
             try:
+                if check % _CHECKS_A_LISTING == 0:
+                    self._check_log_exists()
                 self.space.check()
             except OSError as error:
-                _log.error("cannot read the free space of the disk: %s", error)
+                _log.error("cannot check the disk: %s", error)
+
+    def _check_log_exists(self) -> None:
+        """A deleted file can still be written and synced, but nothing of it survives a restart."""
+        name = file_name(self.log.active_file_id)
+        if self.serving and name not in self._disk.names(name):
+            self.pending.log_failed(DiskFailure(f"{name} was deleted while the bookie wrote to it"))
 
     async def ledger_ids(self) -> list[LedgerId]:
         """Existing ledgers with entries or a state here, ascending."""

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from bookie.index import Index
+from bookie.index import Index, MemoryIndex
 from bookie.limits import BookieLimits
 from bookie.rocks_index import RocksIndex
 from bookie.storage import BookieStorage
@@ -124,3 +124,18 @@ def test_an_index_in_use_is_not_taken_for_a_damaged_one(tmp_path: Path) -> None:
         RocksIndex(tmp_path / "index")
     assert [path.name for path in tmp_path.iterdir()] == ["index"]
     index.close()
+
+
+async def test_a_bookie_whose_folder_is_deleted_stops_acknowledging(tmp_path: Path) -> None:
+    disk, fatal = FileDisk(tmp_path / "log"), asyncio.Queue()
+    storage = BookieStorage(
+        disk, MemoryIndex(), SystemClock(), random.Random(1),
+        BookieLimits(space_check_interval_s=0.001), on_fatal=fatal.put_nowait)
+    await storage.start()
+
+    shutil.rmtree(tmp_path / "log")
+
+    assert "was deleted" in str(await asyncio.wait_for(fatal.get(), 30))
+    assert not storage.serving
+    await storage.stop()
+    disk.close()
