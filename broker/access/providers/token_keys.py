@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -13,6 +14,10 @@ from magnetar.runtime.small_files import ReloadedFile
 from magnetar.tokens import Key, Verifier, WrongKey
 
 SUFFIXES: Final = (".key", ".pub", ".pem", ".der")
+"""Any text is a valid secret, so a README in the folder must not count as one."""
+_MISNAMED: Final = f"is not named like a key ({', '.join(SUFFIXES)}); rename or remove it"
+
+_log = logging.getLogger(__name__)
 
 
 class TokenKeysProvider:
@@ -25,7 +30,11 @@ class TokenKeysProvider:
         self._fixed = self._read(where) if where.startswith("env:") else None
         self._path = Path(where.removeprefix("file://"))
         self._files: dict[Path, ReloadedFile[Key]] = {}
-        if problem := self._keys()[1]:
+        self._misnamed: set[Path] = set()
+        _, problem = self._keys()
+        if self._misnamed:
+            raise InvalidArgument(f"{min(self._misnamed)} {_MISNAMED}")
+        if problem:
             raise problem
 
     def accepts(self, credentials: Credentials) -> bool:
@@ -42,22 +51,24 @@ class TokenKeysProvider:
         """The keys that can be read now, and why another cannot."""
         if self._fixed is not None:
             return [self._fixed], None
-        paths = [self._path]
-        if self._path.is_dir():  # Kubernetes and editors leave hidden files in it
-            paths = sorted(path for path in self._path.glob("[!.]*") if not path.is_dir())
+        paths = self._key_files() if self._path.is_dir() else [self._path]
         self._files = {
             path: self._files.get(path) or ReloadedFile(path, lambda one: self._read(str(one)))
             for path in paths}
         keys: list[Key] = []
         problem = None if paths else InvalidArgument(f"the folder {self._path} has no key")
-        for path, file in self._files.items():
+        for file in self._files.values():
             try:
-                # Any text is a valid secret, so a README in the folder must not count as one.
-                if path != self._path and path.suffix.lower() not in SUFFIXES:
-                    raise InvalidArgument(
-                        f"{path} is not named like a key ({', '.join(SUFFIXES)}); rename or"
-                        " remove it")
                 keys.append(file.read())
             except InvalidArgument as error:
                 problem = error
         return keys, problem
+
+    def _key_files(self) -> list[Path]:
+        """Skips hidden files, which Kubernetes and editors leave in the folder."""
+        paths = {path for path in self._path.glob("[!.]*") if not path.is_dir()}
+        misnamed = {path for path in paths if path.suffix.lower() not in SUFFIXES}
+        for path in sorted(misnamed - self._misnamed):
+            _log.error("%s %s", path, _MISNAMED)
+        self._misnamed = misnamed
+        return sorted(paths - misnamed)

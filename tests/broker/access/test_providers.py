@@ -51,8 +51,9 @@ from tests.identity_provider import AUDIENCE, IdentityProvider, SkippingClock
 MANUAL = Path(__file__).parents[3] / "docs/operating/authentication.md"
 
 
+@pytest.mark.parametrize("retired", ["../old.key", "old.key.bak"])
 async def test_signing_keys_are_replaced_while_the_broker_runs(
-    made: Machine, tmp_path: Path
+    made: Machine, tmp_path: Path, retired: str
 ) -> None:
     keys = tmp_path / "keys"
     keys.mkdir()
@@ -71,7 +72,7 @@ async def test_signing_keys_are_replaced_while_the_broker_runs(
         (keys / "new.pub").write_bytes(public)
         assert [(await get(node, TENANTS, one))[0] for one in (bearer("root"), new)] == [200, 200]
 
-        (keys / "old.key").unlink()
+        (keys / "old.key").rename(keys / retired)
         with pytest.raises(Unauthorized, match="not signed with EdDSA"):
             await consumer.receive(WAIT_MS)
 
