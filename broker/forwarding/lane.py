@@ -44,6 +44,7 @@ from magnetar.errors import (
 )
 from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
+from magnetar.sending.producer_core import paced_size
 
 MAX_PRODUCER_NAME_BYTES = 512
 
@@ -410,9 +411,12 @@ class ForwardLane:
         return parcel
 
     def _full(self, parcel: Parcel) -> bool:
+        """Under a publish rate, a large parcel would hold up the target's other producers."""
+        assert self._outlet is not None
+        messages_per_s, bytes_per_s = self._outlet.publish_rate
         return (
-            len(parcel.copies) >= self._limits.parcel_messages
-            or parcel.size_bytes >= self._limits.parcel_bytes
+            len(parcel.copies) >= paced_size(self._limits.parcel_messages, messages_per_s)
+            or parcel.size_bytes >= paced_size(self._limits.parcel_bytes, bytes_per_s)
         )
 
     def _unacknowledged(self, piece: Piece) -> int:

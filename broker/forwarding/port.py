@@ -19,6 +19,10 @@ class Outlet(Protocol):
     def max_batch_bytes(self) -> int:
         """The topic's batch size limit when the outlet was opened."""
 
+    @property
+    def publish_rate(self) -> tuple[int, int]:
+        """The messages and bytes per second that the topic accepts; 0: no limit."""
+
     async def publish(self, batch: bytes) -> None:
         """Publish a batch encoded under the outlet's name; returns once it is durable.
 

@@ -216,6 +216,10 @@ class SdkOutlet:
     def max_batch_bytes(self) -> int:
         return self._producer.max_message_size_bytes
 
+    @property
+    def publish_rate(self) -> tuple[int, int]:
+        return self._producer.publish_rate
+
     async def publish(self, batch: bytes) -> None:
         await self._producer.send_batch(batch)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 
 from broker.broker import Broker
 from broker.conversation import Principal, Receipt
@@ -17,6 +17,7 @@ from broker.rpc.stream_codec import (
 from broker.rpc.stream_writer import Context, StreamWriter
 from magnetar import request_id
 from magnetar.errors import InvalidFrame, MagnetarError
+from magnetar.runtime.network import Buffer
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_batches
 
@@ -63,9 +64,14 @@ class ProducerStream:
             )
             self._tell_pace(session, opened)
             async for frame in frames:
-                if session.congested and decode_batches(frame) is not None:
-                    await session.ready()  # whoever wants to close need not wait
-                if not self._take(session, frame):
+                batches, closing = _batches_and_close(frame)
+                if batches and not closing and session.congested:
+                    await session.ready()
+                for batch in batches:
+                    session.publish(batch)
+                if closing:
+                    self._closing = True
+                    self._close_if_done()
                     return
                 while len(self._receipts) > MAX_RECEIPTS_WAITING:
                     self._told.clear()
@@ -91,23 +97,6 @@ class ProducerStream:
             return b""
         return pb.ProduceReply(waiting=True).SerializeToString() if self._waits else None
 
-    def _take(self, session: ProducerSession, frame: bytes) -> bool:
-        batches = decode_batches(frame)
-        if batches is not None:
-            for batch in batches:
-                session.publish(batch)
-            return True
-        request = produce_request(frame)
-        if request.HasField("open"):
-            raise InvalidFrame("a stream can open only one producer")
-        for other in request.batches:
-            session.publish(other)
-        if request.close:
-            self._closing = True
-            self._close_if_done()
-            return False
-        return True
-
     def _reply(self, receipts: list[Receipt]) -> None:
         if not self._receipts:
             self._writer.put_later(self._frame)
@@ -128,3 +117,12 @@ class ProducerStream:
 
     def _end(self, error: MagnetarError) -> None:
         self._writer.finish(pb.ProduceReply(error=error_of(error)).SerializeToString())
+
+
+def _batches_and_close(frame: bytes) -> tuple[Sequence[Buffer], bool]:
+    if (batches := decode_batches(frame)) is not None:
+        return batches, False
+    request = produce_request(frame)
+    if request.HasField("open"):
+        raise InvalidFrame("a stream can open only one producer")
+    return request.batches, request.close

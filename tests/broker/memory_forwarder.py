@@ -74,6 +74,7 @@ class MemoryOutlet:
         self.session: ProducerSession = None  # type: ignore[assignment]
         self.last_sequence_id = -1
         self.max_batch_bytes = 0
+        self.publish_rate = 0, 0
 
     def took(self, receipts: list[Receipt]) -> None:
         for receipt in receipts:

@@ -34,6 +34,10 @@ class FaultyOutlet:
     def max_batch_bytes(self) -> int:
         return self._outlet.max_batch_bytes
 
+    @property
+    def publish_rate(self) -> tuple[int, int]:
+        return self._outlet.publish_rate
+
     async def publish(self, batch: bytes) -> None:
         fate = self._chance.random()
         if fate < 0.15:

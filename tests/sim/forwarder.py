@@ -80,6 +80,7 @@ class SimOutlet:
         self._rare = rare
         self.last_sequence_id = opened.last_sequence_id
         self.max_batch_bytes = opened.max_message_bytes
+        self.publish_rate = 0, 0
 
     async def publish(self, batch: bytes) -> None:
         self._stream.send(messages.Publish([batch]))

@@ -141,6 +141,11 @@ class PartitionedProducer(Closable):
         return min((one.max_message_size_bytes for one in self._producers), default=0)
 
     @property
+    def publish_rate(self) -> tuple[int, int]:
+        """The messages and bytes per second that each partition accepts; 0: no limit."""
+        return next((one.publish_rate for one in self._producers), (0, 0))
+
+    @property
     def closed(self) -> bool:
         """Whether the producer is closed, for all partitions."""
         return self._end is not None or (

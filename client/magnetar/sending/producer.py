@@ -108,6 +108,11 @@ class Producer(KeptLink, Closable):
         return self._core.max_message_bytes
 
     @property
+    def publish_rate(self) -> tuple[int, int]:
+        """The messages and bytes per second that the topic accepts; 0: no limit."""
+        return self._core.publish_rate
+
+    @property
     def pending_bytes(self) -> int:
         """Size of all messages not yet acknowledged."""
         return self._core.pending_bytes

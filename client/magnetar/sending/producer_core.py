@@ -98,6 +98,7 @@ class ProducerCore:
         self._batch_bytes = self.limits.batch_bytes
         """The maximum size of a batch. The topic's message size limit applies to batches too."""
         self._batch_messages = self.limits.batch_messages
+        self.publish_rate = 0, 0
         self._throttled_until_s = -math.inf
         """The send timeout counts from here at the earliest; infinite while throttled."""
         self.pending_bytes = 0
@@ -299,8 +300,9 @@ class ProducerCore:
         """The topic's publish rate (0: no limit), and whether it holds this producer back."""
         room_bytes = self.max_message_bytes - HEADER.size - len(self.producer_name.encode())
         # Half: with all columns a message takes more than the overhead that is counted for it.
-        self._batch_bytes = _paced(min(self.limits.batch_bytes, room_bytes // 2), bytes_per_s)
-        self._batch_messages = _paced(self.limits.batch_messages, messages_per_s)
+        self._batch_bytes = paced_size(min(self.limits.batch_bytes, room_bytes // 2), bytes_per_s)
+        self._batch_messages = paced_size(self.limits.batch_messages, messages_per_s)
+        self.publish_rate = messages_per_s, bytes_per_s
         self._free_bytes = 0
         self._set_throttled(throttled)
 
@@ -470,7 +472,8 @@ class ProducerCore:
             raise InvalidFrame(f"a receipt for {first_sequence_id} is not the oldest batch's")
 
 
-def _paced(most: int, per_s: int) -> int:
+def paced_size(most: int, per_s: int) -> int:
+    """The messages or bytes of a batch under this publish rate; 0 is no limit."""
     return min(most, math.ceil(per_s / PACED_BATCHES_PER_S)) if per_s else most
 
 

@@ -65,6 +65,11 @@ class Producer(Closable):
         return self._producer.max_message_size_bytes
 
     @property
+    def publish_rate(self) -> tuple[int, int]:
+        """The messages and bytes per second that a topic or partition accepts; 0: no limit."""
+        return self._producer.publish_rate
+
+    @property
     def partitions(self) -> int:
         """How many partitions it publishes to; 0: the topic is not partitioned."""
         return self._producer.partitions

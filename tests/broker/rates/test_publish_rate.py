@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncIterator
+from types import SimpleNamespace
+
 import pytest
 
+from broker.conversation import ITSELF
+from broker.rpc.producer_stream import ProducerStream
+from magnetar import Client
+from magnetar.entry import encode_batch
 from magnetar.errors import OperationTimeout
 from magnetar.sending.producer_core import ProducerCore
+from magnetar.wire import broker_pb2 as pb
+from tests.broker.machine import machine
 from tests.broker.rates.conftest import Limited
-from tests.broker.world import Publisher, TestClock, settle, until
+from tests.broker.world import TOPIC, Publisher, TestClock, settle, until
 
 
 @pytest.mark.parametrize(
@@ -58,6 +68,43 @@ async def test_neighbours_on_the_connection_go_on_while_a_producer_waits(limited
     assert [len(batches) for batches in topic.publishing.throttle.waiting.values()] == [1]
     await limited.client.admin.policies.set({"publish_rate_bytes": 0}, topic="slow")
     assert len(await waiting) == 15
+
+
+async def test_frames_with_an_unknown_field_wait_too(limited: Limited) -> None:
+    await limited.limit(publish_rate_messages=1)
+    topic, field_15 = await limited.node.topic(), b"\x78\x01"
+
+    async def frames() -> AsyncIterator[bytes]:
+        for number in range(100):
+            batch = encode_batch("p", number, [b"m"], publish_time_ms=1)
+            yield pb.ProduceRequest(batches=[batch]).SerializeToString() + field_15
+        await asyncio.Event().wait()
+
+    stream = ProducerStream(limited.node.broker, ITSELF, SimpleNamespace(write=asyncio.Queue().put))
+    serving = asyncio.ensure_future(
+        stream.run(pb.OpenProducer(topic=TOPIC, producer_name="p"), frames()))
+    try:
+        await limited.blocked(TOPIC, "publish_rate")
+        assert [len(batches) for batches in topic.publishing.throttle.waiting.values()] == [1]
+    finally:
+        serving.cancel()
+        await asyncio.wait([serving])
+
+
+@pytest.mark.parametrize("rate", [{"publish_rate_messages": 100}, {"publish_rate_bytes": 100_000}])
+async def test_a_redrive_fits_its_batches_to_the_rate_of_its_target(rate: dict[str, int]) -> None:
+    """One large batch would hold up the target's other producers, and outlast the patience."""
+    async with (
+        machine() as made, made.broker("b1") as node,
+        Client(f"magnetar://{node.address}") as client,
+    ):
+        await client.admin.policies.set(rate, topic=TOPIC)
+        await (await (await client.create_producer("dead")).send_many([bytes(1_000)] * 50))
+        before = node.broker.counters.published_batches
+
+        assert (await client.redrive("dead", to=TOPIC)).moved == 50
+
+        assert node.broker.counters.published_batches - before >= 5
 
 
 async def test_producers_of_a_topic_take_turns(limited: Limited) -> None:
