@@ -257,15 +257,18 @@ class Redrive:
             name = TopicName.parse(to)
         except InvalidTopicName:
             return ""
-        if to not in self._permitted:
-            await self._permit(name)  # the target may come from an untrusted message
-            self._permitted.add(to)
+        await self._check_permission(to)  # the target may come from an untrusted message
         if name.partition >= 0:
             return name.full
         partitions = await self._partitions_of(name.full)
         if not partitions:
             return name.full
         return name.with_partition(partition_of(view, entry, index, partitions)).full
+
+    async def _check_permission(self, target: str) -> None:
+        if target not in self._permitted:
+            await self._permit(TopicName.parse(target))
+            self._permitted.add(target)
 
     async def _partitions_of(self, topic: str) -> int:
         known = self._partitions.get(topic)
@@ -301,6 +304,9 @@ class Redrive:
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left_s, TELL_S)):
                     await self._moved.wait()
+            for lane in self._lanes():
+                if lane.waiting_messages:
+                    await self._check_permission(lane.target)
         self._tell()
 
     def _tell(self) -> None:

@@ -86,6 +86,25 @@ async def test_by_a_dead_letter_that_names_a_foreign_origin(root: Client, boss: 
     assert await arrived(root) == 0
 
 
+async def test_a_redrive_stops_when_the_grant_on_its_target_is_revoked(
+    root: Client, boss: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("broker.forwarding.redrive.PERMITTED_S", 0)
+    await root.admin.permissions.grant("boss", ["produce"], topic=THEIRS)
+    await root.admin.policies.set({"publish_rate_messages": 10}, topic=THEIRS)
+    await (await (await boss.create_producer(ORDERS)).send_many([b"dead"] * 1_000))
+    redrive = asyncio.ensure_future(boss.redrive(ORDERS, to=THEIRS))
+    await (await root.subscribe(THEIRS, "s")).receive(WAIT_MS)
+
+    await root.admin.permissions.revoke("boss", topic=THEIRS)
+
+    with pytest.raises(Unauthorized, match=f"produce on {THEIRS}"):
+        await asyncio.wait_for(redrive, WAIT_MS / 1000)
+    await root.admin.policies.set({"publish_rate_messages": -1}, topic=THEIRS)
+    assert (await root.redrive(ORDERS, to=THEIRS)).moved > 0
+    assert await arrived(root) == 1_000
+
+
 async def test_by_reply_topic(root: Client, boss: Client) -> None:
     handled = []
 
