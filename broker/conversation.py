@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from typing import NamedTuple
+from urllib.parse import unquote
 
 from broker.selector import MessageFilter
 from magnetar.errors import (
@@ -61,8 +62,11 @@ class Principal:
 
     @property
     def host(self) -> str:
-        """The peer without its port."""
-        return self.peer.rpartition(":")[0].removeprefix("ipv4:").removeprefix("ipv6:")
+        """The peer without its port: gRPC has `ipv4:HOST:PORT` or `ipv6:%5BHOST%5D:PORT`."""
+        scheme, _, address = self.peer.partition(":")
+        if scheme not in ("ipv4", "ipv6"):
+            return self.peer
+        return unquote(address).rpartition(":")[0].strip("[]")
 
     def __str__(self) -> str:
         who = self.role or ("a broker" if self.is_broker else "nobody known")

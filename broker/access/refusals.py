@@ -32,7 +32,7 @@ class Refusals:
         self, principal: Principal, operation: str, resource: Resource, reason: str, enforced: bool
     ) -> None:
         new = Refusal(
-            printable(principal.role), _host(principal.peer), operation, printable(resource),
+            printable(principal.role), principal.host, operation, printable(resource),
             printable(reason), 1, self._clock.wall_ms())
         case = repr((new.role, new.host, operation, new.resource))
         if earlier := self._latest.pop(case, None):
@@ -48,10 +48,3 @@ class Refusals:
 
     def latest(self) -> tuple[Refusal, ...]:
         return tuple(self._latest.values())
-
-
-def _host(peer: str) -> str:
-    """gRPC says `ipv4:HOST:PORT` or `ipv6:%5BHOST%5D:PORT`; HTTP says the host."""
-    if not peer.startswith(("ipv4:", "ipv6:")):
-        return peer
-    return peer.partition(":")[2].rpartition(":")[0].removeprefix("%5B").removesuffix("%5D")

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from broker.conversation import OpenConsumer
 from broker.rates.rate import Bucket, per
 from magnetar.errors import ConnectionFailed
 from tenants.policies import TopicPolicies
+
+NAME_CHARACTERS: Final = 600
+"""Clients choose the names, which are kept after the consumer has left."""
 
 
 class SubscribeRate:
@@ -53,4 +58,4 @@ class SubscribeRate:
 def _consumer(request: OpenConsumer) -> str:
     name = f" {request.consumer_name!r}" if request.consumer_name else ""
     who = f"consumer{name} of {request.subscription!r}" if request.subscription else f"reader{name}"
-    return f"{who} at {request.host}" if request.host else who
+    return who[:NAME_CHARACTERS] + (f" at {request.host}" if request.host else "")

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from inspect import iscoroutinefunction
-from typing import Any, Final
-from urllib.parse import unquote
+from typing import Any
 
 import grpc
 
-from broker.rpc.stream_writer import Context
+from broker.conversation import Principal
+from broker.rpc.stream_writer import CALL_KINDS, Context
 from magnetar.runtime.tls import Tls
-
-_KINDS: Final = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
 
 
 def is_encrypted(context: Context) -> bool:
@@ -26,7 +24,7 @@ class PlainClientLog(grpc.aio.ServerInterceptor):
 
     async def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
         handler = await continuation(handler_call_details)
-        for kind in _KINDS:
+        for kind in CALL_KINDS:
             if iscoroutinefunction(method := getattr(handler, kind, None)):
                 return handler._replace(**{kind: self._logged(method)})
         return handler
@@ -34,8 +32,7 @@ class PlainClientLog(grpc.aio.ServerInterceptor):
     def _logged(self, method: Any) -> Any:
         async def call(request: object, context: Context) -> Any:
             if not is_encrypted(context):
-                host = unquote(context.peer()).partition(":")[2].rpartition(":")[0]
-                self._tls.admit_plain(f"the client {host}")
+                self._tls.admit_plain(f"the client {Principal(context.peer()).host}")
             return await method(request, context)
 
         return call

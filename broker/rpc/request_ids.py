@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import logging
 from random import Random
-from typing import Any, Final
+from typing import Any
 
 import grpc
 
-from broker.rpc.stream_writer import Context
+from broker.rpc.stream_writer import CALL_KINDS, Context
 from magnetar import request_id
-
-_KINDS: Final = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
 
 _log = logging.getLogger(__name__)
 
@@ -27,7 +25,7 @@ class WithRequestIds(grpc.GenericRpcHandler):
         handler = self._handlers.service(handler_call_details)
         if handler is None:
             return None
-        kind = next(one for one in _KINDS if getattr(handler, one))
+        kind = next(one for one in CALL_KINDS if getattr(handler, one))
         given = dict(handler_call_details.invocation_metadata or ()).get(request_id.HEADER, "")
 
         async def run(request: object, context: Context) -> object:

@@ -10,6 +10,7 @@ from typing import Any
 from magnetar.runtime.clock import Clock
 
 Context = Any  # grpc.aio.ServicerContext[bytes, bytes], of which the stubs know no raw form
+CALL_KINDS = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
 CROWDED_BYTES = 8 << 20
 LEAST_KEEP_ALIVE_MS = 50
 

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from broker.conversation import Principal
 from magnetar import ConsumerType, MessageId
 from magnetar.errors import ConsumerBusy, InvalidArgument, ProducerBusy, ResourceExists
 from tests.broker.rates.conftest import Limited
@@ -103,3 +104,20 @@ async def test_a_consumer_that_connects_too_often_waits_and_others_do_not(limite
     assert not third.done()
     limited.now_s += 16
     await third
+
+
+async def test_the_subscribe_rate_does_not_keep_long_names(limited: Limited) -> None:
+    await limited.limit(subscribe_rate=1)
+
+    await (await limited.client.subscribe("orders", "s", consumer_name="c" * 100_000)).close()
+
+    [kept] = (await limited.node.topic()).subscribe_rate._buckets
+    assert len(kept) < 1_000
+
+
+@pytest.mark.parametrize("peer, host", [
+    ("ipv4:127.0.0.1:5", "127.0.0.1"), ("ipv6:%5B::1%5D:5", "::1"), ("ipv6:[::1]:5", "::1"),
+    ("127.0.0.1", "127.0.0.1"), ("::1", "::1"),
+])
+def test_a_host_has_one_name_over_grpc_and_http(peer: str, host: str) -> None:
+    assert Principal(peer).host == host
