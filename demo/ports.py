@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import atexit
 import random
 import socket
+from contextlib import ExitStack
 from typing import Final
 
 LOOPBACK: Final = "127.0.0.1"
@@ -12,7 +14,8 @@ HIGHEST: Final = 32_000
 """Below the range the kernel gives to outgoing connections, so that none of them takes a port
 between its choice and its use."""
 
-_reservations: list[socket.socket] = []
+_reservations = ExitStack()
+atexit.register(_reservations.close)
 
 
 def free_port(host: str = LOOPBACK) -> int:
@@ -33,6 +36,6 @@ def free_port(host: str = LOOPBACK) -> int:
         except OSError:
             reservation.close()
             continue
-        _reservations.append(reservation)
+        _reservations.enter_context(reservation)
         return port
     raise OSError(f"no free port between {LOWEST} and {HIGHEST} on {host}")
