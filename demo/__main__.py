@@ -157,6 +157,7 @@ def main() -> int:
     arguments = _arguments()
     console = Console(stderr=False)
     # A plain `kill` ends everything just as Ctrl-C does, and so does a run that never ends.
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # background jobs start without it
     signal.signal(signal.SIGTERM, _interrupt)
     signal.signal(signal.SIGALRM, _interrupt)
     signal.setitimer(signal.ITIMER_REAL, RUN_LIMIT_S)
