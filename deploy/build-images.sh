@@ -44,6 +44,9 @@ collect_wheels() {
     "$python" -c 'import setuptools' 2>/dev/null && isolation=(--no-build-isolation)
     "$python" -m pip wheel --quiet "${isolation[@]}" --disable-pip-version-check --no-deps --wheel-dir "$wheels" \
         "$context/source"
+    # pure-sasl is published as source only, and a download for another platform takes wheels only.
+    "$python" -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$wheels" \
+        --constraint constraints.txt pure-sasl
     "$python" -m pip download --quiet --disable-pip-version-check --dest "$wheels" \
         --find-links "$wheels" --only-binary=:all: --python-version 3.11 "${platforms[@]}" \
         --constraint constraints.txt pip "$(echo "$wheels"/magnetar-*.whl)[server]"
