@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from broker.settings import AccessSettings
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.identity import Credentials, Identity
 from magnetar.runtime.small_files import ReloadedFile
 from magnetar.tokens import Key, Verifier, WrongKey
@@ -42,6 +42,8 @@ class TokenKeysProvider:
 
     async def identify(self, credentials: Credentials) -> Identity:
         keys, problem = self._keys()
+        if not self._files and not keys:  # removed on purpose, so this is no outage
+            raise Unauthorized("the broker has no key for tokens; put one into its --token-key")
         try:
             return self._verifier.identity(credentials.token, keys)
         except WrongKey as error:

@@ -77,6 +77,22 @@ async def test_signing_keys_are_replaced_while_the_broker_runs(
             await consumer.receive(WAIT_MS)
 
 
+async def test_removing_the_last_key_ends_its_streams(made: Machine, tmp_path: Path) -> None:
+    keys = tmp_path / "keys"
+    keys.mkdir()
+    (keys / "leaked.key").write_bytes(KEY.material)
+    async with (
+        made.broker("b1", access=access(token_key=str(keys), limits=QUICK)) as node,
+        client(node, "root") as holder,
+    ):
+        consumer = await holder.subscribe("orders", "s")
+
+        (keys / "leaked.key").unlink()
+
+        with pytest.raises(Unauthorized, match="has no key"):
+            await consumer.receive(WAIT_MS)
+
+
 async def test_tokens_of_an_identity_provider(made: Machine) -> None:
     async with IdentityProvider() as idp:
         oidc = OidcSettings((f"{idp.url}/",), AUDIENCE, groups_claim="realm_access.roles")
