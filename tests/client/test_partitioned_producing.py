@@ -293,10 +293,10 @@ async def test_one_producer_can_have_all_partitions_for_itself(client: Client) -
         async with asyncio.timeout(0.05):
             await asyncio.shield(waiting)
     await first.close()
-    second = await waiting
-    await second.send(b"x")
-    await second.close()
-    await (await also).close()
+    for opening in asyncio.as_completed([waiting, also]):  # either may have asked first
+        producer = await opening
+        await producer.send(b"x")
+        await producer.close()
 
 
 async def test_a_topic_that_cannot_be_opened_leaves_nothing_open(
