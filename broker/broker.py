@@ -64,6 +64,7 @@ from broker.ownership.ownership import Decision, Ownership, Probe, Verdict
 from broker.ownership.schedule_rounds import ScheduleRounds
 from broker.ownership.topic_registry import TopicRegistry
 from broker.ownership.topic_rounds import TopicRounds
+from broker.peers.directory import PeerDirectory
 from broker.publishing.producer_session import ProducerSession
 from broker.publishing.publishing import TopicCounters
 from broker.pulling.pull_sessions import Answer
@@ -138,6 +139,7 @@ class Broker:
         )
         self._brokers, self._me = self._membership.brokers, self._membership.me
         self.directory: BrokerDirectory = self._brokers.directory()
+        self.peers = PeerDirectory(store, clock)
         self._level = SteadyLevel(clock)
         self._stopping = False
         self._gate = SessionGate(store)
@@ -206,12 +208,14 @@ class Broker:
         """Join the cluster."""
         self._cancels.append(self._store.on_session(self._session_changed))
         await self.directory.start()
+        await self.peers.refresh()
         self._cancels.append(self.directory.on_change(self._brokers_changed))
         self._cancels.append(self.resolver.on_change(self.upkeep.policies_changed))
         await self._membership.join()
         self.upkeep.start()
         loop = asyncio.get_running_loop()
         self._tasks = [
+            loop.create_task(self.peers.run(), name="peers"),
             loop.create_task(self.rounds.run(), name="rounds over unused topics"),
             loop.create_task(self.schedule_rounds.run(), name="rounds over schedules"),
         ]

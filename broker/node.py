@@ -24,6 +24,7 @@ from broker.door import Door, Served
 from broker.forwarding.sdk_forwarder import SdkForwarder
 from broker.health import BrokerHealth
 from broker.http.server import BrokerHttp
+from broker.peers.links import PeerLinks
 from broker.rpc.administration.peers import Peers
 from broker.rpc.door import GrpcDoor
 from broker.rpc.peer_channels import plain_channel, tls_channels
@@ -36,7 +37,7 @@ from magnetar.errors import MagnetarError
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network, announced
-from magnetar.runtime.tls import Tls
+from magnetar.runtime.tls import Tls, TlsSettings
 from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.brokers import GRPC, GRPC_TLS, HTTP
 from metadata.cluster import ClusterKeys, read_cluster
@@ -76,6 +77,7 @@ class BrokerNode:
         self._bookies = BookieDirectory(BookieRepository(store))
         self._client: FramedBookieClient | None = None
         self._forwarder: SdkForwarder | None = None
+        self._peer_links: PeerLinks | None = None
         self._grpc = GrpcDoor(settings, self._open_channel, tls)
         self._warning = exposure_warning(
             settings.access.mode, settings.listen, settings.admin_listen)
@@ -140,6 +142,9 @@ class BrokerNode:
             {name: self._announced(name) for name in self._listening if name != GRPC},
             self._forwarder, on_replaced=self._on_replaced, access=self._access,
         )
+        self._peer_links = PeerLinks(
+            self.broker.peers, self._clock, self._random,
+            TlsSettings() if self._tls is None else self._tls.settings)
         administration = administration_of(
             self.broker, self._store, self._clock, self._peers, self._defaults)
         served = Served(cluster.cluster_id, self.broker, administration, self._doors)
@@ -199,6 +204,8 @@ class BrokerNode:
         for door in self._doors:
             await door.close(self.settings.limits.goodbye_s)
         await self._peers.close()
+        if self._peer_links is not None:
+            await self._peer_links.close()
         self._resolver.stop()
         self._access.stop()
         if self._client is not None:
@@ -214,6 +221,8 @@ class BrokerNode:
         for door in self._doors:
             await door.close(None)
         await self._peers.close()
+        if self._peer_links is not None:
+            await self._peer_links.close()
         if self._client is not None:
             await self._client.close()
         await self._bookies.stop()

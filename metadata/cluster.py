@@ -24,7 +24,7 @@ from metadata.tenants import (
 CLUSTER_ID_BYTES: Final = 8
 CLUSTER_KEY_BYTES: Final = 32
 CLUSTER_NAME: Final = "standalone"
-"""What Pulsar's tools and dashboards call this cluster."""
+"""The name of a cluster until it is renamed."""
 CLUSTER_FORMAT_VERSION: Final = 1
 DEFAULT_TENANT: Final = "public"
 DEFAULT_NAMESPACE: Final = "default"

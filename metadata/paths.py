@@ -2,6 +2,7 @@
 
     /cluster                                    who the cluster is
     /key-confirmations/STAGE-PROCESS            a process knows this stage of a key rotation
+    /peers                                      its name, and the clusters at other sites
     /policies/cluster                           policies of the whole cluster
     /policies/revoked-tokens                    the ids of revoked tokens
     /policies/topics/TENANT/NAMESPACE/BB/TOPIC  policies of one topic
@@ -38,6 +39,7 @@ from magnetar.ids import BookieId, BrokerId, LedgerId
 
 CLUSTER: Final = "/cluster"
 KEY_CONFIRMATIONS: Final = "/key-confirmations"
+PEERS: Final = "/peers"
 CLUSTER_POLICIES: Final = "/policies/cluster"
 REVOKED_TOKENS: Final = "/policies/revoked-tokens"
 TENANTS: Final = "/tenants"

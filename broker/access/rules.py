@@ -37,6 +37,7 @@ RULES: Final[Mapping[str, Need]] = {
     "cluster.get": Need.ROLE,
     "cluster.metrics": Need.ROLE,
     "cluster.state": Need.CLUSTER,
+    "clusters.change": Need.CLUSTER,
     "access.list": Need.CLUSTER,
     "access.revoke": Need.CLUSTER,
     "tenants.list": Need.CLUSTER,

@@ -19,6 +19,7 @@ from magnetar.admin.admin import Admin
 from magnetar.runtime.clock import Clock
 from metadata.store import MetadataStore
 from tenants.administration import TenantAdministration
+from tenants.clusters import ClusterAdministration
 from tenants.members import ClusterMembers
 from tenants.permissions import PermissionAdministration
 from tenants.policies import TopicPolicies
@@ -36,6 +37,7 @@ class Administration(NamedTuple):
     access: AccessAdministration
     policies: PolicyView
     members: ClusterMembers
+    clusters: ClusterAdministration
     unclaimed: UnclaimedAdministration
     admission: Admission
     clock: Clock
@@ -60,7 +62,7 @@ def administration_of(
     return Administration(
         topics, here, TenantAdministration(store, defaults=defaults, permit=permit_policies),
         PermissionAdministration(store), AccessAdministration(broker, store, peer),
-        PolicyView(store, defaults=defaults), ClusterMembers(store),
+        PolicyView(store, defaults=defaults), ClusterMembers(store), ClusterAdministration(store),
         UnclaimedAdministration(store, broker.ledgers, broker.catalog, broker.resolver),
         Admission(broker.settings.limits.administration.calls), clock,
     )

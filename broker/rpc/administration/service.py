@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import nullcontext
+from copy import deepcopy
 from typing import Any
 
 import grpc
@@ -19,6 +20,7 @@ from broker.broker import Broker
 from broker.conversation import NotServing, Principal
 from broker.rpc.administration.access_calls import AccessCalls
 from broker.rpc.administration.calls import Calls, Fill
+from broker.rpc.administration.cluster_calls import ClusterCalls
 from broker.rpc.administration.permission_calls import PermissionCalls
 from broker.rpc.administration.tenant_calls import TenantCalls
 from broker.rpc.administration.topic_calls import TopicCalls
@@ -50,7 +52,7 @@ class AdminService:
         self._methods: Calls = {
             **TenantCalls(administration).calls(), **TopicCalls(administration).calls(),
             **PermissionCalls(administration.permissions).calls(),
-            **AccessCalls(administration.access).calls(),
+            **AccessCalls(administration.access).calls(), **ClusterCalls(administration).calls(),
             **UnclaimedCalls(administration.unclaimed).calls(),
         }
         self.calls = 0
@@ -111,7 +113,11 @@ def _resource_of(request: Any) -> Resource:
 
 
 def _shown(request: Any) -> str:
-    text = " ".join(str(request).split())
+    shown = deepcopy(request)
+    for field, _ in request.ListFields():
+        if field.GetOptions().debug_redact:
+            setattr(shown, field.name, "(secret)")
+    text = " ".join(str(shown).split())
     return text if len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]}..."
 
 

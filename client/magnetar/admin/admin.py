@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from magnetar.admin.access import Access
 from magnetar.admin.cluster import Bookies, Brokers
+from magnetar.admin.clusters import Clusters
 from magnetar.admin.ledgers import Ledgers
 from magnetar.admin.messages import Messages
 from magnetar.admin.permissions import Permissions
@@ -18,6 +19,7 @@ class Admin:
     """`client.admin`: a group of calls for each noun."""
 
     def __init__(self, transport: Transport) -> None:
+        self.clusters = Clusters(transport)
         self.tenants = Tenants(transport)
         self.namespaces = Namespaces(transport)
         self.permissions = Permissions(transport)

@@ -9,6 +9,7 @@ from magnetar.admin import admin as asynchronous
 from magnetar.admin.access import Access as AsyncAccess
 from magnetar.admin.cluster import Bookies as AsyncBookies
 from magnetar.admin.cluster import Brokers as AsyncBrokers
+from magnetar.admin.clusters import Clusters as AsyncClusters
 from magnetar.admin.ledgers import Ledgers as AsyncLedgers
 from magnetar.admin.messages import Messages as AsyncMessages
 from magnetar.admin.permissions import Permissions as AsyncPermissions
@@ -41,6 +42,16 @@ def _blocking(
 
     call.__name__, call.__doc__ = method.__name__, method.__doc__
     return call
+
+
+class Clusters(_Blocking[AsyncClusters]):
+    """`client.admin.clusters`."""
+
+    list = _blocking(AsyncClusters.list)
+    rename = _blocking(AsyncClusters.rename)
+    create = _blocking(AsyncClusters.create)
+    update = _blocking(AsyncClusters.update)
+    delete = _blocking(AsyncClusters.delete)
 
 
 class Tenants(_Blocking[AsyncTenants]):
@@ -156,6 +167,7 @@ class Admin:
     """See the asynchronous `magnetar.admin.admin.Admin`."""
 
     def __init__(self, admin: asynchronous.Admin, run: Run) -> None:
+        self.clusters = Clusters(admin.clusters, run)
         self.tenants = Tenants(admin.tenants, run)
         self.namespaces = Namespaces(admin.namespaces, run)
         self.permissions = Permissions(admin.permissions, run)

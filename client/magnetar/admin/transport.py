@@ -16,12 +16,12 @@ READS = frozenset({
     "EffectivePolicies", "ListTopics", "GetTopic", "TopicStats", "ListSubscriptions",
     "SubscriptionStats", "PeekMessages", "GetMessage", "FirstMessageIds", "LastMessageIds",
     "ListBrokers", "ListBookies", "ListUnclaimed", "WhySpace", "ListScheduled", "CountScheduled",
-    "ListRevokedTokens", "ListRefusals",
+    "ListRevokedTokens", "ListRefusals", "ListClusters",
 })
 """Calls that change nothing."""
 REPEATABLE = READS | {
     "CancelScheduled", "MoveScheduled", "GrantPermission", "RevokePermission", "RevokeToken",
-    "RestoreToken"}
+    "RestoreToken", "RenameCluster", "UpdateCluster"}
 """Calls that end the same when they are made twice, so that they are made again when an answer
 was lost."""
 

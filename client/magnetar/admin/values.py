@@ -108,3 +108,14 @@ class Refusal:
     count: int
     last_time_ms: int
     broker_id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterInfo:
+    """A peer, or, if `local`, the cluster that answers."""
+
+    name: str
+    local: bool
+    service_url: str = ""
+    admin_url: str = ""
+    has_token: bool = False

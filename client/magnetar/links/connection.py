@@ -74,6 +74,8 @@ class ConnectionSettings:
     authentication: Authentication | None = field(default=None, repr=False)
     first_backoff_s: float = 0.05
     most_backoff_s: float = 1.0
+    only_listed: bool = False
+    """Whether only the addresses of the service URL are contacted; they relay to other brokers."""
 
     @property
     def keep_alive_ms(self) -> int:
@@ -385,11 +387,16 @@ class Connections:
     ) -> tuple[str, pb.LookupReply]:
         """Like `_look_up`, but ask for a relay at once if the owner was unreachable before."""
         via, reply = await self._look_up(topic, unreachable, must_exist)
+        if self._is_unlisted(reply.owner_address):
+            reply.relay = True
         if not reply.here and not reply.relay and reply.owner_address in self._detours:
             via, reply = await self._look_up(topic, reply.owner_address, must_exist)
         if reply.relay and not reply.here:
             self._detours.add(reply.owner_address)
         return via, reply
+
+    def _is_unlisted(self, address: str) -> bool:
+        return self.settings.only_listed and address not in self._url.addresses
 
     async def _look_up(
         self, topic: str, unreachable: str, must_exist: bool = False
@@ -500,6 +507,8 @@ class Connections:
         self.enter()
         if self._closed:
             raise AlreadyClosed("the client is closed; make a new one")
+        if self._is_unlisted(address):
+            raise LinkLost(f"{address} is not in the service URL, so it is not contacted")
         known = self._channels.known(address)
         if known is not None:
             return known

@@ -121,6 +121,163 @@ class CountReply(_message.Message):
 Global___CountReply: _TypeAlias = CountReply  # noqa: Y015
 
 @_typing.final
+class ClusterInfo(_message.Message):
+    """--- clusters"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    LOCAL_FIELD_NUMBER: _builtins.int
+    SERVICE_URL_FIELD_NUMBER: _builtins.int
+    ADMIN_URL_FIELD_NUMBER: _builtins.int
+    HAS_TOKEN_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    local: _builtins.bool
+    """the cluster that answers"""
+    service_url: _builtins.str
+    admin_url: _builtins.str
+    has_token: _builtins.bool
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        local: _builtins.bool = ...,
+        service_url: _builtins.str = ...,
+        admin_url: _builtins.str = ...,
+        has_token: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["admin_url", b"admin_url", "has_token", b"has_token", "local", b"local", "name", b"name", "service_url", b"service_url"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClusterInfo: _TypeAlias = ClusterInfo  # noqa: Y015
+
+@_typing.final
+class ListClustersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListClustersRequest: _TypeAlias = ListClustersRequest  # noqa: Y015
+
+@_typing.final
+class ClustersReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    CLUSTERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def clusters(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterInfo]:
+        """the local one first"""
+
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        clusters: _abc.Iterable[Global___ClusterInfo] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clusters", b"clusters", "error", b"error"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClustersReply: _TypeAlias = ClustersReply  # noqa: Y015
+
+@_typing.final
+class ClusterRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClusterRequest: _TypeAlias = ClusterRequest  # noqa: Y015
+
+@_typing.final
+class PeerRequest(_message.Message):
+    """What is absent stays as it is."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    SERVICE_URL_FIELD_NUMBER: _builtins.int
+    ADMIN_URL_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    TLS_TRUST_CERTS_FIELD_NUMBER: _builtins.int
+    TLS_CERTIFICATE_FIELD_NUMBER: _builtins.int
+    TLS_KEY_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
+    service_url: _builtins.str
+    admin_url: _builtins.str
+    token: _builtins.str
+    tls_trust_certs: _builtins.str
+    """this and the next two are files on each broker"""
+    tls_certificate: _builtins.str
+    tls_key: _builtins.str
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.str = ...,
+        service_url: _builtins.str | None = ...,
+        admin_url: _builtins.str | None = ...,
+        token: _builtins.str | None = ...,
+        tls_trust_certs: _builtins.str | None = ...,
+        tls_certificate: _builtins.str | None = ...,
+        tls_key: _builtins.str | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_admin_url", b"_admin_url", "_service_url", b"_service_url", "_tls_certificate", b"_tls_certificate", "_tls_key", b"_tls_key", "_tls_trust_certs", b"_tls_trust_certs", "_token", b"_token", "admin_url", b"admin_url", "service_url", b"service_url", "tls_certificate", b"tls_certificate", "tls_key", b"tls_key", "tls_trust_certs", b"tls_trust_certs", "token", b"token"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_admin_url", b"_admin_url", "_service_url", b"_service_url", "_tls_certificate", b"_tls_certificate", "_tls_key", b"_tls_key", "_tls_trust_certs", b"_tls_trust_certs", "_token", b"_token", "admin_url", b"admin_url", "cluster", b"cluster", "service_url", b"service_url", "tls_certificate", b"tls_certificate", "tls_key", b"tls_key", "tls_trust_certs", b"tls_trust_certs", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__admin_url: _TypeAlias = _typing.Literal["admin_url"]  # noqa: Y015
+    _WhichOneofArgType__admin_url: _TypeAlias = _typing.Literal["_admin_url", b"_admin_url"]  # noqa: Y015
+    _WhichOneofReturnType__service_url: _TypeAlias = _typing.Literal["service_url"]  # noqa: Y015
+    _WhichOneofArgType__service_url: _TypeAlias = _typing.Literal["_service_url", b"_service_url"]  # noqa: Y015
+    _WhichOneofReturnType__tls_certificate: _TypeAlias = _typing.Literal["tls_certificate"]  # noqa: Y015
+    _WhichOneofArgType__tls_certificate: _TypeAlias = _typing.Literal["_tls_certificate", b"_tls_certificate"]  # noqa: Y015
+    _WhichOneofReturnType__tls_key: _TypeAlias = _typing.Literal["tls_key"]  # noqa: Y015
+    _WhichOneofArgType__tls_key: _TypeAlias = _typing.Literal["_tls_key", b"_tls_key"]  # noqa: Y015
+    _WhichOneofReturnType__tls_trust_certs: _TypeAlias = _typing.Literal["tls_trust_certs"]  # noqa: Y015
+    _WhichOneofArgType__tls_trust_certs: _TypeAlias = _typing.Literal["_tls_trust_certs", b"_tls_trust_certs"]  # noqa: Y015
+    _WhichOneofReturnType__token: _TypeAlias = _typing.Literal["token"]  # noqa: Y015
+    _WhichOneofArgType__token: _TypeAlias = _typing.Literal["_token", b"_token"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__admin_url) -> _WhichOneofReturnType__admin_url | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__service_url) -> _WhichOneofReturnType__service_url | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__tls_certificate) -> _WhichOneofReturnType__tls_certificate | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__tls_key) -> _WhichOneofReturnType__tls_key | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__tls_trust_certs) -> _WhichOneofReturnType__tls_trust_certs | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__token) -> _WhichOneofReturnType__token | None: ...
+
+Global___PeerRequest: _TypeAlias = PeerRequest  # noqa: Y015
+
+@_typing.final
 class TenantInfo(_message.Message):
     """--- tenants and namespaces"""
 

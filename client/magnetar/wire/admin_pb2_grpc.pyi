@@ -33,6 +33,12 @@ class AdminStub:
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> AdminAsyncStub: ...
+    ListClusters: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListClustersRequest, _admin_pb2.ClustersReply]
+    RenameCluster: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ClusterRequest, _admin_pb2.DoneReply]
+    """Names this cluster; the next three are about its peers."""
+    CreateCluster: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PeerRequest, _admin_pb2.DoneReply]
+    UpdateCluster: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PeerRequest, _admin_pb2.DoneReply]
+    DeleteCluster: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ClusterRequest, _admin_pb2.DoneReply]
     CreateTenant: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateTenantRequest, _admin_pb2.TenantReply]
     ListTenants: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListTenantsRequest, _admin_pb2.NamesReply]
     GetTenant: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantReply]
@@ -97,6 +103,12 @@ class AdminStub:
 @_typing.type_check_only
 class AdminAsyncStub(AdminStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
+    ListClusters: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListClustersRequest, _admin_pb2.ClustersReply]  # type: ignore[assignment]
+    RenameCluster: _aio.UnaryUnaryMultiCallable[_admin_pb2.ClusterRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    """Names this cluster; the next three are about its peers."""
+    CreateCluster: _aio.UnaryUnaryMultiCallable[_admin_pb2.PeerRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    UpdateCluster: _aio.UnaryUnaryMultiCallable[_admin_pb2.PeerRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    DeleteCluster: _aio.UnaryUnaryMultiCallable[_admin_pb2.ClusterRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     CreateTenant: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateTenantRequest, _admin_pb2.TenantReply]  # type: ignore[assignment]
     ListTenants: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListTenantsRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
     GetTenant: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantReply]  # type: ignore[assignment]
@@ -159,6 +171,42 @@ class AdminAsyncStub(AdminStub):
     DropLedgers: _aio.UnaryUnaryMultiCallable[_admin_pb2.DropLedgersRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
 
 class AdminServicer(metaclass=_abc_1.ABCMeta):
+    @_abc_1.abstractmethod
+    def ListClusters(
+        self,
+        request: _admin_pb2.ListClustersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ClustersReply, _abc.Awaitable[_admin_pb2.ClustersReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RenameCluster(
+        self,
+        request: _admin_pb2.ClusterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
+        """Names this cluster; the next three are about its peers."""
+
+    @_abc_1.abstractmethod
+    def CreateCluster(
+        self,
+        request: _admin_pb2.PeerRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def UpdateCluster(
+        self,
+        request: _admin_pb2.PeerRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def DeleteCluster(
+        self,
+        request: _admin_pb2.ClusterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
     @_abc_1.abstractmethod
     def CreateTenant(
         self,

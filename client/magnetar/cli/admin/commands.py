@@ -7,6 +7,7 @@ import typer
 from magnetar.cli.admin import (
     access,
     cluster,
+    clusters,
     ledgers,
     messages,
     namespaces,
@@ -30,4 +31,5 @@ app.add_typer(messages.app, name="messages")
 app.add_typer(schedule.app, name="schedule")
 app.add_typer(cluster.brokers, name="brokers")
 app.add_typer(cluster.bookies, name="bookies")
+app.add_typer(clusters.app, name="clusters")
 app.add_typer(ledgers.app, name="ledgers")

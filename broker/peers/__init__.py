@@ -1,0 +1,1 @@
+"""The other clusters: `directory` knows them, and `links` connects to them."""

@@ -1,0 +1,70 @@
+"""This cluster's name and its peers, kept up to date by a watch."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection
+from typing import Final
+
+from magnetar.errors import MagnetarError
+from magnetar.runtime.clock import Clock
+from metadata.peers import PeerRepository, PeersRecord
+from metadata.store import Cancel, MetadataStore
+
+RETRY_S: Final = 1.0
+
+_log = logging.getLogger(__name__)
+
+
+class PeerDirectory:
+    """`refresh` once, then `run`. While the metadata do not answer, the last record holds."""
+
+    def __init__(self, store: MetadataStore, clock: Clock) -> None:
+        self._repository = PeerRepository(store)
+        self._clock = clock
+        self._callbacks: list[Callable[[], None]] = []
+        self._reading = asyncio.Lock()
+        self.record = PeersRecord()
+
+    @property
+    def own_name(self) -> str:
+        return self.record.own_name
+
+    @property
+    def names(self) -> Collection[str]:
+        """Those of the peers."""
+        return self.record.peers.keys()
+
+    def on_change(self, callback: Callable[[], None]) -> Cancel:
+        self._callbacks.append(callback)
+
+        def cancel() -> None:
+            self._callbacks = [one for one in self._callbacks if one is not callback]
+
+        return cancel
+
+    async def refresh(self) -> None:
+        """Raises MetadataError."""
+        async with self._reading:
+            record, _ = await self._repository.get()
+        if record != self.record:
+            self.record = record
+            for callback in [*self._callbacks]:
+                callback()
+
+    async def run(self) -> None:
+        changed = asyncio.Event()
+        cancel = self._repository.watch(changed.set)
+        try:
+            while True:
+                changed.clear()
+                try:
+                    await self.refresh()
+                except MagnetarError as error:
+                    _log.debug("the list of peers could not be read: %s", error)
+                    await self._clock.sleep(RETRY_S)
+                else:
+                    await changed.wait()
+        finally:
+            cancel()

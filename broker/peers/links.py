@@ -1,0 +1,70 @@
+"""Connections to peers, with their credentials, and only to their registered addresses."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+from typing import Final
+
+from broker.peers.directory import PeerDirectory
+from magnetar.admin.admin import Admin
+from magnetar.admin.any_broker import AnyBroker
+from magnetar.authentication import AuthenticationToken
+from magnetar.links.connection import Connections, ConnectionSettings
+from magnetar.links.service_url import ServiceUrl
+from magnetar.links.trust import ClientTls
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.tls import TlsSettings
+from metadata.peers import Peer
+from tenants.clusters import peer_of
+
+CALL_S: Final = 5.0
+"""A call to a peer fails after this time, well before the operator's own call does."""
+
+
+class PeerLinks:
+    """A peer that names no TLS files of its own is reached with the broker's, `tls`."""
+
+    def __init__(
+        self, directory: PeerDirectory, clock: Clock, random: Random, tls: TlsSettings
+    ) -> None:
+        self._directory = directory
+        self._clock = clock
+        self._random = random
+        self._tls = tls
+        self._open: dict[str, tuple[Peer, Connections]] = {}
+        self._closing: set[asyncio.Task[None]] = set()
+        directory.on_change(self._close_outdated)
+
+    def connections(self, name: str) -> Connections:
+        """They are closed when the peer is changed or deleted, so ask again for each attempt.
+        Raises ResourceNotFound."""
+        peer = peer_of(self._directory.record, name)
+        if name not in self._open:
+            self._open[name] = peer, self._connect(peer)
+        return self._open[name][1]
+
+    def admin(self, name: str) -> Admin:
+        """Raises ResourceNotFound."""
+        return Admin(AnyBroker(self.connections(name)))
+
+    async def close(self) -> None:
+        await asyncio.gather(*self._closing, *(one.close() for _, one in self._open.values()))
+
+    def _connect(self, peer: Peer) -> Connections:
+        own = self._tls
+        pair = (peer.tls_certificate, peer.tls_key) if peer.tls_certificate else (
+            own.certificate, own.key)
+        settings = ConnectionSettings(
+            CALL_S, tls=ClientTls(peer.tls_trust_certs or own.trust_certs, *pair),
+            authentication=AuthenticationToken(lambda: peer.token) if peer.token else None,
+            only_listed=True)
+        return Connections(ServiceUrl.parse(peer.service_url), settings, self._clock, self._random)
+
+    def _close_outdated(self) -> None:
+        for name, (peer, connections) in [*self._open.items()]:
+            if self._directory.record.peers.get(name) != peer:
+                del self._open[name]
+                task = asyncio.get_running_loop().create_task(connections.close())
+                self._closing.add(task)
+                task.add_done_callback(self._closing.discard)

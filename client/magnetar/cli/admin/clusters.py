@@ -1,0 +1,79 @@
+"""`magnetar admin clusters`."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from magnetar.cli.admin.arguments import administration
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.operating.token import token_in
+from magnetar.cli.options import DEFAULT_URL, ServiceUrl
+from magnetar.cli.printing import dump, plain, table
+
+app = typer.Typer(
+    help="This cluster and its peers at other sites.", no_args_is_help=True, rich_markup_mode=None)
+Name = Annotated[str, typer.Argument(metavar="CLUSTER", help="Name of the cluster.")]
+_PEER_URL = typer.Argument(
+    metavar="PEER_URL", help="magnetar://host:port,...; no other address is contacted.")
+AdminUrl = Annotated[str | None, typer.Option(help="The peer's REST API, for people and tools.")]
+TokenFile = Annotated[str | None, typer.Option(
+    metavar="FILE", help="Has the token of a superuser of the peer; - is standard input.")]
+TlsFile = Annotated[str | None, typer.Option(
+    metavar="FILE", help="A file on each broker of this cluster. Default: the broker's own.")]
+
+
+@app.command("list")
+@with_json_switch
+def list_clusters(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
+    """List this cluster and its peers."""
+    with administration(url) as admin:
+        found = admin.clusters.list()
+    dump(output, found) if output.structured else table(map(plain, found), "no clusters")
+
+
+@app.command()
+def rename(name: Name, url: ServiceUrl = DEFAULT_URL) -> None:
+    """Name this cluster, before it gets its first peer."""
+    with administration(url) as admin:
+        admin.clusters.rename(name)
+    typer.echo(f"this cluster is called {name}")
+
+
+@app.command()
+def create(
+    name: Name, peer_url: Annotated[str, _PEER_URL], admin_url: AdminUrl = None,
+    peer_token_file: TokenFile = None, peer_trust_certs: TlsFile = None,
+    peer_certificate: TlsFile = None, peer_key: TlsFile = None, url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Register a peer, under the name that it has given itself."""
+    with administration(url) as admin:
+        admin.clusters.create(
+            name, peer_url, admin_url=admin_url,
+            token=peer_token_file and token_in(peer_token_file), tls_trust_certs=peer_trust_certs,
+            tls_certificate=peer_certificate, tls_key=peer_key)
+    typer.echo(f"registered cluster {name}")
+
+
+@app.command()
+def update(
+    name: Name, peer_url: Annotated[str | None, _PEER_URL] = None, admin_url: AdminUrl = None,
+    peer_token_file: TokenFile = None, peer_trust_certs: TlsFile = None,
+    peer_certificate: TlsFile = None, peer_key: TlsFile = None, url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Change how a peer is reached. An empty value removes an option."""
+    with administration(url) as admin:
+        admin.clusters.update(
+            name, peer_url, admin_url=admin_url,
+            token=peer_token_file and token_in(peer_token_file), tls_trust_certs=peer_trust_certs,
+            tls_certificate=peer_certificate, tls_key=peer_key)
+    typer.echo(f"updated cluster {name}")
+
+
+@app.command()
+def delete(name: Name, url: ServiceUrl = DEFAULT_URL) -> None:
+    """Remove a peer from the registry."""
+    with administration(url) as admin:
+        admin.clusters.delete(name)
+    typer.echo(f"deleted cluster {name}")

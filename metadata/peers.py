@@ -1,0 +1,86 @@
+"""This cluster's name and its peers, in one record so that one watch tells of every change."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from magnetar.errors import NotFound
+from metadata import paths
+from metadata.cas import create_settled, put_settled
+from metadata.cluster import CLUSTER_NAME
+from metadata.records import Json, RecordReader, encode_record
+from metadata.store import Cancel, MetadataStore
+
+PEER_FIELDS: Final = (
+    "service_url", "admin_url", "tls_trust_certs", "tls_certificate", "tls_key", "token")
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """How brokers reach another cluster. The `tls_` fields name files on each broker. The token is
+    secret: never log or show it."""
+
+    service_url: str = ""
+    admin_url: str = ""
+    tls_trust_certs: str = ""
+    tls_certificate: str = ""
+    tls_key: str = ""
+    token: str = field(default="", repr=False)
+    unknown: Mapping[str, Json] = field(default_factory=dict, repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class PeersRecord:
+    """`name_fixed` is set with the first peer, because copied entries keep their origin's name."""
+
+    own_name: str = CLUSTER_NAME
+    name_fixed: bool = False
+    peers: Mapping[str, Peer] = field(default_factory=dict)
+    unknown: Mapping[str, Json] = field(default_factory=dict, repr=False)
+
+
+def encode_peers(record: PeersRecord) -> bytes:
+    peers: Json = {
+        name: {**peer.unknown, **{part: getattr(peer, part) for part in PEER_FIELDS}}
+        for name, peer in record.peers.items()}
+    return encode_record(
+        {"own_name": record.own_name, "name_fixed": record.name_fixed, "peers": peers},
+        record.unknown)
+
+
+def decode_peers(value: bytes) -> PeersRecord:
+    """Raises InvalidFrame, NotSupported."""
+    reader = RecordReader("peers", value)
+    peers = {name: _peer(fields) for name, fields in reader.mapping("peers").items()}
+    return PeersRecord(reader.text("own_name"), reader.flag("name_fixed"), peers, reader.rest())
+
+
+def _peer(fields: Any) -> Peer:
+    reader = RecordReader.nested("peer", fields)
+    return Peer(**{part: reader.text(part) for part in PEER_FIELDS}, unknown=reader.rest())
+
+
+class PeerRepository:
+    """The version is None until the cluster is named or has a peer."""
+
+    def __init__(self, store: MetadataStore) -> None:
+        self._store = store
+
+    async def get(self) -> tuple[PeersRecord, int | None]:
+        try:
+            stored = await self._store.get(paths.PEERS)
+        except NotFound:
+            return PeersRecord(), None
+        return decode_peers(stored.value), stored.version
+
+    async def put(self, record: PeersRecord, version: int | None) -> None:
+        """Raises AlreadyExists, BadVersion."""
+        if version is None:
+            await create_settled(self._store, paths.PEERS, encode_peers(record))
+        else:
+            await put_settled(self._store, paths.PEERS, encode_peers(record), version)
+
+    def watch(self, callback: Callable[[], None]) -> Cancel:
+        return self._store.watch(paths.PEERS, callback)

@@ -1,0 +1,117 @@
+"""Names this cluster and registers its peers."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any, Final
+
+from magnetar.admin.values import ClusterInfo
+from magnetar.authentication import AuthenticationToken
+from magnetar.errors import InvalidArgument, ResourceExists, ResourceInUse, ResourceNotFound
+from magnetar.links.service_url import ServiceUrl
+from metadata.peers import PEER_FIELDS, Peer, PeerRepository, PeersRecord
+from metadata.store import MetadataStore
+from tenants.administration import until_unopposed
+
+MAX_PEERS: Final = 16
+MAX_FIELD_BYTES: Final = 8_192
+"""Together they keep the record below ZooKeeper's limit of 1 MB."""
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+_ADMIN_URL: Final = re.compile(r"(https?://[^@\s]+)?", re.IGNORECASE)
+
+
+class ClusterAdministration:
+    """See `magnetar.admin.clusters.Clusters`. `fields` are those of a `Peer`."""
+
+    def __init__(self, store: MetadataStore) -> None:
+        self._peers = PeerRepository(store)
+
+    async def list(self) -> tuple[ClusterInfo, ...]:
+        """This cluster first."""
+        record, _ = await self._peers.get()
+        return ClusterInfo(record.own_name, local=True), *(
+            ClusterInfo(name, False, peer.service_url, peer.admin_url, bool(peer.token))
+            for name, peer in sorted(record.peers.items()))
+
+    async def rename(self, name: str) -> None:
+        def renamed(record: PeersRecord) -> PeersRecord:
+            if record.name_fixed and name != record.own_name:
+                raise ResourceInUse(
+                    f"this cluster keeps the name {record.own_name}: it has had a peer, and copied"
+                    " messages are recognised by the name of their origin")
+            return replace(record, own_name=name)
+
+        _check_name(name)
+        await self._change(renamed)
+
+    async def create(self, name: str, fields: Mapping[str, str]) -> None:
+        def created(record: PeersRecord) -> PeersRecord:
+            if name == record.own_name:
+                raise ResourceExists(
+                    f"this cluster is called {name} itself; give each cluster a name of its own"
+                    " with `magnetar admin clusters rename`")
+            if name in record.peers:
+                raise ResourceExists(f"cluster {name} is already registered; update it instead")
+            if len(record.peers) >= MAX_PEERS:
+                raise InvalidArgument(f"limit of peers reached ({MAX_PEERS}); delete one first")
+            peers = {**record.peers, name: _changed(Peer(), fields)}
+            return replace(record, peers=peers, name_fixed=True)
+
+        _check_name(name)
+        await self._change(created)
+
+    async def update(self, name: str, fields: Mapping[str, str]) -> None:
+        await self._change(lambda record: replace(
+            record, peers={**record.peers, name: _changed(peer_of(record, name), fields)}))
+
+    async def delete(self, name: str) -> None:
+        def deleted(record: PeersRecord) -> PeersRecord:
+            peer_of(record, name)
+            return replace(
+                record, peers={other: one for other, one in record.peers.items() if other != name})
+
+        await self._change(deleted)
+
+    async def _change(self, changed: Callable[[PeersRecord], PeersRecord]) -> None:
+        async def attempt() -> None:
+            record, version = await self._peers.get()
+            await self._peers.put(changed(record), version)
+
+        await until_unopposed(attempt, "the list of clusters")
+
+
+def peer_of(record: PeersRecord, name: str) -> Peer:
+    """Raises ResourceNotFound."""
+    if name not in record.peers:
+        raise ResourceNotFound(
+            f"cluster {record.own_name} has no peer {name} (it has"
+            f" {', '.join(sorted(record.peers)) or 'none'}); register it there with `magnetar"
+            " admin clusters create`")
+    return record.peers[name]
+
+
+def _check_name(name: str) -> None:
+    if not _NAME.fullmatch(name):
+        raise InvalidArgument(
+            f"{name!r} is not a cluster name: use up to 63 letters, digits and any of -_.")
+
+
+def _changed(before: Peer, fields: Mapping[str, Any]) -> Peer:
+    for name, value in fields.items():
+        if name not in PEER_FIELDS or len(value.encode()) > MAX_FIELD_BYTES:
+            raise InvalidArgument(
+                f"cannot store {name}: a peer has {', '.join(PEER_FIELDS)}, each of up to"
+                f" {MAX_FIELD_BYTES:,} bytes")
+    peer = replace(before, **{name: value.strip() for name, value in fields.items()})
+    url = ServiceUrl.parse(peer.service_url)
+    if not _ADMIN_URL.fullmatch(peer.admin_url):
+        raise InvalidArgument("write the admin URL as http(s)://host:port, without a password")
+    if (peer.tls_trust_certs or peer.tls_certificate) and not url.tls:
+        raise InvalidArgument("TLS files need a service URL that begins with magnetar+tls://")
+    if peer.tls_key and not peer.tls_certificate:
+        raise InvalidArgument("a TLS key needs its certificate")
+    if peer.token:
+        AuthenticationToken(lambda: peer.token).token()  # as a text, `file:` would read a file
+    return peer
