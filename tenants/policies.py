@@ -21,6 +21,7 @@ from enum import IntEnum, StrEnum
 from typing import Any, Final
 
 from magnetar.admin.policy_text import policy_changes
+from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument
 from magnetar.quantity import count_of, unit_of
 from tenants.errors import PolicyError
@@ -52,10 +53,24 @@ class BacklogQuotaPolicy(StrEnum):
     EVICT_OLDEST = "evict_oldest"
 
 
+class ReplicationTopology(StrEnum):
+    """The routes between the clusters of a replicated topic."""
+
+    MESH = "mesh"
+    RING = "ring"
+
+
+class ReplicationStart(StrEnum):
+    """Where replication to a newly added cluster begins."""
+
+    EARLIEST = "earliest"
+    LATEST = "latest"
+
+
 @dataclass(frozen=True, slots=True)
 class Setting:
     """One line of the table. Limits are inclusive, and None except for numbers; the type of a
-    choice is a StrEnum."""
+    choice is a StrEnum, and that of a list of clusters is `str`."""
 
     name: str
     type: type[PolicyValue]
@@ -83,6 +98,11 @@ class Setting:
             if not isinstance(value, bool):
                 raise PolicyError(self.name, f"must be true or false, not {value!r}")
             return value
+        if self.type is str:
+            try:
+                return ",".join(cluster_names(value))
+            except InvalidArgument as error:
+                raise PolicyError(self.name, str(error)) from None
         if self.choices:
             chosen = value.lower().replace("-", "_") if isinstance(value, str) else value
             if chosen not in self.choices:
@@ -270,6 +290,26 @@ class TopicPolicies:
     max_subscriptions_per_topic: int = _limit("Maximum number of subscriptions of a topic")
     max_topics_per_namespace: int = _limit(
         "Maximum number of topics in a namespace, counting each partition", Level.NAMESPACE)
+    replication_clusters: str = _setting(
+        "", "The clusters that get the topic's messages, separated by commas. Naming only this"
+        " cluster turns replication off.",
+    )
+    replication_topology: ReplicationTopology = _setting(  # noqa: RUF009
+        ReplicationTopology.MESH, "In a mesh each cluster sends its own messages to all others; in"
+        " a ring it passes all messages to the next one in `replication_clusters`.",
+    )
+    replication_start: ReplicationStart = _setting(  # noqa: RUF009
+        ReplicationStart.EARLIEST, "Whether a cluster that is added gets the stored messages too,"
+        " or only new ones.",
+    )
+    replication_rate_messages: int = _limit(
+        "Messages per second that a topic or partition sends to each other cluster")
+    replication_rate_bytes: int = _limit(
+        "Bytes per second that a topic or partition sends to each other cluster")
+    replicate_subscriptions: bool = _setting(
+        False, "Whether all durable subscriptions are replicated, or only those whose consumers"
+        " ask for it.",
+    )
 
     kept_by_size: bool = False
     """Not a setting: `retention_bytes` is set at some level, and `retention_minutes` at none."""
@@ -286,6 +326,11 @@ class TopicPolicies:
             raise PolicyError(
                 "ack_quorum", f"{self.ack_quorum} is above write_quorum {self.write_quorum}"
             )
+
+    @property
+    def clusters(self) -> tuple[str, ...]:
+        """The names in `replication_clusters`."""
+        return tuple(self.replication_clusters.split(",")) if self.replication_clusters else ()
 
     @property
     def retention_ms(self) -> float:

@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from magnetar.admin.topic_values import Blocked, SubscriptionStats, TopicStats, Traffic
+from magnetar.admin.topic_values import (
+    Blocked,
+    OriginStats,
+    ReplicationStats,
+    SubscriptionLag,
+    SubscriptionStats,
+    TopicStats,
+    Traffic,
+)
 
 SUMMED: Final = (
     "backlog_messages", "unacknowledged_messages", "redelivering_messages", "expired_messages",
@@ -47,7 +56,37 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
         dead_lettered_messages=sum(one.dead_lettered_messages for one in partitions),
         dropped_messages=sum(one.dropped_messages for one in partitions),
         partitions=tuple(partitions),
+        replication=tuple(
+            _sum_of_peer(cluster, partitions) for cluster in
+            sorted({peer.cluster for one in partitions for peer in one.replication})),
+        origins=_origins(partitions),
     )
+
+
+def _sum_of_peer(cluster: str, partitions: Sequence[TopicStats]) -> ReplicationStats:
+    parts = [peer for one in partitions for peer in one.replication if peer.cluster == cluster]
+    pending: Counter[str] = Counter()
+    for part in parts:
+        pending.update({one.name: one.pending_acknowledgements for one in part.subscriptions})
+    return ReplicationStats(
+        cluster, connected=all(one.connected for one in parts),
+        backlog_messages=sum(one.backlog_messages for one in parts),
+        backlog_bytes=sum(one.backlog_bytes for one in parts),
+        backlog_seconds=max(one.backlog_seconds for one in parts),
+        pending_acknowledgements=pending.total(),
+        subscriptions=tuple(SubscriptionLag(*one) for one in pending.items()),
+        waiting=next((one.waiting for one in parts if one.waiting), ""),
+        outgoing=sum((one.outgoing for one in parts), Traffic()),
+        dropped_messages=sum(one.dropped_messages for one in parts),
+    )
+
+
+def _origins(partitions: Sequence[TopicStats]) -> tuple[OriginStats, ...]:
+    """A topic is only as complete as its least complete partition."""
+    times = [{one.cluster: one.complete_until_ms for one in part.origins} for part in partitions]
+    return tuple(
+        OriginStats(cluster, min(one.get(cluster, 0) for one in times))
+        for cluster in sorted({cluster for one in times for cluster in one}))
 
 
 def _sum(numbers: Iterable[int]) -> int:

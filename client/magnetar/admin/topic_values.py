@@ -169,6 +169,45 @@ class SubscriptionStats:
     """0: a message is delivered as often as it takes."""
     dead_letter_topic: str = ""
     members: tuple[SubscriptionStats, ...] = ()
+    replicated: bool = False
+    """Whether its acknowledgements are sent to the topic's other clusters."""
+
+
+@dataclass(frozen=True, slots=True)
+class SubscriptionLag:
+    """The acknowledgements of a replicated subscription that a peer has not confirmed."""
+
+    name: str
+    pending_acknowledgements: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicationStats:
+    """What a topic still has to send to the peer `cluster`, including delayed messages."""
+
+    cluster: str
+    connected: bool = False
+    backlog_messages: int = 0
+    backlog_bytes: int = 0
+    backlog_seconds: float = 0.0
+    """The age of the oldest message in the backlog."""
+    pending_acknowledgements: int = 0
+    subscriptions: tuple[SubscriptionLag, ...] = ()
+    waiting: str = ""
+    """Why replication waits; empty if nothing is in its way."""
+    outgoing: Traffic = Traffic()
+    dropped_messages: int = 0
+    """Messages that a backlog quota or a truncation removed before the peer confirmed them."""
+
+
+@dataclass(frozen=True, slots=True)
+class OriginStats:
+    """What a topic has received of the messages that were published in `cluster`."""
+
+    cluster: str
+    complete_until_ms: int = 0
+    """Every message for this cluster that the origin acknowledged up to this time, by its own
+    clock, has arrived, unless the origin dropped it. 0: not known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,6 +243,8 @@ class TopicStats:
     quota: QuotaStats | None = None
     """None of a partitioned topic: each partition has its own."""
     partitions: tuple[TopicStats, ...] = ()
+    replication: tuple[ReplicationStats, ...] = ()
+    origins: tuple[OriginStats, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

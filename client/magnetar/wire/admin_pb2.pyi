@@ -1630,6 +1630,7 @@ class SubscriptionStats(_message.Message):
     MAX_DELIVERIES_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_TOPIC_FIELD_NUMBER: _builtins.int
     MEMBERS_FIELD_NUMBER: _builtins.int
+    REPLICATED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     type: _broker_pb2.SubscriptionType.ValueType
     durable: _builtins.bool
@@ -1662,6 +1663,7 @@ class SubscriptionStats(_message.Message):
     max_deliveries: _builtins.int
     """0: a message is delivered as often as it takes"""
     dead_letter_topic: _builtins.str
+    replicated: _builtins.bool
     @_builtins.property
     def outgoing(self) -> Global___Traffic: ...
     @_builtins.property
@@ -1703,10 +1705,11 @@ class SubscriptionStats(_message.Message):
         max_deliveries: _builtins.int = ...,
         dead_letter_topic: _builtins.str = ...,
         members: _abc.Iterable[Global___SubscriptionStats] | None = ...,
+        replicated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["outgoing", b"outgoing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "set_aside_messages", b"set_aside_messages", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "replicated", b"replicated", "set_aside_messages", b"set_aside_messages", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1782,6 +1785,106 @@ class QuotaStats(_message.Message):
 Global___QuotaStats: _TypeAlias = QuotaStats  # noqa: Y015
 
 @_typing.final
+class SubscriptionLag(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    PENDING_ACKNOWLEDGEMENTS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    pending_acknowledgements: _builtins.int
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        pending_acknowledgements: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "pending_acknowledgements", b"pending_acknowledgements"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SubscriptionLag: _TypeAlias = SubscriptionLag  # noqa: Y015
+
+@_typing.final
+class ReplicationStats(_message.Message):
+    """What a topic still has to send to a peer."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    CONNECTED_FIELD_NUMBER: _builtins.int
+    BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
+    BACKLOG_BYTES_FIELD_NUMBER: _builtins.int
+    BACKLOG_SECONDS_FIELD_NUMBER: _builtins.int
+    PENDING_ACKNOWLEDGEMENTS_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
+    OUTGOING_FIELD_NUMBER: _builtins.int
+    DROPPED_MESSAGES_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
+    connected: _builtins.bool
+    backlog_messages: _builtins.int
+    backlog_bytes: _builtins.int
+    backlog_seconds: _builtins.float
+    """the age of the oldest message in the backlog"""
+    pending_acknowledgements: _builtins.int
+    waiting: _builtins.str
+    """why; empty: nothing is in the way"""
+    dropped_messages: _builtins.int
+    """by a quota or a truncation, before the peer confirmed them"""
+    @_builtins.property
+    def subscriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SubscriptionLag]: ...
+    @_builtins.property
+    def outgoing(self) -> Global___Traffic: ...
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.str = ...,
+        connected: _builtins.bool = ...,
+        backlog_messages: _builtins.int = ...,
+        backlog_bytes: _builtins.int = ...,
+        backlog_seconds: _builtins.float = ...,
+        pending_acknowledgements: _builtins.int = ...,
+        subscriptions: _abc.Iterable[Global___SubscriptionLag] | None = ...,
+        waiting: _builtins.str = ...,
+        outgoing: Global___Traffic | None = ...,
+        dropped_messages: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["outgoing", b"outgoing"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_bytes", b"backlog_bytes", "backlog_messages", b"backlog_messages", "backlog_seconds", b"backlog_seconds", "cluster", b"cluster", "connected", b"connected", "dropped_messages", b"dropped_messages", "outgoing", b"outgoing", "pending_acknowledgements", b"pending_acknowledgements", "subscriptions", b"subscriptions", "waiting", b"waiting"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplicationStats: _TypeAlias = ReplicationStats  # noqa: Y015
+
+@_typing.final
+class OriginStats(_message.Message):
+    """What a topic has received of the messages published in another cluster."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    COMPLETE_UNTIL_MS_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.str
+    complete_until_ms: _builtins.int
+    """by the origin's clock; 0: not known"""
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.str = ...,
+        complete_until_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "complete_until_ms", b"complete_until_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OriginStats: _TypeAlias = OriginStats  # noqa: Y015
+
+@_typing.final
 class TopicStats(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1809,6 +1912,8 @@ class TopicStats(_message.Message):
     DROPPED_MESSAGES_FIELD_NUMBER: _builtins.int
     QUOTA_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
+    REPLICATION_FIELD_NUMBER: _builtins.int
+    ORIGINS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     owner: _builtins.str
     epoch: _builtins.int
@@ -1853,6 +1958,10 @@ class TopicStats(_message.Message):
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicStats]:
         """what was summed up, in order"""
 
+    @_builtins.property
+    def replication(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicationStats]: ...
+    @_builtins.property
+    def origins(self) -> _containers.RepeatedCompositeFieldContainer[Global___OriginStats]: ...
     def __init__(
         self,
         *,
@@ -1880,10 +1989,12 @@ class TopicStats(_message.Message):
         dropped_messages: _builtins.int = ...,
         quota: Global___QuotaStats | None = ...,
         partitions: _abc.Iterable[Global___TopicStats] | None = ...,
+        replication: _abc.Iterable[Global___ReplicationStats] | None = ...,
+        origins: _abc.Iterable[Global___OriginStats] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["incoming", b"incoming", "outgoing", b"outgoing", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "dropped_messages", b"dropped_messages", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "next_due_ms", b"next_due_ms", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "quota", b"quota", "scheduled_messages", b"scheduled_messages", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "dropped_messages", b"dropped_messages", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
