@@ -4,7 +4,8 @@ Errors about a limit that was reached name it as it is called here."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from ledger.limits import BookieClientLimits, LedgerLimits
 from magnetar.enums import AccessControlMode
@@ -378,6 +379,8 @@ class BrokerSettings:
     admin_listen: Address | None = None
     tls_port: int | None = None
     """The port for gRPC over TLS, if it is not that of `listen`."""
+    listeners: Mapping[str, Address] = field(default_factory=dict, hash=False)
+    """What lookup answers to clients that name a listener."""
     machine: str = ""
     """Tells this running system from others with the same name and addresses."""
     limits: BrokerLimits = group(BrokerLimits)

@@ -37,6 +37,8 @@ class BrokerRegistration:
     level: int = LEVEL
     machine: str = ""
     more_addresses: Mapping[str, Address] = field(default_factory=dict, hash=False)
+    listeners: Mapping[str, Address] = field(default_factory=dict, hash=False, kw_only=True)
+    """Addresses for the clients of other networks, by listener name."""
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
 
     @property
@@ -68,6 +70,7 @@ def encode_broker(registration: BrokerRegistration, session_id: int) -> bytes:
     """The stored form of a registration made by this session."""
     admin_address = registration.admin_address
     more: Json = {name: str(address) for name, address in registration.more_addresses.items()}
+    listeners: Json = {name: str(address) for name, address in registration.listeners.items()}
     return encode_record(
         {
             "id": registration.broker_id,
@@ -78,6 +81,7 @@ def encode_broker(registration: BrokerRegistration, session_id: int) -> bytes:
             **level_field(registration.level),
             **({"machine": registration.machine} if registration.machine else {}),
             **({"more_addresses": more} if more else {}),
+            **({"listeners": listeners} if listeners else {}),
         },
         registration.unknown_fields,
     )
@@ -95,7 +99,8 @@ def decode_broker(value: bytes) -> BrokerRegistration:
         reader.number("level", FIRST_LEVEL),
         reader.text("machine", ""),
         {name: address_of(text) for name, text in reader.properties("more_addresses")},
-        reader.rest(),
+        listeners={name: address_of(text) for name, text in reader.properties("listeners")},
+        unknown_fields=reader.rest(),
     )
 
 

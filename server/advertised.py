@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import ipaddress
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.network import Address, bare_host, is_loopback
+from magnetar.wire.listener_name import parse_listener_name
 from server.interfaces import own_host
 
 _log = logging.getLogger(__name__)
@@ -38,6 +39,29 @@ def advertised_address(
         "%s stands for all interfaces, and nobody can connect to it: others are told %s;"
         " --advertised names another address", told.host, replaced.host)
     return replaced
+
+
+def named_listeners(options: Iterable[str]) -> dict[str, Address]:
+    """From each `--listener`, which may be a list with commas. Raises InvalidArgument."""
+    listeners: dict[str, Address] = {}
+    for text in filter(str.strip, ",".join(options).split(",")):
+        try:
+            name, address = _listener(text)
+            if listeners.setdefault(name, address) != address:
+                raise ValueError(f"{name} is already {listeners[name]}; use another name")
+        except (ValueError, InvalidArgument) as error:
+            raise InvalidArgument(f"--listener {text.strip()}: {error}") from None
+    return listeners
+
+
+def _listener(text: str) -> tuple[str, Address]:
+    name, equals, rest = text.partition("=")
+    if not equals:
+        raise ValueError("write NAME=HOST:PORT, such as external=broker1.example.com:6650")
+    address = Address.parse(rest)
+    if _is_every_interface(address.host) or not address.port:
+        raise ValueError("a listener opens no port; give the address that clients connect to")
+    return parse_listener_name(name), address
 
 
 def _is_every_interface(host: str) -> bool:

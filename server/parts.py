@@ -98,6 +98,7 @@ class Broker:
     admin_listen: Address | None
     advertised: Address | None = None
     broker_id: str = ""
+    listeners: Mapping[str, Address] = field(default_factory=dict)
     settings: Settings = field(default_factory=dict)
     security: Security = field(default_factory=Security)
 
@@ -175,6 +176,7 @@ async def _running_broker(
             listen=settings.listen,
             advertised=settings.advertised,
             admin_listen=settings.admin_listen,
+            listeners=settings.listeners,
             machine=running_system(),
             access=settings.security.access,
             tls_port=settings.security.tls_port,

@@ -139,7 +139,7 @@ class SdkForwarder:
             f"{scheme}://{self._broker}", clock=self._clock, random=self._random,
             tls_trust_certs_file_path=tls.trust_certs, tls_server_name=tls.server_name,
             tls_certificate_file_path=tls.certificate, tls_private_key_file_path=tls.key,
-            operation_timeout_seconds=self._limits.open_timeout_s,
+            operation_timeout_seconds=self._limits.open_timeout_s, listener_name="",
             authentication=self._authentication(principal))
 
     async def _take_room(self) -> None:

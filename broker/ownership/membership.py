@@ -65,7 +65,7 @@ class Membership:
         registration = BrokerRegistration(
             self._settings.broker_id, f"{self._random.getrandbits(64):016x}", self._address,
             self._admin_address, machine=self._settings.machine,
-            more_addresses=self._more_addresses,
+            more_addresses=self._more_addresses, listeners=self._settings.listeners,
         )
         await self._take_name(registration)
         await self.brokers.register(registration)

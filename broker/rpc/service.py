@@ -7,18 +7,18 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 import grpc
 from google.protobuf.message import DecodeError
 
 from broker.broker import Broker
-from broker.conversation import LookupResult, NotServing, Principal
+from broker.conversation import NotServing, Principal
+from broker.rpc.client_addresses import ClientAddresses
 from broker.rpc.consumer_stream import ConsumerStream
 from broker.rpc.credentials import principal_of
 from broker.rpc.peer_channels import OpenChannel, plain_channel
-from broker.rpc.plain_clients import is_encrypted
 from broker.rpc.producer_stream import ProducerStream
 from broker.rpc.pull_service import PullService
 from broker.rpc.redrive_service import RedriveService
@@ -27,9 +27,9 @@ from broker.rpc.stream_codec import consume_request, error_of, produce_request
 from broker.rpc.stream_writer import Context
 from broker.rpc.topic_watch_stream import TopicWatchStream
 from magnetar import __version__
-from magnetar.errors import InvalidFrame, MagnetarError
+from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
-from metadata.brokers import broker_at
+from magnetar.wire.listener_name import LISTENER_VARIABLE
 
 PROTOCOL_VERSION = 1
 FEATURES = ("relay", "batch-indexes", "filters", "partitions", "watch-topics", "pull", "redrive")
@@ -91,14 +91,16 @@ class BrokerService:
         ).SerializeToString()
 
     async def _lookup(self, frame: bytes, context: Context) -> bytes:
+        addresses = ClientAddresses.of(self._broker.directory.all(), context)
         try:
             try:
                 request = pb.LookupRequest.FromString(frame)
             except DecodeError as error:
                 raise InvalidFrame(f"invalid LookupRequest: {error}") from error
+            principal = await principal_of(self._broker.access, context)
+            self._check_listener(addresses.listener)
             found = await self._broker.lookup(
-                await principal_of(self._broker.access, context), request.topic,
-                self._registered(request.unreachable_address),
+                principal, request.topic, addresses.inward(request.unreachable_address),
                 must_exist=request.must_exist,
             )
         except NotServing as error:
@@ -109,26 +111,22 @@ class BrokerService:
         except Exception as error:
             _log.exception("lookup failed")
             return pb.LookupReply(error=error_of(error)).SerializeToString()
-        found = self._for_transport(found, is_encrypted(context))
+        addresses = ClientAddresses.of(self._broker.directory.all(), context)  # may have changed
+        address = addresses.outward(found.owner_address)
         return pb.LookupReply(
-            owner_address=found.owner_address, topic=found.topic, relay=found.relay,
-            partitions=found.partitions, here=found.here,
+            owner_address=address or found.owner_address, topic=found.topic,
+            relay=found.relay or address is None, partitions=found.partitions, here=found.here,
         ).SerializeToString()
 
-    def _registered(self, address: str) -> str:
-        """The address by which the core knows the broker that a client knows by `address`."""
-        broker = broker_at(self._broker.directory.all(), address) if address else None
-        return address if broker is None else str(broker.address)
-
-    def _for_transport(self, found: LookupResult, encrypted: bool) -> LookupResult:
-        """Name the owner's port of the kind that the client uses; relay if it has none."""
-        owner = broker_at(self._broker.directory.all(), found.owner_address)
-        if owner is None:
-            return found
-        address = owner.tls_address if encrypted else owner.plain_address
-        if address is None:
-            return replace(found, relay=True)
-        return replace(found, owner_address=str(address))
+    def _check_listener(self, name: str) -> None:
+        if not name or name in self._broker.settings.listeners:
+            return
+        known = {each for one in self._broker.directory.all() for each in one.listeners}
+        # A broker that knows no listeners relays: they may be in the middle of being rolled out.
+        if known and name not in known:
+            raise InvalidArgument(
+                f"no broker has the listener {name!r}; set listener_name or {LISTENER_VARIABLE} to"
+                f" one of: {', '.join(sorted(known))}")
 
     async def _produce(self, frames: AsyncIterator[bytes], context: Context) -> None:
         await self._converse(_PRODUCE, frames, context)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -70,6 +71,7 @@ from magnetar.sending.producer import Producer
 from magnetar.sending.producer_core import ProducerCore, ProducerLimits
 from magnetar.sending.routing import MessageRouter
 from magnetar.topic import TopicName
+from magnetar.wire.listener_name import LISTENER_VARIABLE, parse_listener_name
 
 if TYPE_CHECKING:
     from magnetar.admin.admin import Admin
@@ -89,6 +91,9 @@ class Client(Handling, Closable):
     The default is the file named by MAGNETAR_TLS_TRUST_CERTS, or else the system's authorities.
     For mutual TLS, give `tls_certificate_file_path` and `tls_private_key_file_path`. Host names are
     always checked; `tls_server_name` replaces those of the URL in this check, as for a tunnel.
+
+    `listener_name` selects the addresses that brokers were given with `--listener`, for a client
+    outside their network. The default is MAGNETAR_LISTENER_NAME.
 
     `authentication` says who the client is. The default comes from MAGNETAR_TOKEN_FILE,
     MAGNETAR_TOKEN, MAGNETAR_OAUTH2_FILE, or MAGNETAR_USERNAME with MAGNETAR_PASSWORD.
@@ -112,6 +117,7 @@ class Client(Handling, Closable):
         tls_certificate_file_path: str | None = None,
         tls_private_key_file_path: str | None = None,
         tls_server_name: str | None = None,
+        listener_name: str | None = None,
         authentication: Authentication | None = None,
         interceptors: Sequence[Interceptor] = (),
         clock: Clock | None = None,
@@ -129,11 +135,14 @@ class Client(Handling, Closable):
         certificate, key = certificate_files(
             authentication, tls_certificate_file_path, tls_private_key_file_path)
         tls = ClientTls(tls_trust_certs_file_path, certificate, key, tls_server_name)
+        if listener_name is None:
+            listener_name = os.environ.get(LISTENER_VARIABLE, "").strip()
         self._settings = ConnectionSettings(
             operation_timeout_seconds, connection_timeout_ms / 1000, tls,
             keep_alive_interval_seconds, authentication or from_environment(),
             first_backoff_s=min(initial_backoff_interval_ms, max_backoff_interval_ms) / 1000,
-            most_backoff_s=max_backoff_interval_ms / 1000)
+            most_backoff_s=max_backoff_interval_ms / 1000,
+            listener_name=listener_name and parse_listener_name(listener_name))
         self._clock = clock or SystemClock()
         self._connections = Connections(url, self._settings, self._clock, random or Random())
         self._interceptors = checked(interceptors)

@@ -35,6 +35,7 @@ class Machine:
     async def broker(
         self, name: str, listen: Address = ANY_PORT, advertised: Address | None = None,
         access: AccessSettings | None = None, tls: TlsSettings | None = None,
+        listeners: dict[str, Address] | None = None,
     ) -> AsyncIterator[BrokerNode]:
         session = self.store.open_session()
         own_tls = None if tls is None else Tls(tls)
@@ -42,7 +43,7 @@ class Machine:
             BrokerSettings(
                 BrokerId(name), listen=listen, advertised=advertised, admin_listen=ANY_PORT,
                 tls_port=0 if own_tls and not own_tls.required else None,
-                access=access or AccessSettings()),
+                access=access or AccessSettings(), listeners=listeners or {}),
             session, TcpNetwork(), SystemClock(), random.Random(name),
             defaults=TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1), tls=own_tls,
         )

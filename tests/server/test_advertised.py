@@ -9,7 +9,7 @@ import pytest
 
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.network import Address
-from server.advertised import advertised_address, listening_host, say_if_hidden
+from server.advertised import advertised_address, listening_host, named_listeners, say_if_hidden
 from server.interfaces import own_host
 
 
@@ -66,3 +66,18 @@ def test_a_server_that_others_cannot_reach_says_so_where_there_are_others(
 @pytest.mark.parametrize("ipv6", [False, True])
 def test_this_machine_has_an_address_that_can_be_connected_to(ipv6: bool) -> None:
     assert not ipaddress.ip_address(own_host(ipv6=ipv6)).is_unspecified
+
+
+def test_listeners_are_repeated_or_listed() -> None:
+    assert named_listeners(["External = gate:1, v6=[::1]:2,", "vpn=10.0.0.1:3\n"]) == {
+        "external": Address("gate", 1), "v6": Address("::1", 2), "vpn": Address("10.0.0.1", 3)}
+
+
+@pytest.mark.parametrize(("option", "complaint"), [
+    ("gate:1", "NAME=HOST:PORT"), ("a=gate", "host:port"), ("=gate:1", "invalid listener name"),
+    ("a=0.0.0.0:1", "opens no port"), ("a=gate:0", "opens no port"),
+    ("a=gate:1,A=gate:2", "already gate:1"),
+])
+def test_a_bad_listener_is_refused(option: str, complaint: str) -> None:
+    with pytest.raises(InvalidArgument, match=f"--listener .*{complaint}"):
+        named_listeners([option])

@@ -7,13 +7,13 @@ from typing import Final
 
 from pydantic import Field
 
-from broker.http.rest.models import BOUNDARIES, Bookie, Bookies, Leader, Lookup, Page
+from broker.http.rest.models import BOUNDARIES, Bookie, Bookies, Leader, Lookup, Model, Page
 from broker.http.rest.paging import Listed, page_of
 from broker.http.rest.route import CLUSTER, TEXT, Call, Route
 from broker.http.rest.statistics import Details, Topic, topic_statistics
 from broker.http.rest.urls import urls_of
 from magnetar import __version__
-from magnetar.errors import NotOwner, ResourceNotFound, TopicNotFound
+from magnetar.errors import InvalidArgument, NotOwner, ResourceNotFound, TopicNotFound
 from magnetar.setting import values_of
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
@@ -28,6 +28,10 @@ class ShortPage(Page):
     """Statistics are long."""
 
     page_size: int = Field(1_000, ge=1, le=1_000)
+
+
+class LookupQuery(Model):
+    listener_name: str = ""
 
 
 async def _with_http(call: Call) -> list[BrokerRegistration]:
@@ -85,7 +89,12 @@ async def _bookies(call: Call) -> Bookies:
 async def _lookup(call: Call) -> Lookup:
     found = await call.broker.lookup(call.principal, call.topic)
     brokers = await call.administration.members.registrations()
-    urls = urls_of([one for one in brokers if str(one.address) == found.owner_address])
+    owners = [one for one in brokers if str(one.address) == found.owner_address]
+    listener = call.query.listener_name.lower()
+    if listener and not all(listener in one.listeners for one in owners):
+        raise InvalidArgument(
+            f"the topic's broker has no listener {listener!r}; start it with --listener")
+    urls = urls_of(owners, listener)
     return Lookup(
         broker_url=urls.grpc, broker_url_tls=urls.grpc_tls, native_url=urls.grpc or urls.grpc_tls,
         http_url=urls.http, http_url_tls=urls.https)
@@ -99,7 +108,7 @@ async def _bundle(call: Call) -> str:
 ROUTES: Final = (
     Route(
         "GET", "/lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic}", "topics.lookup",
-        "Which broker serves a topic", _lookup, answer=Lookup),
+        "Which broker serves a topic", _lookup, answer=Lookup, query=LookupQuery),
     Route(
         "GET", "/lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic}/bundle", "namespaces.get",
         "The one range of topic names of its namespace", _bundle, answer=str, media=TEXT),

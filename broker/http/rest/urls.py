@@ -16,10 +16,13 @@ class Urls(NamedTuple):
     https: str
 
 
-def urls_of(brokers: Collection[BrokerRegistration]) -> Urls:
+def urls_of(brokers: Collection[BrokerRegistration], listener: str = "") -> Urls:
+    def through_listener(broker: BrokerRegistration, address: Address | None) -> Address | None:
+        return address and broker.listeners.get(listener, address)
+
     return Urls(
-        _url("magnetar", (one.plain_address for one in brokers)),
-        _url("magnetar+tls", (one.tls_address for one in brokers)),
+        _url("magnetar", (through_listener(one, one.plain_address) for one in brokers)),
+        _url("magnetar+tls", (through_listener(one, one.tls_address) for one in brokers)),
         _url("http", (one.admin_address for one in brokers if one.plain_address)),
         _url("https", (one.admin_address for one in brokers if one.tls_address)))
 

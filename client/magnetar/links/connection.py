@@ -40,6 +40,7 @@ from magnetar.links.trust import SERVER_NAME_VARIABLE, TRUST_VARIABLE, ClientTls
 from magnetar.runtime.clock import Clock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
+from magnetar.wire.listener_name import LISTENER_HEADER
 
 PROTOCOL_VERSION = 1
 SEED_S = 2.0
@@ -76,6 +77,7 @@ class ConnectionSettings:
     most_backoff_s: float = 1.0
     only_listed: bool = False
     """Whether only the addresses of the service URL are contacted; they relay to other brokers."""
+    listener_name: str = ""
 
     @property
     def keep_alive_ms(self) -> int:
@@ -445,8 +447,10 @@ class Connections:
         header = "" if authentication is None else await authentication.header()
         request = request_id.given_or_new(request_id.current(), self.random)
         _log.debug("calling %s as request %s", method, request, extra={"request_id": request})
-        named = (request_id.HEADER, request)
-        return (named, ("authorization", header)) if header else (named,)
+        headers = {
+            request_id.HEADER: request, "authorization": header,
+            LISTENER_HEADER: self.settings.listener_name}
+        return tuple((name, value) for name, value in headers.items() if value)
 
     async def call_on(
         self, channel: grpc.aio.Channel, address: str, method: str, request: bytes,

@@ -62,6 +62,7 @@ class Client(Closable):
         tls_certificate_file_path: str | None = None,
         tls_private_key_file_path: str | None = None,
         tls_server_name: str | None = None,
+        listener_name: str | None = None,
         authentication: Authentication | None = None,
         interceptors: Sequence[Interceptor] = (),
         clock: Clock | None = None,
@@ -79,7 +80,7 @@ class Client(Closable):
                 tls_trust_certs_file_path=tls_trust_certs_file_path,
                 tls_certificate_file_path=tls_certificate_file_path,
                 tls_private_key_file_path=tls_private_key_file_path,
-                tls_server_name=tls_server_name,
+                tls_server_name=tls_server_name, listener_name=listener_name,
                 authentication=authentication, interceptors=interceptors, clock=clock,
                 random=random)
 

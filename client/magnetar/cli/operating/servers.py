@@ -61,6 +61,12 @@ Advertised = Annotated[
         help="Where others reach this one, if not where it listens.",
     ),
 ]
+Listeners = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--listener", metavar="NAME=HOST:PORT",
+        help="This broker's address for clients with that listener name; may be repeated."),
+]
 SessionTimeout = Annotated[
     float,
     typer.Option(
@@ -246,6 +252,7 @@ def broker(
     http_port: Annotated[int, _http_port("BROKER")] = 8080,
     id: NodeId = "",
     advertised: Advertised = "",
+    listener: Listeners = None,
     session_timeout_s: SessionTimeout = 6.0,
     config: ConfigFile = None,
     changes: Changes = None,
@@ -255,7 +262,7 @@ def broker(
     """Run a broker. It keeps nothing on disk: start and stop as many as you need."""
     _begin(log_level, log_format)
     from magnetar.runtime.network import Address
-    from server.advertised import advertised_address, listening_host
+    from server.advertised import advertised_address, listening_host, named_listeners
     from server.parts import Broker, serve_broker
     from server.process import run
 
@@ -267,6 +274,7 @@ def broker(
         admin_listen=Address(host, http_port),
         advertised=advertised_address(host, advertised),
         broker_id=id,
+        listeners=named_listeners(listener or ()),
         settings=_set_values(context, "broker", changes),
         security=_security(context),
     )

@@ -1,0 +1,49 @@
+"""Translates between the registered addresses of brokers and those that a client can use."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from broker.rpc.plain_clients import is_encrypted
+from broker.rpc.stream_writer import Context
+from magnetar.wire.listener_name import LISTENER_HEADER
+from metadata.brokers import BrokerRegistration, broker_at
+
+
+@dataclass(frozen=True, slots=True)
+class ClientAddresses:
+    """A client uses the `listener` that it names, or else the ports of its own transport."""
+
+    brokers: Sequence[BrokerRegistration]
+    listener: str
+    encrypted: bool
+
+    @classmethod
+    def of(cls, brokers: Sequence[BrokerRegistration], context: Context) -> ClientAddresses:
+        listener = dict(context.invocation_metadata() or ()).get(LISTENER_HEADER, "")
+        return cls(brokers, str(listener).lower(), is_encrypted(context))
+
+    def outward(self, registered: str) -> str | None:
+        """The client's address for this broker; None if it needs a relay."""
+        broker = broker_at(self.brokers, registered)
+        if broker is None:
+            return None if self.listener else registered
+        address = self._address_of(broker)
+        # An address that several brokers share is a load balancer's, and may lead to any of them.
+        return None if self.listener and len(self._brokers_at(address)) > 1 else address
+
+    def inward(self, address: str) -> str:
+        """The registered address of the broker that the client knows by `address`."""
+        found = self._brokers_at(address) if address else []
+        return str(found[0].address) if len(found) == 1 else address
+
+    def _address_of(self, broker: BrokerRegistration) -> str | None:
+        if self.listener:
+            address = broker.listeners.get(self.listener)
+        else:
+            address = broker.tls_address if self.encrypted else broker.plain_address
+        return None if address is None else str(address)
+
+    def _brokers_at(self, address: str | None) -> list[BrokerRegistration]:
+        return [one for one in self.brokers if self._address_of(one) == address]
