@@ -102,6 +102,7 @@ class Compactor:
         self._disk_ratio = disk_ratio
         self._max_victims = max_victims
         self._unmovable: set[FileId] = set()
+        self._turn = asyncio.Lock()
 
     def _candidates(self) -> list[FileId]:
         """Files that may be rewritten, emptiest first; never the current file or one that is not
@@ -143,8 +144,25 @@ class Compactor:
     def _known_damage(self) -> frozenset[FileId]:
         return frozenset(place.file_id for place in self._storage.states.node_state.known_damage)
 
+    async def rewrite(self, file_id: FileId) -> bool:
+        """Replace a damaged file. False if it must stay for now: it has a damaged live entry, the
+        disk is too full, or a limbo may depend on it. Raises StorageError."""
+        storage = self._storage
+        async with self._turn:
+            if file_id == storage.log.active_file_id:
+                await self._roll()
+            storage.indexer.write_all()
+            self._unmovable.discard(file_id)
+            if file_id in self._candidates() and storage.files.live_bytes(file_id) <= self._room():
+                await self._compact([file_id])
+            return file_id not in storage.files
+
     async def compact(self) -> CompactionResult:
         """Run one round. Raises StorageError when a step failed; no data is lost by that."""
+        async with self._turn:
+            return await self._round()
+
+    async def _round(self) -> CompactionResult:
         if self._storage.space.is_short:
             await self._end_file_in_use()
         done = CompactionResult()
@@ -172,8 +190,11 @@ class Compactor:
         file_id = storage.log.active_file_id
         size_bytes = storage.files[file_id].size_bytes
         dead_bytes = size_bytes - storage.files.live_bytes(file_id)
-        if dead_bytes < max(size_bytes // 2, _WORTH_ENDING_BYTES):
-            return
+        if dead_bytes >= max(size_bytes // 2, _WORTH_ENDING_BYTES):
+            await self._roll()
+
+    async def _roll(self) -> None:
+        storage = self._storage
         storage.log.roll_soon()
         if await storage.pending.write([files_record(storage.files)]):
             storage.indexer.write_all()
@@ -261,13 +282,8 @@ class Compactor:
             ledgers |= stated
             return live
         for found in scan_file(storage.files[file_id], file_id):
-            if isinstance(found, Damage) or found.damaged_at is not None:
-                if file_id not in self._known_damage():
-                    # It may contain live entries. Only a settled loss allows its deletion.
-                    _log.error("%s is damaged and is kept", file_name(file_id))
-                    return None
-                if isinstance(found, Damage):
-                    continue
+            if isinstance(found, Damage) or not found.whole:
+                return await self._live_of_damaged(file_id, ledgers)
             async for record in in_turns(found.records):
                 header = record.header
                 if header.kind in (RecordKind.ADD, RecordKind.LEDGER_STATE):
@@ -276,25 +292,22 @@ class Compactor:
                     continue
                 location = Location(file_id, record.offset, header.length)
                 if self._is_live(header.ledger_id, header.entry_id, location):
-                    if not record.body_holds:
-                        _log.error("%s contains a damaged entry and is kept", file_name(file_id))
-                        return None
                     live.append(_live(header.ledger_id, header.entry_id, location))
             await asyncio.sleep(0)
-        if file_id in self._known_damage() and await self._indexed_in(file_id) > len(live):
-            _log.error("%s has entries in a damaged region and is kept", file_name(file_id))
-            return None
         return live
 
-    async def _indexed_in(self, file_id: FileId) -> int:
-        """How many entries the index has in this file. Damage can grow, and hide some from a
-        scan."""
-        index, count = self._storage.index, 0
-        for ledger_id in list(self._storage.files.usage.in_file(file_id)):
-            async for entry_id in in_turns(range(index.last_entry(ledger_id) + 1)):
-                found = index.locate(ledger_id, EntryId(entry_id), 1, 0)
-                count += bool(found) and found[0].file_id == file_id
-        return count
+    async def _live_of_damaged(self, file_id: FileId, ledgers: set[LedgerId]) -> list[bytes] | None:
+        """Only the index knows what the damage hides. It has all of that, or else the replay that
+        built it declared a limbo (R17)."""
+        storage = self._storage
+        live: list[bytes] = []
+        async for ledger_id, entry_id, location in storage.indexed_in(file_id):
+            if storage.files.is_damaged(location):
+                _log.error("%s contains a damaged entry and is kept", file_name(file_id))
+                return None
+            live.append(_live(ledger_id, entry_id, location))
+        ledgers.update([ledger_id async for ledger_id, _ in in_turns(storage.index.states())])
+        return live
 
     def _is_live(self, ledger_id: LedgerId, entry_id: EntryId, location: Location) -> bool:
         return self._storage.index.locate(ledger_id, entry_id, 1, 0) == [location]

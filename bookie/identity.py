@@ -8,6 +8,7 @@ acknowledged. So it refuses to start if a cookie is missing or different.
     C         none          no log yet: C was written first and the start was cut short, go on;
                             with a log: go on only if the metadata are older than this disk
     C         C             go on
+    C'        C             C with a damaged byte: write C again, and go on
     none      C             the disk was lost or replaced: refuse, or accept the loss (limbo)
     C         D             another bookie's disk, or another cluster's: refuse always
 """
@@ -15,9 +16,10 @@ acknowledged. So it refuses to start if a cookie is missing or different.
 from __future__ import annotations
 
 import json
+import logging
 import random
 from dataclasses import asdict, dataclass
-from pathlib import Path
+from operator import ne
 from typing import Final
 
 from magnetar.errors import AlreadyExists, InvalidFrame, NotFound, StorageError
@@ -27,6 +29,10 @@ from metadata.bookies import BookieRepository
 
 COOKIE_NAME: Final = "cookie.json"
 _FORMAT: Final = 1
+_MAX_DAMAGED_BYTES: Final = 2
+"""The random instances of two disks are this similar with a probability of about 1e-15."""
+
+_log = logging.getLogger(__name__)
 
 
 class WrongIdentity(StorageError):
@@ -74,6 +80,7 @@ async def establish_identity(
     A cookie is answered when a lost disk was accepted: it is to be put by `adopt` once the
     limbo is durable, so that a crash before that is refused like the loss itself.
     """
+    await repair_cookie(disk, bookies, bookie_id)
     local = _read_local(disk)
     try:
         value, version = await bookies.get_cookie(bookie_id)
@@ -108,6 +115,18 @@ async def establish_identity(
     return fresh
 
 
+async def repair_cookie(disk: Disk, bookies: BookieRepository, bookie_id: BookieId) -> None:
+    """Write the cookie again if the disk has a damaged copy of this bookie's."""
+    try:
+        local = disk.read(COOKIE_NAME)
+        known, _ = await bookies.get_cookie(bookie_id)
+    except (FileNotFoundError, NotFound):
+        return
+    if len(local) == len(known) and 0 < sum(map(ne, local, known)) <= _MAX_DAMAGED_BYTES:
+        _log.error("%s is damaged, and is restored from the metadata", COOKIE_NAME)
+        await disk.replace(COOKIE_NAME, known)
+
+
 async def adopt(disk: Disk, cookie: Cookie) -> None:
     """Record durably that this disk belongs to the bookie."""
     await disk.replace(COOKIE_NAME, cookie.encode())
@@ -140,12 +159,10 @@ async def _settle_new(
         ) from error
 
 
-def name_on_disk(folder: Path) -> str:
-    """The cookie on this disk, or None on a new one. Raises InvalidFrame."""
-    try:
-        return Cookie.decode((folder / COOKIE_NAME).read_bytes()).bookie_id
-    except FileNotFoundError:
-        return ""
+def name_on_disk(disk: Disk) -> str:
+    """The bookie that the cookie names; empty on a new disk. Raises WrongIdentity."""
+    cookie = _read_local(disk)
+    return cookie.bookie_id if cookie else ""
 
 
 def _read_local(disk: Disk) -> Cookie | None:
@@ -153,6 +170,10 @@ def _read_local(disk: Disk) -> Cookie | None:
         return Cookie.decode(disk.read(COOKIE_NAME))
     except FileNotFoundError:
         return None
+    except InvalidFrame as error:
+        raise WrongIdentity(
+            f"log/{COOKIE_NAME} cannot be read: {error}. If it is damaged and this is the right"
+            " disk, delete the file and start once with --accept-loss") from error
 
 
 def _fresh(bookie_id: BookieId, cluster_id: str, random_: random.Random) -> Cookie:

@@ -38,6 +38,15 @@ class IndexBatch:
 class Index(Protocol):
     """Reads raise CorruptRecord when the index itself is damaged."""
 
+    damaged: bool
+    """Set once a part could not be read."""
+
+    def verify(self) -> Iterator[int]:
+        """Read all of it from the disk, and yield the bytes of each step. Raises StorageError."""
+
+    def replacement(self) -> Index:
+        """Close this index for good, and return an empty one. Raises StorageError."""
+
     def write(self, batch: IndexBatch) -> None:
         """Apply; durable only after `flush`. Raises StorageError."""
 
@@ -92,6 +101,13 @@ class MemoryIndex:
         self._position: LogPosition | None = None
         self._durable: list[IndexBatch] = []
         self._unflushed: list[IndexBatch] = []
+        self.damaged = False
+
+    def verify(self) -> Iterator[int]:
+        return iter(())
+
+    def replacement(self) -> Index:
+        return MemoryIndex()
 
     @property
     def unflushed_batches(self) -> int:

@@ -195,13 +195,14 @@ class Indexer:
                 self._cached.append(item)
             elif item.kind == RecordKind.LEDGER_STATE:
                 self._table.unpin(item.ledger_id)
-        self._evict()
+        self.evict(self._limits.cache_bytes)
         if self._since_flush_bytes >= self._limits.index_flush_bytes:
             self._since_flush_bytes = 0
             self._index.flush_soon()
 
-    def _evict(self) -> None:
-        while self._cached and self.cached_bytes > self._limits.cache_bytes:
+    def evict(self, keep_bytes: int) -> None:
+        """Shrink the cache of the newest entries."""
+        while self._cached and self.cached_bytes > keep_bytes:
             record = self._cached.popleft()
             self.cached_bytes -= len(record.body)
             ledger = self._table.loaded(record.ledger_id)

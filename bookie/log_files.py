@@ -146,6 +146,14 @@ class LogFiles:
                 yield _record(location, data, location.offset - first.offset)
             at = after
 
+    def is_damaged(self, location: Location) -> bool:
+        """Raises CorruptRecord if that cannot be found out now."""
+        try:
+            next(self.read([location]))
+        except DamagedRecord:
+            return True
+        return False
+
     def close(self) -> None:
         """Close all files."""
         for file in self._open.values():

@@ -53,7 +53,8 @@ BOOKIE_METRICS: Final = MetricTable("magnetar_bookie_", {
         "repair_copied_bytes_total": "Bytes of entries copied to restore missing copies.",
         "repair_checked_bytes_total": "Bytes of entries that repair and scrubs found intact.",
         "scrubs_total": "Completed checks of all entries on this disk.",
-        "scrub_failures_total": "Ledgers that a scrub could not check or repair.",
+        "scrub_failures_total": "Ledgers and files that a scrub could not check or repair.",
+        "damaged_files_total": "Damaged log files that scrubs found, and rebuilds of the index.",
     },
     "Reading": {
         "entries_read_total": "Entries read.",
@@ -84,6 +85,7 @@ class BookieMetrics(Collector):
             "repair_checked_bytes_total": repair.checked_bytes,
             "scrubs_total": repair.scrubs,
             "scrub_failures_total": repair.scrub_failures,
+            "damaged_files_total": repair.damaged_files,
             "commits_total": log.commits,
             "commit_seconds_total": log.commit_seconds.sum,
             "fsync_seconds": log.commit_seconds,

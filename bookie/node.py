@@ -15,9 +15,10 @@ from typing import Final, Protocol
 
 from bookie.compaction import Compactor
 from bookie.garbage import GarbageCollector
-from bookie.identity import adopt, establish_identity
+from bookie.identity import adopt, establish_identity, repair_cookie
 from bookie.index import Index
 from bookie.ledger_state import ALL_LEDGERS
+from bookie.repair.disk_check import DiskCheck
 from bookie.repair.service import RepairService
 from bookie.repair.status import RepairStatus
 from bookie.restore_detector import RestoreDetector
@@ -69,33 +70,19 @@ class BookieNode:
         on_fatal: Callable[[BaseException], None],
         admin: Callable[[BookieNode], AdminServer] | None = None,
     ) -> None:
-        """`on_fatal` must end the process, because the contents of the disk are then unknown."""
+        """`on_fatal` must end the process, because the contents of the disk are then unknown. The
+        node replaces a damaged `index`, so the caller closes `storage.index` in the end."""
         self.settings = settings
         self.keys = ClusterKeys()
         self._store = store
         self._network = network
         self._disk = disk
-        self._index = index
+        self._on_fatal = on_fatal
         self._clock = clock
         self._random = random_
         self._bookies = BookieRepository(store)
         self._ledgers = LedgerRepository(store)
-        self.storage = BookieStorage(
-            disk, index, clock, random_, settings.limits,
-            on_fatal=on_fatal, on_read_only=lambda _: self._announce_soon(),
-        )
-        self.storage.states.on_node_state = self._announce_soon
-        compactor = Compactor(
-            self.storage, random_, live_ratio=settings.compact_below_live_ratio,
-            disk_ratio=settings.compact_above_disk_ratio,
-        )
-        self.garbage = GarbageCollector(
-            self.storage, self._ledger_exists, self._ledgers.listed_beside, compactor, clock,
-            interval_s=settings.gc_interval_s, absent_for_s=settings.absent_for_s,
-        )
-        self._restore_detector = RestoreDetector(
-            self.storage, disk, store, settings.bookie_id, clock, settings.mark_interval_s
-        )
+        self._assemble(index)
         self._restorations = Restorations(store)
         self._unclaimed = UnclaimedLedgers(store)
         self.repair_status = RepairStatus()
@@ -109,7 +96,30 @@ class BookieNode:
         self._announce_due = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self._cancel_watch: Callable[[], None] = lambda: None
+        self._index_watch: asyncio.Task[None] | None = None
+        self._closing = asyncio.Lock()
         self.registered = False
+
+    def _assemble(self, index: Index) -> None:
+        """Create the parts that depend on the index."""
+        settings, clock = self.settings, self._clock
+        self.storage = BookieStorage(
+            self._disk, index, clock, self._random, settings.limits,
+            on_fatal=self._on_fatal, on_read_only=lambda _: self._announce_soon(),
+        )
+        self.storage.states.on_node_state = self._announce_soon
+        self._compactor = Compactor(
+            self.storage, self._random, live_ratio=settings.compact_below_live_ratio,
+            disk_ratio=settings.compact_above_disk_ratio,
+        )
+        self.garbage = GarbageCollector(
+            self.storage, self._ledger_exists, self._ledgers.listed_beside, self._compactor, clock,
+            interval_s=settings.gc_interval_s, absent_for_s=settings.absent_for_s,
+        )
+        self._restore_detector = RestoreDetector(
+            self.storage, self._disk, self._store, settings.bookie_id, clock,
+            settings.mark_interval_s,
+        )
 
     @property
     def address(self) -> Address:
@@ -139,6 +149,40 @@ class BookieNode:
         except BaseException:
             await self._close_admin()
             raise
+        if self.settings.runs_repair:
+            self._index_watch = asyncio.create_task(self._watch_index(), name="bookie index")
+
+    async def _watch_index(self) -> None:
+        try:
+            while True:
+                await self._clock.sleep(self.settings.repair.check_interval_s)
+                can_start = (
+                    self._store.state is SessionState.CONNECTED and not self.storage.space.is_short)
+                if self.storage.index.damaged and can_start:
+                    await self._rebuild_index()
+        except Exception as error:
+            self._on_fatal(error)
+
+    async def _rebuild_index(self) -> None:
+        """Stop and start within the process, since only a start can judge the whole log (R17)."""
+        _log.error("the index is damaged; this bookie starts again to rebuild it from the log")
+        assert self.server is not None
+        self.repair_status.damaged_files += 1
+        listen = Address(self.settings.listen.host, self.server.address.port)
+        self.settings = replace(self.settings, listen=listen, accept_loss=False)
+        forced = self.storage.space.forced
+        while True:
+            async with self._closing:
+                await self._stop_serving()
+                index = self.storage.index
+                self._assemble(index.replacement() if index.damaged else index)
+            self.storage.space.force(forced)
+            self._incarnation = f"{self._random.getrandbits(64):016x}"
+            try:
+                return await self._serve()
+            except MetadataError as error:
+                _log.warning("cannot start yet, trying again: %s", error)
+                await self._clock.sleep(self.settings.repair.check_interval_s)
 
     async def _serve(self) -> None:
         settings = self.settings
@@ -190,22 +234,37 @@ class BookieNode:
         parts = RepairParts(
             self._store, directory, client, self._clock, self._random, self.settings.repair,
             self.repair_status)
-        service = RepairService(self.settings.bookie_id, self.storage, parts, self.repair_status)
+        name, status = self.settings.bookie_id, self.repair_status
+        disk_check = DiskCheck(
+            name, self.storage, self._compactor, parts, status, self._check_small_files)
+        service = RepairService(name, self.storage, disk_check, parts, status)
         await service.follow_roster()  # a leaving bookie must not register as writable
         self._tasks.append(asyncio.create_task(service.run(), name="bookie repair"))
+
+    async def _check_small_files(self) -> None:
+        self._restore_detector.check_file()
+        await repair_cookie(self._disk, self._bookies, self.settings.bookie_id)
 
     async def stop(self) -> None:
         """Remove the registration, close the port, finish accepted work, and release all
         resources."""
+        async with self._closing:
+            if self._index_watch is not None:
+                self._index_watch.cancel()
+                await asyncio.wait([self._index_watch])
+            await self._close_admin()
+            await self._stop_serving()
+
+    async def _stop_serving(self) -> None:
         self._cancel_watch()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        self._tasks.clear()
         await self._repair_links.aclose()
         if self.registered:
             await withdrawn(self._store, self._bookies.unregister(self.settings.bookie_id))
         self.registered = False
-        await self._close_admin()
         if self.server is not None:
             await self.server.stop()
         started = self.storage.serving

@@ -118,10 +118,10 @@ class Replay:
             before += self._files[file_id].size_bytes - first
             self._files.replayed_bytes = before
         self._end_of_logs(logs)
-        if outcome.index_rebuilt:
-            for file_id in sorted(self._files.listed):
-                if is_run(file_id):
-                    await self._take_run(file_id)
+        for file_id in sorted(self._files.listed):
+            # Damage can set RocksDB back to before a compaction, without any error.
+            if is_run(file_id) and not self._files.live_bytes(file_id):
+                await self._take_run(file_id)
         if not outcome.limbo:
             # After a loss, the index stays before it until the limbo is recorded, so that a crash
             # until then finds the damage again.

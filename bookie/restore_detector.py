@@ -15,6 +15,7 @@ import asyncio
 import logging
 from typing import Final
 
+from bookie.checksummed import verified, with_checksum
 from bookie.record import LOG_START, FileId, LogPosition
 from bookie.storage import BookieStorage
 from magnetar.errors import ConnectionLoss, InvalidFrame, MetadataError, StorageError
@@ -141,6 +142,11 @@ class RestoreDetector:
         except (MetadataError, TimeoutError) as error:
             _log.info("cannot record in the metadata where the log ends: %r", error)
 
+    def check_file(self) -> None:
+        """Have the file written again if it no longer holds the mark."""
+        if _read(self._disk) != self._remembered:
+            self._remembered = _NOTHING
+
     async def _write(self, next_ledger: LedgerId) -> None:
         mark = BookieMark(*self._storage.log.durable, next_ledger)
         await self._marks.write(mark)
@@ -152,7 +158,7 @@ class RestoreDetector:
         if _values(told) == _values(self._remembered):
             return
         try:
-            await self._disk.replace(TOLD_NAME, encode_mark(told))
+            await self._disk.replace(TOLD_NAME, with_checksum(encode_mark(told)))
         except StorageError as error:
             _log.warning("%s is not renewed: %s", TOLD_NAME, error)
             return
@@ -165,7 +171,7 @@ def _values(mark: BookieMark) -> tuple[int, int, int]:
 
 def _read(disk: Disk) -> BookieMark:
     try:
-        return decode_mark(disk.read(TOLD_NAME))
+        return decode_mark(verified(disk.read(TOLD_NAME)))
     except FileNotFoundError:
         return _NOTHING
     except InvalidFrame as error:

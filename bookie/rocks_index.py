@@ -20,7 +20,7 @@ from rocksdict import WriteBatch, WriteOptions
 
 from bookie.index import IndexBatch
 from bookie.record import FileId, Location, LogPosition
-from magnetar.errors import CorruptRecord
+from magnetar.errors import CorruptRecord, StorageError
 from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
 from metadata.rocks import RocksFolder
 
@@ -45,6 +45,7 @@ class RocksIndex:
         StorageError for errors other than damage, such as another process that uses it or too
         few descriptors."""
         self._unreadable = folder.with_name(folder.name + _UNREADABLE)
+        self._folder = folder
         self._lacks_up_to: LogPosition | None = None
         try:
             if self._unreadable.exists():
@@ -58,6 +59,7 @@ class RocksIndex:
                 folder.rename(aside)
             self._unreadable.unlink(missing_ok=True)
             self._files = self._opened(folder)
+        self.damaged = False
         self._options = WriteOptions()
         self._options.disable_wal = True  # type: ignore[method-assign, assignment]
 
@@ -79,10 +81,20 @@ class RocksIndex:
 
     def _found_damage(self) -> None:
         """Serve what can be read until the next start, which rebuilds the index."""
+        self.damaged = True
         if not self._unreadable.exists():
-            _log.error("a part of the index cannot be read; restart this bookie to rebuild it")
+            _log.error("a part of the index cannot be read; the bookie's next start rebuilds it")
             with contextlib.suppress(OSError):
                 self._unreadable.touch()
+
+    def verify(self) -> Iterator[int]:
+        return self._files.verify()
+
+    def replacement(self) -> RocksIndex:
+        with contextlib.suppress(StorageError):
+            self._files.close()
+        self._unreadable.touch()
+        return RocksIndex(self._folder)
 
     def reopen(self, reached: LogPosition | None) -> None:
         self._lacks_up_to = reached

@@ -66,6 +66,11 @@ class SpaceGuard:
         return self.room.read_only
 
     @property
+    def forced(self) -> bool:
+        """Whether an operator made it read-only."""
+        return self._forced
+
+    @property
     def is_short(self) -> bool:
         """Whether entries are refused for lack of space."""
         return self.read_only and not (self._forced or self._leaving or self._index_fails)

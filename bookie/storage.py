@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from itertools import count
 from typing import Final
 
@@ -32,7 +32,7 @@ from bookie.log import PENDING, Log, LogRecord, files_record
 from bookie.log_files import LogFiles, file_name
 from bookie.loss import answer_loss
 from bookie.pending import PendingRecords
-from bookie.record import LOG_START, LogPosition, RecordKind
+from bookie.record import LOG_START, FileId, Location, LogPosition, RecordKind
 from bookie.replay import Replay, ReplayOutcome
 from bookie.space import SpaceGuard
 from bookie.states import StoredStates
@@ -46,12 +46,13 @@ from ledger.wire import (
     Status,
 )
 from magnetar.errors import CorruptRecord, DiskFailure, StorageError
-from magnetar.ids import LedgerId
+from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.disk import Disk
 
 _NEW: Final = Status.NO_ENTRY  # answer of `_repeated` for an entry that is not here
 _CHECKS_A_LISTING: Final = 5
+_LOCATED_AT_ONCE: Final = 256
 
 _log = logging.getLogger(__name__)
 
@@ -320,6 +321,21 @@ class BookieStorage:
         name = file_name(self.log.active_file_id)
         if self.serving and name not in self._disk.names(name):
             self.pending.log_failed(DiskFailure(f"{name} was deleted while the bookie wrote to it"))
+
+    async def indexed_in(
+        self, file_id: FileId
+    ) -> AsyncIterator[tuple[LedgerId, EntryId, Location]]:
+        """The entries that the index has in a file, even those that damage hides from a scan."""
+        for ledger_id in list(self.files.usage.in_file(file_id)):
+            first, last = 0, self.index.last_entry(ledger_id)
+            while first <= last:
+                found = self.index.locate(
+                    ledger_id, EntryId(first), _LOCATED_AT_ONCE, self._limits.max_read_bytes)
+                for entry_id, location in enumerate(found, first):
+                    if location.file_id == file_id:
+                        yield ledger_id, EntryId(entry_id), location
+                first += len(found) or 1
+                await asyncio.sleep(0)
 
     async def ledger_ids(self) -> list[LedgerId]:
         """Existing ledgers with entries or a state here, ascending."""

@@ -11,8 +11,9 @@ import contextlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
+from weakref import WeakSet
 
-from rocksdict import Options, Rdict, RdictIter, ReadOptions, WriteBatch, WriteOptions
+from rocksdict import AccessType, Options, Rdict, RdictIter, ReadOptions, WriteBatch, WriteOptions
 
 from magnetar.errors import CorruptRecord, DiskFailure, StorageError
 from magnetar.runtime.disk import DiskFull, HostShort
@@ -20,6 +21,7 @@ from magnetar.runtime.disk import DiskFull, HostShort
 MAX_OPEN_FILES: Final = 256
 MAX_INFORMATION_LOG_BYTES: Final = 4 << 20
 
+_VERIFY_ATTEMPTS: Final = 5
 _IN_USE: Final = ("While lock file", "lock hold by")
 _NO_ROOM: Final = ("No space left on device", "Disk quota exceeded")
 _SHORT: Final = {
@@ -29,6 +31,18 @@ _SHORT: Final = {
     "Read-only file system": "mount it writable",
 }
 """These errors are not damage, and end with their cause."""
+
+
+class _Cursor:
+    """An iterator keeps the database locked, even from a traceback, so `close` takes it away."""
+
+    def __init__(self, iterator: RdictIter) -> None:
+        self.iterator: RdictIter | None = iterator
+
+    def __call__(self) -> RdictIter:
+        if self.iterator is None:
+            raise HostShort("the database was closed during a read")
+        return self.iterator
 
 
 class RocksFolder:
@@ -44,6 +58,7 @@ class RocksFolder:
         self._on_damage = on_damage
         self._options = _options(write_buffer_bytes, write_buffers)
         self._db: Rdict | None = None
+        self._cursors: WeakSet[_Cursor] = WeakSet()
         self._open()
 
     def _open(self) -> None:
@@ -73,33 +88,55 @@ class RocksFolder:
     def scan(self, prefix: bytes = b"", start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Keys with this prefix from `start` on, with their values, ascending."""
         cursor = self._cursor()
-        cursor.seek(max(start, prefix))
+        cursor().seek(max(start, prefix))
         while (key := self._key(cursor)) is not None and key.startswith(prefix):
-            yield key, cursor.value()
-            cursor.next()
+            yield key, cursor().value()
+            cursor().next()
 
     def first_key_from(self, start: bytes) -> bytes | None:
         """The lowest key that is not lower than this one, or None."""
         cursor = self._cursor()
-        cursor.seek(start)
+        cursor().seek(start)
         return self._key(cursor)
 
     def last_key_to(self, end: bytes) -> bytes | None:
         """The highest key that is not higher than this one, or None."""
         cursor = self._cursor()
-        cursor.seek_for_prev(end)
+        cursor().seek_for_prev(end)
         return self._key(cursor)
 
-    def _cursor(self) -> RdictIter:
-        return self._opened().iter(ReadOptions())
+    def verify(self) -> Iterator[int]:
+        """Read all files as the next start would, past the caches of the open database. Yields
+        the size of each record."""
+        cursor = _Cursor(self._second_reader().iter(ReadOptions()))
+        cursor().seek_to_first()
+        while (key := self._key(cursor)) is not None:
+            yield len(key) + len(cursor().value())
+            cursor().next()
 
-    def _key(self, cursor: RdictIter) -> bytes | None:
+    def _second_reader(self) -> Rdict:
+        options = Options(raw_mode=True)
+        options.set_max_open_files(-1)  # open files stay readable when a compaction deletes them
+        read_only = AccessType.read_only(False)
+        for _ in range(_VERIFY_ATTEMPTS):
+            try:
+                return Rdict(str(self._folder), options, {"default": options}, read_only)
+            except Exception as error:  # perhaps only a compaction at the same moment
+                failure = error
+        raise self._told("cannot be opened", failure) from failure
+
+    def _cursor(self) -> _Cursor:
+        cursor = _Cursor(self._opened().iter(ReadOptions()))
+        self._cursors.add(cursor)
+        return cursor
+
+    def _key(self, cursor: _Cursor) -> bytes | None:
         """None only at a real end, because an iterator also ends at an unreadable block."""
-        if cursor.valid():
-            key: bytes = cursor.key()
+        if cursor().valid():
+            key: bytes = cursor().key()
             return key
         try:
-            cursor.status()
+            cursor().status()
         except Exception as error:
             raise self._told("cannot be read", error) from error
         return None
@@ -121,6 +158,8 @@ class RocksFolder:
     def close(self) -> None:
         """Close the files, even if that raises."""
         db, self._db = self._db, None
+        for cursor in self._cursors:
+            cursor.iterator = None
         if db is not None:
             try:
                 db.close()

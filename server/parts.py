@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from bookie.http import BookieHttp
-from bookie.identity import name_on_disk
+from bookie.identity import name_on_disk, repair_cookie
 from bookie.metrics import BookieMetrics
 from bookie.node import BookieNode
 from bookie.rocks_index import RocksIndex
@@ -32,6 +32,7 @@ from magnetar.runtime.tcp import TcpNetwork
 from magnetar.runtime.tls import Tls
 from magnetar.setting import Number, with_settings
 from metadata.admin_port import UNGUARDED, PortGuard
+from metadata.bookies import BookieRepository
 from metadata.cluster import initialize_cluster
 from metadata.embedded import EmbeddedStore
 from metadata.key_rotation import following_keys
@@ -111,16 +112,16 @@ def _folder(path: Path) -> Path:
     return path
 
 
-def _bookie_id(wanted: str, data: Path) -> BookieId:
+async def _bookie_id(data: Path, disk: FileDisk, store: MetadataStore) -> BookieId:
+    """The file and the cookie both have the name, so either one repairs the other."""
     file = data / _ID_FILE
-    if wanted:
-        return BookieId(wanted)
-    known = file.read_text().strip() if file.exists() else ""
-    if not known:
-        # After a power cut it may be empty, or missing beside a disk that knows whose it is.
-        known = name_on_disk(data / "log") or f"bookie-{secrets.token_hex(4)}"
-        write_durably(file, f"{known}\n".encode())
-    return BookieId(known)
+    saved = file.read_text("utf-8-sig", errors="replace").strip() if file.exists() else ""
+    if saved:
+        await repair_cookie(disk, BookieRepository(store), BookieId(saved))
+    name = name_on_disk(disk) or saved or f"bookie-{secrets.token_hex(4)}"
+    if name != saved:
+        write_durably(file, f"{name}\n".encode())
+    return BookieId(name)
 
 
 def _broker_id(wanted: str, listen: Address) -> BrokerId:
@@ -138,7 +139,7 @@ async def _running_bookie(
     index = RocksIndex(_folder(data / "index"))
     own = with_settings(
         BookieSettings(
-            bookie_id=_bookie_id(settings.bookie_id, data),
+            bookie_id=BookieId(settings.bookie_id) or await _bookie_id(data, disk, store),
             listen=settings.listen,
             advertised=settings.advertised,
             admin_listen=settings.admin_listen,
@@ -158,7 +159,7 @@ async def _running_bookie(
         yield node
     finally:
         await node.stop()
-        index.close()
+        node.storage.index.close()
         disk.close()
 
 

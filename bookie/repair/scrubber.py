@@ -1,6 +1,6 @@
-"""Reads every entry that this bookie should have, and replaces damaged and missing ones.
+"""Reads everything that this bookie has or should have, and replaces what is damaged or missing.
 
-A scrub follows the records rather than the disk, so it also finds entries that never arrived. Its
+A scrub checks the files, and then follows the records to find entries that never arrived. Its
 position is kept in a file, so a bookie that restarts often still reaches its last ledger.
 """
 
@@ -9,7 +9,9 @@ from __future__ import annotations
 import logging
 from typing import Final, NamedTuple
 
+from bookie.checksummed import verified, with_checksum
 from bookie.limits import MIB
+from bookie.repair.disk_check import DiskCheck
 from bookie.repair.status import RepairStatus
 from bookie.storage import BookieStorage
 from ledger.repair.assembly import RepairParts
@@ -31,14 +33,17 @@ _log = logging.getLogger(__name__)
 class _Position(NamedTuple):
     started_ms: int
     next_ledger: int
+    next_file: int = 0
 
 
 class Scrubber:
     """Starts a scrub every `scrub_interval_s`, at a rate that finishes it in half that time."""
 
     def __init__(
-        self, bookie_id: BookieId, storage: BookieStorage, parts: RepairParts, status: RepairStatus
+        self, bookie_id: BookieId, storage: BookieStorage, disk_check: DiskCheck,
+        parts: RepairParts, status: RepairStatus,
     ) -> None:
+        self._disk_check = disk_check
         self._bookie_id = bookie_id
         self._storage = storage
         self._records = parts.records
@@ -48,6 +53,7 @@ class Scrubber:
         self._limits = parts.limits
         self._status = status
         self._position = self._load()
+        self._saved_s = self._clock.monotonic_s()
 
     async def turn(self) -> None:
         """Start or resume a scrub if one is due. Raises MetadataError, StorageError."""
@@ -56,22 +62,38 @@ class Scrubber:
             if abs(clock.wall_ms() - self._position.started_ms) < interval_s * 1000:
                 return
             self._position = _Position(clock.wall_ms(), 0)
-        rate = 2 * self._storage.files.usage.total_bytes / interval_s
-        copier = self._copier_at(max(rate, _LEAST_BYTES_A_SECOND))
-        reads, saved_s = Throttle(clock, self._limits.records_a_second), clock.monotonic_s()
-        end = await self._records.next_id()
-        async for ledger_id in self._records.list():
-            if not self._position.next_ledger <= ledger_id < end:
-                continue
-            await reads.spend(1)
-            await self._scrub(ledger_id, copier)
-            self._position = self._position._replace(next_ledger=ledger_id + 1)
-            if clock.monotonic_s() - saved_s >= _SAVE_INTERVAL_S:
-                saved_s = clock.monotonic_s()
-                await self._save()
+        files = self._storage.files
+        size_bytes = files.total_bytes() + files.usage.total_bytes
+        rate = max(2 * size_bytes / interval_s, _LEAST_BYTES_A_SECOND)
+        if not self._position.next_ledger:
+            await self._scrub_files(Throttle(clock, rate))
+        await self._scrub_ledgers(self._copier_at(rate))
         self._position = self._position._replace(next_ledger=_FINISHED)
         self._status.scrubs += 1
         await self._save()
+
+    async def _scrub_files(self, throttle: Throttle) -> None:
+        if not self._position.next_file:
+            await self._disk_check.small_files()
+            await self._disk_check.index(throttle)
+        for file_id in sorted(self._storage.files.listed):
+            if file_id >= self._position.next_file:
+                await self._disk_check.log_file(file_id, throttle)
+                await self._advance(self._position._replace(next_file=file_id + 1))
+
+    async def _scrub_ledgers(self, copier: Copier) -> None:
+        reads = Throttle(self._clock, self._limits.records_a_second)
+        end = await self._records.next_id()
+        async for ledger_id in self._records.list():
+            if self._position.next_ledger <= ledger_id < end:
+                await reads.spend(1)
+                await self._scrub(ledger_id, copier)
+                await self._advance(self._position._replace(next_ledger=ledger_id + 1))
+
+    async def _advance(self, position: _Position) -> None:
+        self._position = position
+        if self._clock.monotonic_s() - self._saved_s >= _SAVE_INTERVAL_S:
+            await self._save()
 
     async def _scrub(self, ledger_id: LedgerId, copier: Copier) -> None:
         try:
@@ -91,10 +113,13 @@ class Scrubber:
 
     def _load(self) -> _Position:
         try:
-            reader = RecordReader("scrub position", self._storage.disk.read(POSITION_NAME))
-            return _Position(reader.number("started_ms"), reader.number("next_ledger"))
+            content = verified(self._storage.disk.read(POSITION_NAME))
+            number = RecordReader("scrub position", content).number
+            return _Position(number("started_ms"), number("next_ledger"), number("next_file", 0))
         except (OSError, InvalidFrame, NotSupported):
             return _Position(self._clock.wall_ms(), 0)
 
     async def _save(self) -> None:
-        await self._storage.disk.replace(POSITION_NAME, encode_record(self._position._asdict()))
+        self._saved_s = self._clock.monotonic_s()
+        content = with_checksum(encode_record(self._position._asdict()))
+        await self._storage.disk.replace(POSITION_NAME, content)

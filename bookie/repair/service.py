@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import NoReturn
 
 from bookie.repair.auditor import Auditor
+from bookie.repair.disk_check import DiskCheck
 from bookie.repair.limbo import LimboRepair
 from bookie.repair.rejoining import Rejoining
 from bookie.repair.scrubber import Scrubber
@@ -24,7 +25,8 @@ class RepairService:
     """Each job has its own task, since a scrub takes days."""
 
     def __init__(
-        self, bookie_id: BookieId, storage: BookieStorage, parts: RepairParts, status: RepairStatus
+        self, bookie_id: BookieId, storage: BookieStorage, disk_check: DiskCheck,
+        parts: RepairParts, status: RepairStatus,
     ) -> None:
         self._bookie_id = bookie_id
         self._storage = storage
@@ -36,7 +38,7 @@ class RepairService:
             "limbo": LimboRepair(bookie_id, storage.states, parts).turn,
             "catch-up": rejoining.catch_up,
             "report": rejoining.report_unclaimed,
-            "scrub": Scrubber(bookie_id, storage, parts, status).turn,
+            "scrub": Scrubber(bookie_id, storage, disk_check, parts, status).turn,
         }
 
     async def follow_roster(self) -> None:

@@ -15,3 +15,4 @@ class RepairStatus(CopyCounters):
     """Ledgers of this auditor that lacked copies after its last attempt."""
     scrub_failures: int = 0
     scrubs: int = 0
+    damaged_files: int = 0

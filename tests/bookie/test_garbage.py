@@ -242,9 +242,9 @@ async def test_a_file_with_a_damaged_living_entry_is_never_unlinked() -> None:
         assert (await it.read(3, ledger=2)).status is Status.DAMAGED
 
 
-@pytest.mark.parametrize("kept_batches", [None, -1])
-async def test_a_file_of_before_the_start_with_an_unreadable_region_is_never_unlinked(
-    kept_batches: int | None,
+@pytest.mark.parametrize("index_lost", [False, True])
+async def test_a_file_with_an_unreadable_region_stays_unless_the_index_knows_its_contents(
+    index_lost: bool,
 ) -> None:
     """Something living may lie there that the index never had."""
     async with house(SMALL_FILES) as it:
@@ -252,9 +252,9 @@ async def test_a_file_of_before_the_start_with_an_unreadable_region_is_never_unl
         name = it.disk.names("log-")[0]
         at = it.disk.files[name].content.find(bytes(request(3, ledger=2).body))
         it.disk.rot(name, at - 20)
-        await it.crash(kept_batches=kept_batches)
+        await it.crash(kept_batches=-1 if index_lost else None)
         await collector(it, Metadata()).collect()
-        assert name in it.disk.names()
+        assert (name in it.disk.names()) == index_lost
 
 
 async def test_a_read_during_compaction_sees_every_entry() -> None:

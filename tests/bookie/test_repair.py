@@ -102,7 +102,7 @@ async def test_a_scrub_resumes_where_the_last_process_stopped(world, parts, book
     position = b'{"v":1,"started_ms":1,"next_ledger":%d}' % ledgers[1].ledger_id
     await bookie.disk.replace(POSITION_NAME, position)
 
-    await Scrubber("a", bookie.storage, parts, RepairStatus()).turn()
+    await Scrubber("a", bookie.storage, None, parts, RepairStatus()).turn()
 
     assert [len(entries_on(world, "a", ledger)) for ledger in ledgers] == [9, 10]
 
@@ -123,3 +123,15 @@ async def test_compaction_keeps_entries_that_new_damage_hides_in_a_repaired_file
     await Compactor(bookie.storage, random.Random(1)).compact()
 
     assert len(await bookie.bodies(0, 15)) == 15
+
+
+async def test_an_index_from_before_a_compaction_denies_nothing(bookie):
+    old_index = bookie.index.crash(0)
+    await bookie.fill(5)
+    compactor = Compactor(bookie.storage, random.Random(1))
+    assert await compactor.rewrite(bookie.storage.log.active_file_id)
+
+    bookie.index = old_index
+    await bookie.crash()
+
+    assert len(await bookie.bodies(0, 5)) == 5

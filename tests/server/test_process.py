@@ -9,8 +9,10 @@ from pathlib import Path
 import pytest
 
 from bookie.identity import COOKIE_NAME, Cookie
+from metadata.embedded import EmbeddedStore
 from server.parts import _bookie_id
 from server.process import raise_file_limit
+from tests.bookie.memory_disk import MemoryDisk
 
 
 def test_all_descriptors_are_taken_and_few_are_told_of(caplog: pytest.LogCaptureFixture) -> None:
@@ -25,12 +27,12 @@ def test_all_descriptors_are_taken_and_few_are_told_of(caplog: pytest.LogCapture
     assert resource.getrlimit(resource.RLIMIT_NOFILE) == (soft, hard)
 
 
-def test_a_name_lost_in_a_power_cut_is_found_on_the_disk(tmp_path: Path) -> None:
-    drawn = _bookie_id("", tmp_path)
-    assert _bookie_id("", tmp_path) == drawn
-    (tmp_path / "log").mkdir()
-    (tmp_path / "log" / COOKIE_NAME).write_bytes(Cookie(drawn, "c1", "i1").encode())
+async def test_a_name_lost_in_a_power_cut_is_found_on_the_disk(tmp_path: Path) -> None:
+    disk, store = MemoryDisk(), EmbeddedStore.open(None).open_session()
+    drawn = await _bookie_id(tmp_path, disk, store)
+    assert await _bookie_id(tmp_path, disk, store) == drawn
+    await disk.replace(COOKIE_NAME, Cookie(drawn, "c1", "i1").encode())
     (tmp_path / "bookie-id").write_bytes(b"")
-    assert _bookie_id("", tmp_path) == drawn
+    assert await _bookie_id(tmp_path, disk, store) == drawn
     (tmp_path / "bookie-id").unlink()
-    assert _bookie_id("", tmp_path) == drawn
+    assert await _bookie_id(tmp_path, disk, store) == drawn

@@ -1,0 +1,86 @@
+"""Checks the bytes of a bookie's files, including those that no read of an entry touches.
+
+Damage to a header or a fence does no harm while the index is intact, and damage to the index does
+none while the log is intact. Each is repaired from the other before both are hit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from bookie.compaction import Compactor
+from bookie.log_files import file_name
+from bookie.record import FileId
+from bookie.repair.status import RepairStatus
+from bookie.scan import Damage, scan_file
+from bookie.storage import BookieStorage
+from bookie.turns import in_turns
+from ledger.repair.assembly import RepairParts
+from ledger.repair.plan import Copy
+from ledger.repair.throttle import Throttle
+from magnetar.errors import InvalidFrame, LedgerError
+from magnetar.ids import BookieId
+
+_log = logging.getLogger(__name__)
+
+
+class DiskCheck:
+    """Its calls raise StorageError and MetadataError."""
+
+    def __init__(
+        self, bookie_id: BookieId, storage: BookieStorage, compactor: Compactor,
+        parts: RepairParts, status: RepairStatus, small_files: Callable[[], Awaitable[None]],
+    ) -> None:
+        """`small_files` checks and repairs the files that the node keeps beside the log."""
+        self._bookie_id = bookie_id
+        self._storage = storage
+        self._compactor = compactor
+        self._parts = parts
+        self._status = status
+        self.small_files = small_files
+
+    async def index(self, throttle: Throttle) -> None:
+        """Damage marks the index, and the node then rebuilds it."""
+        async for size_bytes in in_turns(self._storage.index.verify()):
+            await throttle.spend(size_bytes)
+
+    async def log_file(self, file_id: FileId, throttle: Throttle) -> None:
+        """Replace the file if any byte of it is damaged."""
+        if not await self._is_damaged(file_id, throttle):
+            return
+        _log.error("%s is damaged, and will be replaced; check the disk", file_name(file_id))
+        self._status.damaged_files += 1
+        await self._replace_damaged_entries(file_id)
+        if not await self._compactor.rewrite(file_id):
+            self._status.scrub_failures += 1
+            _log.error("%s cannot be replaced yet; the next scrub tries again", file_name(file_id))
+
+    async def _is_damaged(self, file_id: FileId, throttle: Throttle) -> bool:
+        files = self._storage.files
+        if file_id not in files:
+            return False
+        for found in scan_file(files[file_id], file_id):
+            if isinstance(found, Damage) or not found.whole:
+                return True
+            await throttle.spend(found.header.end - found.header.offset)
+            await asyncio.sleep(0)
+            if file_id not in files:  # compacted meanwhile
+                break
+        return False
+
+    async def _replace_damaged_entries(self, file_id: FileId) -> None:
+        """This includes entries that no record promises yet, at the end of an open ledger."""
+        storage = self._storage
+        storage.indexer.write_all()
+        storage.indexer.evict(0)  # the bookie takes a cached entry for a stored one
+        async for ledger_id, entry_id, location in storage.indexed_in(file_id):
+            if storage.files.is_damaged(location):
+                with suppress(LedgerError, InvalidFrame):  # then the file stays
+                    metadata, _ = await self._parts.records.get(ledger_id)
+                    entry = Copy(
+                        self._bookie_id, entry_id, entry_id, slot=0, ensemble_size=1,
+                        write_quorum=1)
+                    await self._parts.copier.fill(metadata, [entry])
