@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode help setup demo test test-all lint types sim sim-mutants bench proto reference packages images clean
+.PHONY: bytecode help setup demo test test-all lint types sim sim-mutants chaos bench proto reference packages images clean
 
 python := .venv/bin/python
 rooms := client/magnetar metadata ledger bookie tenants broker server
@@ -45,6 +45,11 @@ sim: $(installed) ## Run the simulator over SEEDS seeds from SEED on (make sim S
 
 sim-mutants: $(installed) ## Check that the simulator finds each known defect
 	@PYTHONHASHSEED=0 $(python) -m tests.sim.mutants --jobs 2
+
+FORM ?= processes
+MINUTES ?= 0
+chaos: bytecode ## Break a real cluster under load (make chaos SEED=1 MINUTES=30 FORM=processes SCENARIO=1,2+6)
+	@$(python) -m tests.chaos --form $(FORM) --seed $(SEED) --minutes $(MINUTES) --scenario "$(SCENARIO)"
 
 bench: bytecode ## Measure Magnetar and a bare data path on the same disk
 	@$(python) -m bench

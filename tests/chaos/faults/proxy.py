@@ -1,0 +1,171 @@
+"""A TCP proxy in the runner, to which a firewall rule diverts a node's connections."""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, closing, suppress
+from functools import partial
+from random import Random
+from typing import Final
+
+from tests.chaos.cluster import Node
+from tests.chaos.faults.firewall import rules
+from tests.chaos.forms.processes import RUNNER_HOST
+from tests.chaos.site import Site
+from tests.chaos.waiting import until
+
+_CHUNK_BYTES: Final = 1 << 20
+_PING_XID: Final = -2
+_WRITES: Final = {1, 2, 5, 14, 15}
+"""ZooKeeper's create, delete, setData, multi and create2."""
+
+
+class End:
+    """The proxy's connection to the client or to the server."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.reader, self.writer = reader, writer
+
+    async def send(self, data: bytes) -> None:
+        self.writer.write(data)
+        await self.writer.drain()
+
+    async def frame(self) -> bytes:
+        """A ZooKeeper packet, with its length."""
+        head = await self.reader.readexactly(4)
+        return head + await self.reader.readexactly(int.from_bytes(head))
+
+
+async def _until_one_ends(*directions) -> None:
+    tasks = [asyncio.create_task(direction) for direction in directions]
+    try:
+        await next(asyncio.as_completed(tasks))
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+class Behaviour:
+    """What the proxy does to connections. `hits` counts `unit`."""
+
+    kind: str
+    unit: str
+    hits = 0
+
+    async def serve(self, client: End, server: End) -> None:
+        raise NotImplementedError
+
+
+class Jitter(Behaviour):
+    kind, unit = "slow link", "chunks delayed"
+
+    def __init__(self, seed: float, most_s: float) -> None:
+        self._random, self._most_s = Random(seed), most_s
+
+    async def serve(self, client: End, server: End) -> None:
+        await _until_one_ends(self._copy(client, server), self._copy(server, client))
+
+    async def _copy(self, source: End, target: End) -> None:
+        while data := await source.reader.read(_CHUNK_BYTES):
+            await asyncio.sleep(self._random.uniform(0, self._most_s))
+            self.hits += 1
+            await target.send(data)
+
+
+class HalfOpen(Behaviour):
+    kind, unit = "half-open link", "requests accepted and never answered"
+
+    async def serve(self, client: End, server: End) -> None:
+        while await client.reader.read(_CHUNK_BYTES):
+            self.hits += 1
+
+
+async def _pass_handshake(client: End, server: End) -> None:
+    await server.send(await client.frame())
+    await client.send(await server.frame())
+
+
+class LostReplies(Behaviour):
+    """Closes a connection to ZooKeeper instead of passing on that a write was applied."""
+
+    kind, unit = "lost reply", "replies to applied writes lost"
+
+    def __init__(self, seed: float, share: float) -> None:
+        self._random, self._share = Random(seed), share
+
+    async def serve(self, client: End, server: End) -> None:
+        doomed: set[int] = set()
+
+        async def requests() -> None:
+            while frame := await client.frame():
+                xid, operation = struct.unpack_from(">ii", frame, 4)
+                if operation in _WRITES and self._random.random() < self._share:
+                    doomed.add(xid)
+                await server.send(frame)
+
+        async def replies() -> None:
+            while frame := await server.frame():
+                xid, _, error = struct.unpack_from(">iqi", frame, 4)
+                if xid in doomed and not error:
+                    self.hits += 1
+                    return
+                await client.send(frame)
+
+        await _pass_handshake(client, server)
+        await _until_one_ends(requests(), replies())
+
+
+class FalsePings(Behaviour):
+    """Answers ZooKeeper's pings itself and forwards nothing, so the session ends unnoticed."""
+
+    kind, unit = "unnoticed expiry", "pings answered by the proxy"
+
+    async def serve(self, client: End, server: End) -> None:
+        await _pass_handshake(client, server)
+        while frame := await client.frame():
+            if struct.unpack_from(">i", frame, 4) == (_PING_XID,):
+                self.hits += 1
+                await client.send(struct.pack(">iiqi", 16, _PING_XID, 0, 0))
+
+
+@asynccontextmanager
+async def proxied(
+    site: Site, node: Node, targets: Sequence[Node], behaviour: Behaviour
+) -> AsyncIterator[None]:
+    """Reset the connections from `node` to `targets`, and lead new ones through the proxy."""
+    connections: list[asyncio.Task[None]] = []
+
+    async def relay(target: Node, client: End) -> None:
+        with suppress(OSError, EOFError), closing(client.writer):
+            server = End(*await asyncio.open_connection(target.host, target.port))
+            with closing(server.writer):
+                await behaviour.serve(client, server)
+
+    def accept(target: Node, *streams) -> None:
+        connections.append(asyncio.create_task(relay(target, End(*streams))))
+
+    listeners = {
+        f"ip daddr {target.host} tcp dport {target.port}":
+            await asyncio.start_server(partial(accept, target), RUNNER_HOST)
+        for target in targets}
+    chains = {
+        "nat hook output priority -100": "\n".join(
+            f"{match} dnat to {RUNNER_HOST}:{listener.sockets[0].getsockname()[1]}"
+            for match, listener in listeners.items()),
+        "filter hook output priority 0": "\n".join(
+            f"{match} reject with tcp reset" for match in listeners)}
+    with site.fault(behaviour.kind, node) as fault:
+        async with rules(node, chains):
+            try:
+                await until(f"there are {behaviour.unit}", lambda: behaviour.hits)
+                yield
+            finally:
+                for listener in listeners.values():
+                    listener.close()
+                for connection in connections:
+                    connection.cancel()
+                await asyncio.gather(*connections, return_exceptions=True)
+        fault.proof = f"{behaviour.hits} {behaviour.unit}"

@@ -1,0 +1,1 @@
+"""Clusters of child processes of the runner."""

@@ -1,0 +1,100 @@
+"""A server as a child process."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from demo.cluster import ROOT
+from demo.ports import LOOPBACK, free_port
+from demo.processes import Child, start
+from tests.chaos.cluster import BOOKIE_SETTINGS, Role
+from tests.chaos.forms.local import sync_hook
+from tests.chaos.waiting import until
+
+
+async def execute(
+    command: Sequence[str], environment: Mapping[str, str] | None = None, script: str = ""
+) -> tuple[int, str]:
+    """The exit status and all output of a command."""
+    process = await asyncio.create_subprocess_exec(
+        *command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+        env={**os.environ, **(environment or {})})
+    try:
+        output, _ = await process.communicate(script.encode())
+    finally:
+        if process.returncode is None:
+            process.kill()
+    return await process.wait(), output.decode()
+
+
+def importing(tree: Path) -> dict[str, str]:
+    """The environment in which Python takes Magnetar from `tree`, not from its working folder."""
+    return {"PYTHONPATH": f"{tree}:{tree / 'client'}", "PYTHONSAFEPATH": "1"}
+
+
+class LocalNode:
+    """A `cluster.Node`. Changes of `tree` and `environment` apply from the next start."""
+
+    def __init__(self, name: str, role: Role, folder: Path) -> None:
+        self.name, self.role = name, role
+        self.host, self.port, self.http_port = LOOPBACK, free_port(), free_port()
+        self.folder = folder / name
+        self.data = self.folder / "data"
+        self.data.mkdir(parents=True)
+        self.syncs = sync_hook.SyncHook(self.folder)
+        self.arguments: list[str] = []
+        self.tree = ROOT
+        self.environment: dict[str, str] = {}
+        self.child: Child | None = None
+        self._wrapper: list[str] = []
+        self._log = folder / f"{name}.log"
+        self._log.touch()
+        self._log_start = 0
+
+    def _command(self) -> list[str]:
+        if self.role is Role.ZOOKEEPER:
+            return ["java", *self.arguments]
+        if self.role is Role.BROKER or self.tree != ROOT:
+            return [sys.executable, "-m", "magnetar", *self.arguments]
+        settings = [f"--set={key}={value}" for key, value in BOOKIE_SETTINGS.items()]
+        return [sys.executable, sync_hook.__file__, str(self.folder), *self.arguments, *settings]
+
+    async def start(self, *options: str) -> None:
+        self._log_start = self._log.stat().st_size
+        self.child = start(
+            self.name, [*self._wrapper, *self._command(), *options], self._log,
+            {**importing(self.tree), **self.environment})
+
+    async def _end(self, number: int) -> None:
+        if child := self.child:
+            child.signal(number)
+            await until(f"{self.name} exits", lambda: not child.alive, 0.02)
+
+    async def kill(self) -> None:
+        await self._end(signal.SIGKILL)
+
+    async def terminate(self) -> None:
+        await self._end(signal.SIGTERM)
+
+    async def pause(self) -> None:
+        self.child.signal(signal.SIGSTOP)
+
+    async def resume(self) -> None:
+        self.child.signal(signal.SIGCONT)
+
+    async def exit_status(self) -> int | None:
+        return self.child.process.poll()
+
+    async def log(self) -> str:
+        return self._log.read_bytes()[self._log_start :].decode(errors="replace")
+
+    async def wipe(self) -> None:
+        for path in self.data.iterdir():
+            (shutil.rmtree if path.is_dir() else os.unlink)(path)

@@ -1,0 +1,57 @@
+"""What a node says about itself. A node that does not answer gives an empty result."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import closing
+from typing import Final
+
+from tests.chaos.cluster import Node, Role
+from tests.chaos.waiting import Failure, until
+
+TIMEOUT_S: Final = 2.0
+
+
+async def _ask(host: str, port: int, request: str) -> str:
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            reader, writer = await asyncio.open_connection(host, port)
+            with closing(writer):
+                writer.write(request.encode())
+                return (await reader.read()).decode()
+    except OSError:
+        return ""
+
+
+async def page(node: Node, path: str, token: str = "") -> str:
+    """The HTTP response, with its status line and headers."""
+    login = f"Authorization: Bearer {token}\r\n" if token else ""
+    request = f"GET {path} HTTP/1.0\r\nHost: {node.host}:{node.http_port}\r\n{login}\r\n"
+    return await _ask(node.host, node.http_port, request)
+
+
+async def zookeeper_mode(node: Node) -> str:
+    """`leader`, `follower` or `standalone`; empty without a quorum."""
+    found = re.search(r"Mode: (\w+)", await _ask(node.host, node.port, "srvr"))
+    return found[1] if found else ""
+
+
+async def is_ready(node: Node) -> bool:
+    if node.role is Role.ZOOKEEPER:
+        return bool(await zookeeper_mode(node))
+    return (await page(node, "/readyz")).split()[1:2] == ["200"]
+
+
+async def require_running(node: Node) -> None:
+    if (status := await node.exit_status()) is not None:
+        raise Failure(f"{node.name} exited with status {status}:\n{(await node.log())[-1_500:]}")
+
+
+async def until_ready(*nodes: Node) -> None:
+    for node in nodes:
+        async def ready(node: Node = node) -> bool:
+            await require_running(node)
+            return await is_ready(node)
+
+        await until(f"{node.name} is ready", ready, 0.1)

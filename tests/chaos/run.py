@@ -1,0 +1,191 @@
+"""One run: start the clusters and their workloads, play scenarios, drain, and judge."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+import traceback
+from collections.abc import Iterator, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from demo.cluster import ROOT
+from tests.chaos.cluster import Form, Layout
+from tests.chaos.scenarios import Scenario
+from tests.chaos.scenarios.operations import WRONG_CLOCK
+from tests.chaos.site import Fault, Site
+from tests.chaos.waiting import Failure, FaultMissed
+from tests.chaos.workload.checkers import Check, check
+from tests.chaos.workload.history import Event, Kind
+
+ATTEMPTS: Final = 3
+SCENARIO_LIMIT_S: Final = 600.0
+ROUND_MINUTES: Final = 10
+"""A random run plays every scenario at least once for so many minutes, even if it takes longer."""
+FAULT_EVERY_S: Final = 15.0
+AVAILABLE_SHARE: Final = 0.6
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """With `minutes` the scenarios repeat in random order; without, each is played once."""
+
+    scenarios: Sequence[Scenario]
+    layout: Layout
+    seed: int
+    minutes: float
+    rate: float
+
+    def sequence(self) -> Iterator[Scenario]:
+        if not self.minutes:
+            yield from self.scenarios
+            return
+        random, end_s = Random(self.seed), time.monotonic() + 60 * self.minutes
+        owed = self.minutes // ROUND_MINUTES * len(self.scenarios)
+        deck: list[Scenario] = []
+        while owed > 0 or time.monotonic() < end_s:
+            deck = deck or random.sample(self.scenarios, len(self.scenarios))
+            owed -= 1
+            yield deck.pop()
+
+
+@dataclass(slots=True)
+class Played:
+    scenario: Scenario
+    site: str
+    start_s: float
+    end_s: float = 0.0
+    outcome: str = "FAILED"
+    faults: list[Fault] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class Result:
+    start_s: float = 0.0
+    end_s: float = 0.0
+    played: list[Played] = field(default_factory=list)
+    events: list[Event] = field(default_factory=list)
+    checks: list[Check] = field(default_factory=list)
+
+    @property
+    def passed(self) -> bool:
+        return not any(one.violations for one in self.checks)
+
+    @property
+    def faults(self) -> list[Fault]:
+        return [fault for played in self.played for fault in played.faults if fault.proof]
+
+    @property
+    def seconds(self) -> int:
+        return max(1, int(self.end_s - self.start_s))
+
+    @property
+    def available_share(self) -> float:
+        """The share of seconds in which a message was confirmed."""
+        busy = {
+            (event.at_s - self.start_s) // 1 for event in self.events
+            if event.kind is Kind.CONFIRMED}
+        return len(busy.intersection(range(self.seconds))) / self.seconds
+
+
+async def run(form: Form, plan: Plan, folder: Path) -> Result:
+    """The first scenario that fails ends the run, so that the logs end near the cause."""
+    result, sites, failures = Result(), [], []
+    async with AsyncExitStack() as stack:
+        try:
+            for cluster in await stack.enter_async_context(form.clusters(plan.layout, folder)):
+                sites.append(Site(cluster, folder / cluster.name, Random(plan.seed), plan.rate))
+                stack.callback(sites[-1].workload.close)
+            for site in sites:
+                site.peers = [other for other in sites if other is not site]
+                await _start_workload(site, plan.layout)
+            result.start_s = time.monotonic()
+            for number, scenario in enumerate(plan.sequence()):
+                random = Random(f"{plan.seed} {number}")
+                site = random.choice(sites)
+                site.random = random
+                await _play(scenario, site, result)
+            for site in sites:
+                await _judge(site, result)
+        except Failure as failure:
+            failures.append(str(failure))
+        except Exception:
+            failures.append(traceback.format_exc())
+        result.events = [event for site in sites for event in site.workload.history.events()]
+    result.checks.append(Check(
+        "recovery", "The faults took effect, and the cluster recovered from each.", failures))
+    if plan.minutes >= ROUND_MINUTES and not failures:
+        result.checks += _intensity(result)
+    return result
+
+
+async def _start_workload(site: Site, layout: Layout) -> None:
+    trees = {site.cluster.name: ROOT}
+    if layout.release:
+        trees["released"] = site.cluster.tree
+    await site.until_whole()
+    async with site.client() as client:
+        await site.workload.start(client, trees)
+    await site.workload.progress()
+
+
+async def _play(scenario: Scenario, site: Site, result: Result) -> None:
+    for _ in range(ATTEMPTS):
+        played = Played(scenario, site.cluster.name, time.monotonic())
+        result.played.append(played)
+        print(f"{time.strftime('%T')} {scenario.key:>7}  {scenario.title}", end=" ", flush=True)
+        try:
+            async with asyncio.timeout(SCENARIO_LIMIT_S):
+                played.outcome = await _attempt(scenario, site, played.start_s)
+        finally:
+            played.faults = _faults_since(site, played.start_s)
+            played.end_s = result.end_s = time.monotonic()
+            print(f"{played.outcome} ({played.end_s - played.start_s:.0f} s)", flush=True)
+        if played.outcome == "passed":
+            return
+    raise Failure(f"a fault of scenario {scenario.key} had no effect, {ATTEMPTS} times")
+
+
+async def _attempt(scenario: Scenario, site: Site, start_s: float) -> str:
+    try:
+        await scenario.play(site)
+        faults = _faults_since(site, start_s)
+    except FaultMissed:
+        faults = []
+    for one in (site, *site.peers):
+        await one.until_whole()
+        await one.workload.progress()
+    return "passed" if faults and all(fault.proof for fault in faults) else "missed"
+
+
+def _faults_since(site: Site, start_s: float) -> list[Fault]:
+    return [
+        fault for one in (site, *site.peers) for fault in one.faults if fault.start_s >= start_s]
+
+
+async def _judge(site: Site, result: Result) -> None:
+    async with site.client() as client:
+        await site.workload.drain(client)
+    wrong_clocks = [(one.start_s, one.end_s) for one in site.faults if one.kind == WRONG_CLOCK]
+    result.checks += check(site.workload.history.events(), site.workload.consumers, wrong_clocks)
+    output = await site.until_clean("fsck", "-o", "json")
+    counts, _ = json.JSONDecoder().raw_decode(output, output.index("{"))
+    claim = "`fsck` is clean: {intact_copies} of {copies} copies of {ledgers} ledgers are intact."
+    complete = counts["intact_copies"] == counts["copies"] > 0
+    result.checks.append(Check("copies", claim.format(**counts), [] if complete else [output]))
+    await site.until_clean("cluster", "health")
+
+
+def _intensity(result: Result) -> Iterator[Check]:
+    """A long run proves little if faults were rare, or if the cluster mostly stood still."""
+    pause_s, share = result.seconds / len(result.faults), result.available_share
+    yield Check(
+        "fault rate", f"There was a fault at least every {FAULT_EVERY_S:g} s on average.",
+        [f"one in {pause_s:.1f} s"] if pause_s > FAULT_EVERY_S else [])
+    yield Check(
+        "availability", f"Messages were confirmed in {AVAILABLE_SHARE:.0%} of the seconds or more.",
+        [f"{share:.0%}"] if share < AVAILABLE_SHARE else [])

@@ -1,0 +1,64 @@
+"""The library. A scenario begins with a whole cluster under load, and heals what it breaks."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+from tests.chaos.cluster import Feature, Layout
+from tests.chaos.scenarios import clients, crashes, disks, links, metadata, operations
+from tests.chaos.site import Site
+
+RELEASE: Final = "558ad10ba77e6a3a2f3628c9410763c5c64adc21"
+"""The previous release, 0.1.0."""
+
+
+@dataclass(frozen=True, slots=True)
+class Scenario:
+    key: str
+    play: Callable[[Site], Awaitable[None]]
+    needs: Feature = Feature.NONE
+    layout: Layout = field(default_factory=Layout)
+
+    @property
+    def title(self) -> str:
+        return self.play.__doc__.splitlines()[0]
+
+    @property
+    def is_basic(self) -> bool:
+        """Random runs consist of the numbered scenarios."""
+        return self.key.isdigit()
+
+
+LIBRARY: Final = (
+    Scenario("1", crashes.kill_owner),
+    Scenario("2", crashes.pause_owner),
+    Scenario("3", crashes.kill_bookies),
+    Scenario("4", crashes.kill_everything),
+    Scenario("5", disks.wipe),
+    Scenario("6", links.isolate_owner, Feature.FIREWALL),
+    Scenario("7", links.one_way_partition, Feature.FIREWALL),
+    Scenario("8", links.isolate_bookie, Feature.FIREWALL),
+    Scenario("9", links.flapping, Feature.FIREWALL),
+    Scenario("10", links.bad_links, Feature.HOOKS),
+    Scenario("11", disks.slow_sync, Feature.HOOKS),
+    Scenario("12", disks.failing_sync, Feature.HOOKS),
+    Scenario("13", disks.full_disk, Feature.FULL_DISK),
+    Scenario("14", disks.power_loss, Feature.HOOKS),
+    Scenario("15", disks.damage),
+    Scenario("16", metadata.lose_quorum),
+    Scenario("17", metadata.two_owners, Feature.HOOKS),
+    Scenario("18", metadata.lost_replies, Feature.HOOKS),
+    Scenario("19", operations.clock_jumps, Feature.HOOKS),
+    Scenario("20", operations.rolling_restart),
+    Scenario("21", clients.consumer_trouble),
+    Scenario("23", operations.decommission, Feature.HOOKS),
+    Scenario("24", crashes.starve_bookie),
+    Scenario("2+6", links.isolate_paused_owner, Feature.FIREWALL),
+    Scenario("3+15", disks.damage_and_kill),
+    Scenario("16+20", metadata.restart_during_elections),
+    Scenario("upgrade", operations.rolling_upgrade, Feature.HOOKS, Layout(release=RELEASE)),
+)
+DROP: Final = Scenario("drop", clients.drop_one_message)
+"""Tests the suite itself, and runs only when it is named."""

@@ -1,0 +1,113 @@
+"""What operators do to a running cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from contextlib import suppress
+from email.utils import parsedate_to_datetime
+from functools import partial
+from typing import Final
+
+from demo.cluster import ROOT
+from magnetar.errors import MagnetarError
+from tests.chaos.cluster import Node, Role
+from tests.chaos.faults.signals import killed, restart
+from tests.chaos.forms.processes import libfaketime
+from tests.chaos.probes import page, until_ready
+from tests.chaos.site import Site
+from tests.chaos.waiting import require, until
+from tests.chaos.workload.history import Kind
+from tests.chaos.workload.topics import TOPICS
+
+WRONG_CLOCK: Final = "wrong clock"
+JUMP_S: Final = 600
+
+
+async def unload_storm(site: Site, rounds: int) -> None:
+    with site.fault("unload") as fault:
+        async with site.client() as client:
+            unloads = 0
+            for topic in rounds * list(TOPICS):
+                with suppress(MagnetarError):
+                    await client.admin.topics.unload(topic)
+                    unloads += 1
+                    fault.proof = f"{unloads} unloads confirmed"
+                await asyncio.sleep(site.random.uniform(0, 0.2))
+
+
+async def rolling_restart(site: Site) -> None:
+    """Brokers and bookies restart in turn; then topics are unloaded again and again."""
+    for node in site.shuffled(site.brokers + site.bookies):
+        await restart(site, node)
+    await unload_storm(site, rounds=4)
+
+
+async def _clock_is_off_by(node: Node, offset_s: int) -> bool:
+    date = re.search(r"^Date: (.*)$", await page(node, "/readyz"), re.M)
+    return bool(date) and abs(
+        parsedate_to_datetime(date[1]).timestamp() - time.time() - offset_s) < JUMP_S / 10
+
+
+async def clock_jumps(site: Site) -> None:
+    """The clock of the broker with the delayed messages jumps ten minutes, both ways."""
+    for broker in site.brokers:
+        (broker.folder / "clock").write_text("+0")
+        broker.environment = {
+            "LD_PRELOAD": str(libfaketime()), "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+            "FAKETIME_TIMESTAMP_FILE": str(broker.folder / "clock"), "FAKETIME_CACHE_DURATION": "1"}
+        await restart(site, broker)
+        broker.environment = {}
+    await site.workload.progress()
+    owner = await site.owner("delayed")
+    with site.fault(WRONG_CLOCK, owner) as fault:
+        for offset_s in (*site.random.sample([JUMP_S, -JUMP_S], 2), 0):
+            (owner.folder / "next-clock").write_text(f"{offset_s:+}")
+            (owner.folder / "next-clock").replace(owner.folder / "clock")
+            await until("the clock jumps", partial(_clock_is_off_by, owner, offset_s))
+            await site.workload.progress(Kind.CONFIRMED)
+        fault.proof = f"its HTTP responses were dated {JUMP_S} s ahead and behind"
+
+
+async def decommission(site: Site) -> None:
+    """A new bookie joins and an old one is decommissioned, while a third is dead."""
+    leaving = await site.busy_bookie()
+    await until_ready(await site.cluster.add(Role.BOOKIE))
+    command = "cluster", "decommission", leaving.name
+    with site.fault("decommission", leaving) as fault:
+        moving = asyncio.create_task(site.until_clean(*command))
+        await site.until_metric(leaving, "read_only", bool)
+        async with killed(site, await site.busy_bookie()):
+            await moving
+        await leaving.terminate()
+        site.cluster.nodes.remove(leaving)
+        await site.until_expired(leaving)
+        if "is removed" in await site.until_clean(*command):
+            fault.proof = "the cluster counted its copies and forgot the bookie"
+        await leaving.wipe()
+
+
+async def rolling_upgrade(site: Site) -> None:
+    """The previous release is upgraded a process at a time, under old and new clients."""
+    await site.workload.progress()
+    for node in site.shuffled(site.brokers + site.bookies):
+        with site.fault("upgrade", node) as fault:
+            before = await _metric_names(node)
+            node.tree = ROOT
+            await restart(site, node)
+            if added := await _metric_names(node) - before:
+                fault.proof = f"it has {len(added)} new metrics"
+        await site.workload.progress()
+        if len({broker.tree for broker in site.brokers}) > 1 and node.role is Role.BROKER:
+            for _ in site.brokers:  # each release recovers what the other wrote
+                async with killed(site, await site.owner()):
+                    await site.workload.progress()
+    site.cluster.tree = ROOT
+    sdks = {event.text for event in site.workload.history.events() if event.kind is Kind.STARTED}
+    require(len(sdks) == 2, f"the clients were to run two releases, not {sdks}")
+
+
+async def _metric_names(node: Node) -> set[str]:
+    text = await until(f"{node.name} has metrics", partial(page, node, "/metrics"))
+    return set(re.findall(r"^# TYPE (\S+)", text, re.M))

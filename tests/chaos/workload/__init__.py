@@ -1,0 +1,1 @@
+"""The `clients`, the `history` of what they were told, and the `checkers` that judge it."""
