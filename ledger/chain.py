@@ -10,6 +10,9 @@ CAS; entries in flight then are certainly not part of it, and go to the next led
 If another ended the ledger, they are unknown and the chain is fenced for good (M3). A ledger
 takes entries only after the record names it, and the one before it is closed by then, so that
 whoever takes over has only the last to recover.
+
+While the metadata service is silent, the open ledger grows past its limits: ending it would hold
+up all appends until the service returns (M8).
 """
 
 from __future__ import annotations
@@ -164,7 +167,7 @@ class LedgerChain:
         writer = self.writer
         if self.state is ChainState.WRITING and writer is not None and not self._must_end:
             self._send(writer, body)
-            if self._is_full(writer, self._opened_s):
+            if self._is_full(writer, self._opened_s) and self._ledgers.metadata_answers:
                 self._roll_wanted = True
                 self._kick()
         else:
@@ -209,7 +212,9 @@ class LedgerChain:
         writer = self.writer
         if writer is None or writer.last_add_pushed < 0:
             return
-        self._roll_wanted = True
+        while self.error is None and not self._ledgers.metadata_answers:
+            await self._ledgers.clock.sleep(self._ledgers.limits.bookies_retry_s)
+        self._roll_wanted |= self.writer is writer
         self._kick()
         while self._task is not None and (self.writer is writer or self._ended):
             # Do not wait for the task: it may need space that only the end of this ledger frees.
@@ -221,10 +226,12 @@ class LedgerChain:
 
     async def replace_by(self, records: Sequence[bytes]) -> None:
         """Write these entries to a new ledger and record that only it counts; appends wait
-        meanwhile."""
+        meanwhile. Raises ConnectionLoss, and changes nothing, while the metadata are silent."""
         if self._snapshot is not None:
             raise AlreadyClosed(f"{self._name} is being replaced already")
         self._check()
+        if not self._ledgers.metadata_answers:
+            raise ConnectionLoss("the metadata service does not answer")
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._snapshot = _Snapshot(records, done, len(self._pending))
         self._kick()

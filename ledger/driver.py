@@ -45,6 +45,7 @@ from metadata.ledgers import (
     LedgerState,
 )
 from metadata.restorations import Restorations
+from metadata.store import SessionState
 from metadata.unclaimed_ledgers import UnclaimedLedgers
 
 __all__ = ["LedgerLimits", "LedgerStore", "LedgerWriterHandle", "ReadHandle"]
@@ -305,6 +306,12 @@ class LedgerStore:
         """Call back when a bookie appears, disappears or changes; returns a function that cancels
         this."""
         return self.bookies.on_change(callback)
+
+    @property
+    def metadata_answers(self) -> bool:
+        """False while a request to the metadata service would probably wait."""
+        store = self._records.repository.store
+        return store.state is SessionState.CONNECTED and not store.silence_s()
 
     @property
     def writable_bookies(self) -> int:

@@ -85,7 +85,7 @@ class StateLog:
 
     async def compact(self, snapshot_records: Sequence[bytes]) -> None:
         """Replace everything appended before this call with the snapshot. Later appends follow it.
-        Raises LedgerFenced, LedgerClosed."""
+        Raises LedgerFenced, LedgerClosed, ConnectionLoss."""
         before = self.size_bytes
         await self._chain.replace_by([*snapshot_records])
         self.size_bytes += sum(map(len, snapshot_records)) - before
