@@ -216,6 +216,7 @@ class BookieNode:
         await self.server.start(settings.listen)
         if settings.runs_repair:
             await self._start_repair()
+        self.storage.space.on_free_bytes = self._announce_soon
         await self._announce()
         self._cancel_watch = self._store.on_session(self._session_changed)
         self._tasks += [
@@ -325,6 +326,7 @@ class BookieNode:
             read_only=room.read_only, incarnation=self._incarnation,
             read_only_because=room.because, takes_state=room.read_only and room.takes_state,
             limbo=self.storage.states.node_state.in_limbo,
+            free_bytes=self.storage.space.rough_free_bytes,
         )
         if self._admin_address is not None and self.settings.advertised is not None:
             admin = Address(self.settings.advertised.host, self._admin_address.port)

@@ -13,6 +13,8 @@ from magnetar.runtime.disk import Disk
 
 _TRY_AGAIN_CHECKS: Final = 30
 _NO_BOUND: Final = 1 << 62
+_ANNOUNCED_CHANGE: Final = 0.2
+"""Every process reads a new registration, so smaller changes of free space are not announced."""
 
 _log = logging.getLogger(__name__)
 
@@ -59,6 +61,8 @@ class SpaceGuard:
         self._left_bytes = 0
         """Bytes that may be accepted before the disk must be checked again."""
         self.room = Room()
+        self.rough_free_bytes = 0
+        self.on_free_bytes: Callable[[], None] = lambda: None
 
     @property
     def read_only(self) -> bool:
@@ -115,6 +119,7 @@ class SpaceGuard:
         entries, recovery, state = (
             limits.read_only_at(total), limits.reserve_at(total), limits.state_reserve_at(total)
         )
+        self._note_free(max(free, entries))
         full = self._still_full(free)
         self._no_reserve = full or free < recovery
         self._left_bytes = min(
@@ -136,6 +141,11 @@ class SpaceGuard:
                 f" again once {entries * 11 // 10} are"
             )
         self._become(Room(because, not (self._forced or self._leaving) and free >= state))
+
+    def _note_free(self, free: int) -> None:
+        if abs(free - self.rough_free_bytes) > self.rough_free_bytes * _ANNOUNCED_CHANGE:
+            self.rough_free_bytes = free
+            self.on_free_bytes()
 
     def _become(self, room: Room) -> None:
         before, self.room = self.room, room

@@ -76,7 +76,8 @@ class BookieHealth:
                 failure is not None and now < failure.until_s
                 and failure.incarnation == bookie.incarnation
             )
-            (failed if out else good).append(Candidate(bookie.bookie_id, bookie.rack))
+            (failed if out else good).append(
+                Candidate(bookie.bookie_id, bookie.rack, bookie.free_bytes))
         return good, failed
 
     def next_release_s(self) -> float | None:

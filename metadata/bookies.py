@@ -39,6 +39,8 @@ class BookieRegistration:
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
     limbo: bool = False
     """It has lost data, which is not restored yet."""
+    free_bytes: int = 0
+    """Approximate free space of its disk; 0: unknown."""
 
 
 def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
@@ -55,6 +57,7 @@ def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
             **level_field(registration.level),
             **_read_only_fields(registration),
             **({"limbo": True} if registration.limbo else {}),
+            **({"free_bytes": registration.free_bytes} if registration.free_bytes else {}),
         },
         registration.unknown_fields,
     )
@@ -75,6 +78,7 @@ def decode_bookie(value: bytes) -> BookieRegistration:
         reader.text("read_only_because", ""),
         reader.flag("takes_state"),
         limbo=reader.flag("limbo"),
+        free_bytes=reader.number("free_bytes", 0),
         unknown_fields=reader.rest(),
     )
 

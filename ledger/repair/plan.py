@@ -12,7 +12,7 @@ from functools import partial
 from random import Random
 
 from ledger.distribution import QuorumCoverage, write_set
-from ledger.placement import Candidate, Placement
+from ledger.placement import Placement
 from ledger.quorum import Quorums
 from ledger.repair.roster import Roster
 from magnetar.ids import BookieId, EntryId
@@ -165,10 +165,10 @@ def _replacements(
 def _spares(
     metadata: LedgerMetadata, staying: Sequence[BookieId], roster: Roster, count: int
 ) -> list[BookieId]:
-    """The choice depends on the ledger alone, so an interrupted repair resumes at the same bookie,
-    whoever resumes it."""
-    kept = [Candidate(bookie, roster.rack_of(bookie)) for bookie in staying]
-    writable = [Candidate(bookie, roster.rack_of(bookie)) for bookie in roster.writable]
+    """The choice depends on the ledger and the roster alone, so an interrupted repair usually
+    resumes at the same bookie, whoever resumes it."""
+    kept = list(map(roster.candidate, staying))
+    writable = list(map(roster.candidate, roster.writable))
     placement = Placement(Random(metadata.ledger_id))
     working = [one for one in writable if one.bookie_id not in roster.failing]
     chosen = placement.extend(kept, working, count)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from ledger.placement import Candidate
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
 from metadata.bookies import BookieDirectory, BookieRegistration, BookieRepository
@@ -35,9 +36,10 @@ class Roster:
     def writable(self) -> list[BookieId]:
         return list(filter(self.is_writable, self.running))
 
-    def rack_of(self, bookie: BookieId) -> str:
-        """Empty if it has none or is down."""
-        return self.running[bookie].rack if bookie in self.running else ""
+    def candidate(self, bookie: BookieId) -> Candidate:
+        """Without rack and free space if it is down."""
+        known = self.running.get(bookie)
+        return Candidate(bookie, known.rack, known.free_bytes) if known else Candidate(bookie)
 
     def incarnation_of(self, bookie: BookieId) -> str | None:
         """Changes with each start; None if it is down."""

@@ -183,3 +183,19 @@ async def test_R19_metadata_begun_anew_under_a_running_bookie_delete_nothing(pla
     assert await status_of(node, 1) is Status.OK
     await place.bookies.update_cookie(BOOKIE, cookie, 0)
     assert (await node.garbage.collect()).deleted_ledgers == 1
+
+
+async def test_free_space_is_announced_when_it_has_changed_much(place: Place) -> None:
+    node = await place.node()
+    [first] = await place.bookies.list()
+    half = first.free_bytes // 2
+
+    place.disk.free_bytes = lambda: first.free_bytes - 1000
+    node.storage.space.check()
+    assert node.storage.space.rough_free_bytes == first.free_bytes > 0
+    place.disk.free_bytes = lambda: half
+    node.storage.space.check()
+
+    async with asyncio.timeout(30):
+        while (await place.bookies.list())[0].free_bytes != half:
+            await asyncio.sleep(0)

@@ -210,7 +210,7 @@ def bookie(
     port: Port = 3181,
     http_port: Annotated[int, _http_port("BOOKIE")] = 8000,
     id: NodeId = "",
-    rack: Annotated[str, typer.Option(help="Copies are spread over racks.")] = "",
+    rack: Annotated[str, typer.Option(help="RACK or /REGION/RACK; copies are kept apart.")] = "",
     advertised: Advertised = "",
     session_timeout_s: SessionTimeout = 6.0,
     accept_loss: AcceptLoss = False,
