@@ -65,6 +65,7 @@ from broker.ownership.schedule_rounds import ScheduleRounds
 from broker.ownership.topic_registry import TopicRegistry
 from broker.ownership.topic_rounds import TopicRounds
 from broker.peers.directory import PeerDirectory
+from broker.peers.sharing import Sharing
 from broker.publishing.producer_session import ProducerSession
 from broker.publishing.publishing import TopicCounters
 from broker.pulling.pull_sessions import Answer
@@ -174,7 +175,7 @@ class Broker:
         )
         self.upkeep = Upkeep(
             store, self._gate, self.registry, self._memory, resolver, clock, settings.limits,
-            self.unload,
+            self.unload, self.peers,
         )
         self._held_back: dict[str, Owner] = {}
         self._watches: dict[str, Cancel] = {}
@@ -204,7 +205,7 @@ class Broker:
         """Tells this life of the broker from its others."""
         return self._me().incarnation
 
-    async def start(self) -> None:
+    async def start(self, sharing: Sharing | None = None) -> None:
         """Join the cluster."""
         self._cancels.append(self._store.on_session(self._session_changed))
         await self.directory.start()
@@ -219,6 +220,8 @@ class Broker:
             loop.create_task(self.rounds.run(), name="rounds over unused topics"),
             loop.create_task(self.schedule_rounds.run(), name="rounds over schedules"),
         ]
+        if sharing is not None:
+            self._tasks.append(loop.create_task(sharing.run(self._is_first), name="sharing"))
         if self.access.on:
             self._tasks.append(loop.create_task(self._admissions.run(), name="access"))
             self._tasks.append(loop.create_task(
@@ -268,6 +271,9 @@ class Broker:
             cancel()
         self.registry.abandon_all()
         self._deletion.abandon()
+
+    def _is_first(self) -> bool:
+        return all(self.settings.broker_id <= other.broker_id for other in self.directory.all())
 
     def _running_tasks(self) -> list[asyncio.Task[None]]:
         joining = [] if self._membership.task is None else [self._membership.task]
@@ -371,6 +377,14 @@ class Broker:
         relay = decision.verdict is Verdict.RELAY
         return LookupResult(str(decision.broker.address), name.full, relay)
 
+    async def standby(self, topic: str) -> str:
+        """Why this cluster refuses the producers of a topic that was looked up; else empty."""
+        if (loaded := self.registry.get(topic)) is not None:
+            return loaded.standby
+        if not self.peers.names:
+            return ""
+        return (await self.resolver.resolve(TopicName.parse(topic))).standby(self.peers.own_name)
+
     async def owner_address(self, principal: Principal, topic: str) -> Address | None:
         """The registered broker that owns the topic, for a relay; None: it is to be served here."""
         name = await self._admitted(principal, LOOKUP, topic)
@@ -390,6 +404,8 @@ class Broker:
         do all requests that follow."""
         name = await self._admitted(principal, PRODUCE, topic)
         opened = await self._open(name)
+        if opened.standby:
+            raise NotOwner(f"{name.full}: {opened.standby}")
         session = await opened.publishing.open_producer(
             producer_name, producer_epoch, reply, ended, access
         )
@@ -541,6 +557,7 @@ class Broker:
         if not parsed.persistent:
             async with self.catalog.room_for(parsed, unrecorded=self._memory.count_beside):
                 return await self._memory.load(parsed, log_policy)
+        policy_changes = self.upkeep.policy_changes
         policies = await self.resolver.resolve(parsed)
         topic: Topic | None = None
 
@@ -578,17 +595,21 @@ class Broker:
             topic.abandon()
             raise NotOwner(f"this broker lost {name} while loading it; look it up again")
         self._watch(topic, log.owner)
+        if policy_changes != self.upkeep.policy_changes:  # which reached only the loaded topics
+            self.upkeep.follow_policies()
         if decision.former is not None and decision.hold_back:
             self._held_back[name] = decision.former
             topic.hold_back_exclusive(self._store.session_timeout_s)
         return topic
 
     def _make_topic(self, name: str, log: TopicLog, policies: TopicPolicies) -> Topic:
-        return Topic(
+        topic = Topic(
             name, log, policies, self.settings.limits, self.clock, self._gate, self.counters,
             self._closed, self.lanes, self.schedules, self._common_level,
             self._meters.acquire(TopicName.parse(name)),
         )
+        topic.standby = policies.standby(self.peers.own_name)
+        return topic
 
     def _common_level(self) -> int:
         return self._level.look(self.directory.all())

@@ -146,13 +146,13 @@ class BrokerNode:
             self.broker.peers, self._clock, self._random,
             TlsSettings() if self._tls is None else self._tls.settings)
         administration = administration_of(
-            self.broker, self._store, self._clock, self._peers, self._defaults)
+            self.broker, self._store, self._clock, self._peers, self._defaults, self._peer_links)
         served = Served(cluster.cluster_id, self.broker, administration, self._doors)
         # The doors answer before the broker is registered, so that nobody is sent to a closed
         # one; until then every request is told to come back.
         for door in self._doors:
             await door.serve(served)
-        await self.broker.start()
+        await self.broker.start(administration.sharing)
 
     def _client_tls(self) -> ClientTls | None:
         if self._tls is None:

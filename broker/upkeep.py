@@ -10,6 +10,7 @@ from typing import Final
 
 from broker.ownership.memory_topics import MemoryTopics
 from broker.ownership.topic_registry import TopicRegistry
+from broker.peers.directory import PeerDirectory
 from broker.settings import BrokerLimits
 from broker.topic.topic import Topic
 from ledger.managed_log import LogPolicy
@@ -54,7 +55,7 @@ class Upkeep:
     def __init__(
         self, store: MetadataStore, gate: SessionGate, registry: TopicRegistry,
         memory: MemoryTopics, resolver: PolicyResolver, clock: Clock, limits: BrokerLimits,
-        unload: Callable[[Topic], Awaitable[None]],
+        unload: Callable[[Topic], Awaitable[None]], peers: PeerDirectory,
     ) -> None:
         self._store = store
         self._gate = gate
@@ -64,6 +65,8 @@ class Upkeep:
         self._clock = clock
         self._limits = limits
         self._unload = unload
+        self._peers = peers
+        self.policy_changes = 0
         self._running: list[asyncio.Task[None]] = []
         self._maintaining: dict[str, asyncio.Task[None]] = {}
         self._policies_task: asyncio.Task[None] | None = None
@@ -88,6 +91,10 @@ class Upkeep:
             topic.wake_dispatch()
 
     def policies_changed(self) -> None:
+        self.policy_changes += 1
+        self.follow_policies()
+
+    def follow_policies(self) -> None:
         """Bring the loaded topics' policies up to date soon."""
         if self._policies_task is None or self._policies_task.done():
             self._policies_task = asyncio.get_running_loop().create_task(self._follow_policies())
@@ -100,7 +107,8 @@ class Upkeep:
             if topic.closing:
                 return  # and released by whoever ends it
             idle_s = self._clock.monotonic_s() - topic.last_used_s
-            if not topic.in_use and idle_s >= self._limits.idle_unload_s:
+            unused = not topic.in_use and idle_s >= self._limits.idle_unload_s
+            if unused or self._enters_standby(topic):
                 await self._unload(topic)
             elif topic.memory is None or await self._memory.keep_or_leave(topic):
                 await topic.maintain()
@@ -115,10 +123,7 @@ class Upkeep:
             now_s = self._clock.monotonic_s()
             for number, topic in enumerate(self._registry.all()):
                 topic.sample_traffic(now_s)
-                # A topic that waits for bookies must not keep the others waiting.
-                if topic.name not in self._maintaining:
-                    task = asyncio.get_running_loop().create_task(self.maintain(topic))
-                    self._maintaining[topic.name] = task
+                self._maintain_soon(topic)
                 if number % MAINTAINED_AT_ONCE == MAINTAINED_AT_ONCE - 1:
                     await asyncio.sleep(0)
 
@@ -145,6 +150,19 @@ class Upkeep:
                         topic.name, error)
                 else:
                     topic.follow(policies, log_policy(policies))
+                    topic.standby = topic.standby and policies.standby(self._peers.own_name)
+                    if self._enters_standby(topic):
+                        self._maintain_soon(topic)
+
+    def _enters_standby(self, topic: Topic) -> bool:
+        """Then it is unloaded: publishes in flight get their receipts, and clients look it up."""
+        return not topic.standby and bool(topic.policies.standby(self._peers.own_name))
+
+    def _maintain_soon(self, topic: Topic) -> None:
+        """In its own task: a topic that waits for bookies must not keep the others waiting."""
+        if topic.name not in self._maintaining:
+            task = asyncio.get_running_loop().create_task(self.maintain(topic))
+            self._maintaining[topic.name] = task
 
 
 def log_policy(policies: TopicPolicies) -> LogPolicy:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Any, Final, TypeVar
 
 from magnetar.admin.values import NamespaceInfo, TenantInfo
+from magnetar.cluster_names import cluster_names
 from magnetar.errors import (
     AlreadyExists,
     BadVersion,
@@ -20,6 +21,7 @@ from magnetar.errors import (
 )
 from magnetar.topic import TopicName, check_name
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
+from metadata.peers import PeerRepository
 from metadata.store import MetadataStore
 from metadata.tenants import (
     NamespaceRecord,
@@ -30,7 +32,7 @@ from metadata.tenants import (
     TenantRepository,
 )
 from metadata.topics import TopicRepository
-from tenants.errors import NamespaceNotFound
+from tenants.errors import NamespaceNotFound, PolicyError
 from tenants.global_order import check_partitions_keep_order
 from tenants.policies import Level, TopicPolicies, checked_from_store, checked_to_store
 
@@ -63,6 +65,7 @@ class TenantAdministration:
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
+        self._peers = PeerRepository(store)
         self._topics = TopicRepository(store)
         self._partitioned = PartitionedTopicRepository(store)
         self._defaults = defaults if defaults is not None else TopicPolicies()
@@ -147,6 +150,7 @@ class TenantAdministration:
         check_name(name, "namespace")
         stored = _changed({}, policies or {}, Level.NAMESPACE)
         await self._permit(stored)
+        await self._check_clusters(tenant, stored)
         self._defaults.overlay({**await self._cluster(), **stored})
         try:
             await self._namespaces.create(NamespaceRecord(tenant, name, stored))
@@ -213,6 +217,8 @@ class TenantAdministration:
     # --- policies
 
     async def change_cluster_policies(self, changes: Mapping[str, object]) -> None:
+        await self._check_clusters("", changes)
+
         async def attempt() -> None:
             record, version = await self._cluster_record()
             stored = _changed(record.policies, changes, Level.CLUSTER)
@@ -226,6 +232,7 @@ class TenantAdministration:
     ) -> None:
         """Raises ResourceNotFound."""
         await self._permit(changes)
+        await self._check_clusters(tenant, changes)
 
         async def attempt() -> None:
             record, version = await self._existing_namespace(tenant, name)
@@ -241,6 +248,7 @@ class TenantAdministration:
         InvalidArgument for `global_order` on a topic with several partitions. The topic need not
         exist yet."""
         await self._permit(changes)
+        await self._check_clusters(topic.tenant, changes)
         name = topic.base.full
 
         async def attempt() -> None:
@@ -257,6 +265,27 @@ class TenantAdministration:
             await self._policies.put_topic(name, replace(record, policies=stored), version)
 
         await until_unopposed(attempt, "these policies")
+
+    async def _check_clusters(self, tenant: str, changes: Mapping[str, object]) -> None:
+        """Policies may name only clusters that are registered, and that the tenant may use."""
+        for policy in filter(changes.get, ("replication_clusters", "active_cluster")):
+            if not tenant:
+                raise PolicyError(policy, "is set for a namespace, not for the cluster")
+            names = cluster_names(changes[policy])
+            if policy == "active_cluster" and len(names) > 1:
+                raise PolicyError(policy, "must name one cluster")
+            registry, _ = await self._peers.get()
+            known = (registry.own_name, *registry.peers)
+            allowed = (await self.get_tenant(tenant)).allowed_clusters or known
+            for name in names:
+                if name not in known:
+                    raise PolicyError(
+                        policy, f"there is no cluster {name}, only {', '.join(known)}; register it"
+                        " with `magnetar admin clusters create`")
+                if name not in (*allowed, registry.own_name):
+                    raise PolicyError(
+                        policy, f"tenant {tenant} may use only {', '.join(allowed)}; add {name} to"
+                        " its allowed clusters")
 
     async def _partitions(self, topic: str) -> int:
         with contextlib.suppress(NotFound):

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from magnetar.admin.values import ClusterInfo
 from magnetar.authentication import AuthenticationToken
+from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceInUse, ResourceNotFound
 from magnetar.links.service_url import ServiceUrl
 from metadata.peers import PEER_FIELDS, Peer, PeerRepository, PeersRecord
@@ -18,7 +19,6 @@ from tenants.administration import until_unopposed
 MAX_PEERS: Final = 16
 MAX_FIELD_BYTES: Final = 8_192
 """Together they keep the record below ZooKeeper's limit of 1 MB."""
-_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _ADMIN_URL: Final = re.compile(r"(https?://[^@\s]+)?", re.IGNORECASE)
 
 
@@ -43,7 +43,7 @@ class ClusterAdministration:
                     " messages are recognised by the name of their origin")
             return replace(record, own_name=name)
 
-        _check_name(name)
+        cluster_names([name])
         await self._change(renamed)
 
     async def create(self, name: str, fields: Mapping[str, str]) -> None:
@@ -59,7 +59,7 @@ class ClusterAdministration:
             peers = {**record.peers, name: _changed(Peer(), fields)}
             return replace(record, peers=peers, name_fixed=True)
 
-        _check_name(name)
+        cluster_names([name])
         await self._change(created)
 
     async def update(self, name: str, fields: Mapping[str, str]) -> None:
@@ -92,12 +92,6 @@ def peer_of(record: PeersRecord, name: str) -> Peer:
     return record.peers[name]
 
 
-def _check_name(name: str) -> None:
-    if not _NAME.fullmatch(name):
-        raise InvalidArgument(
-            f"{name!r} is not a cluster name: use up to 63 letters, digits and any of -_.")
-
-
 def _changed(before: Peer, fields: Mapping[str, Any]) -> Peer:
     for name, value in fields.items():
         if name not in PEER_FIELDS or len(value.encode()) > MAX_FIELD_BYTES:
@@ -106,6 +100,8 @@ def _changed(before: Peer, fields: Mapping[str, Any]) -> Peer:
                 f" {MAX_FIELD_BYTES:,} bytes")
     peer = replace(before, **{name: value.strip() for name, value in fields.items()})
     url = ServiceUrl.parse(peer.service_url)
+    if url.other_sites:
+        raise InvalidArgument("a peer is one site; separate its brokers with commas")
     if not _ADMIN_URL.fullmatch(peer.admin_url):
         raise InvalidArgument("write the admin URL as http(s)://host:port, without a password")
     if (peer.tls_trust_certs or peer.tls_certificate) and not url.tls:

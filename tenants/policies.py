@@ -79,6 +79,8 @@ class Setting:
     maximum: int | None
     narrowest: Level
     doc: str
+    local: bool = False
+    """Whether it depends on the cluster's own machines, and so is not shared with peers."""
 
     @property
     def choices(self) -> tuple[str, ...]:
@@ -142,9 +144,10 @@ def _setting(
     minimum: int | None = None,
     maximum: int | None = None,
     narrowest: Level = Level.TOPIC,
+    local: bool = False,
 ) -> Any:
     line = {"doc": doc, "minimum": minimum, "maximum": maximum, "narrowest": narrowest}
-    return dataclasses.field(default=default, metadata=line)
+    return dataclasses.field(default=default, metadata={**line, "local": local})
 
 
 def _limit(doc: str, narrowest: Level = Level.TOPIC) -> Any:
@@ -166,15 +169,15 @@ class TopicPolicies:
 
     ensemble_size: int = _setting(
         3, "Bookies over which a ledger is striped; fewer if fewer are writable.",
-        minimum=1, maximum=32,
+        minimum=1, maximum=32, local=True,
     )
     write_quorum: int = _setting(
-        3, "Copies of every entry.", minimum=1, maximum=32,
+        3, "Copies of every entry.", minimum=1, maximum=32, local=True,
     )
     ack_quorum: int = _setting(
         2, "Copies that must be durable before a publish is acknowledged; never lowered"
         " automatically.",
-        minimum=1, maximum=32,
+        minimum=1, maximum=32, local=True,
     )
     retention_minutes: int = _setting(
         0, "How long messages are kept after every subscription has acknowledged them; -1 means"
@@ -310,6 +313,15 @@ class TopicPolicies:
         False, "Whether all durable subscriptions are replicated, or only those whose consumers"
         " ask for it.",
     )
+    active_cluster: str = _setting(
+        "", "The only one of `replication_clusters` that takes producers; empty means all. A"
+        " failover changes it.",
+        narrowest=Level.NAMESPACE,
+    )
+    failover_pending: bool = _setting(
+        False, "Set during a planned failover: `active_cluster` takes no producers yet.",
+        narrowest=Level.NAMESPACE,
+    )
 
     kept_by_size: bool = False
     """Not a setting: `retention_bytes` is set at some level, and `retention_minutes` at none."""
@@ -331,6 +343,17 @@ class TopicPolicies:
     def clusters(self) -> tuple[str, ...]:
         """The names in `replication_clusters`."""
         return tuple(self.replication_clusters.split(",")) if self.replication_clusters else ()
+
+    def standby(self, cluster: str) -> str:
+        """Why that cluster takes no producers; empty if it does."""
+        active = self.active_cluster
+        if not {cluster, active} <= {*self.clusters} or len(self.clusters) < 2:
+            return ""
+        if self.failover_pending:
+            return f"a failover to cluster {active} is in progress; try again"
+        return "" if cluster == active else (
+            f"cluster {cluster} is on standby; publish to {active}, or run `magnetar admin clusters"
+            " failover`")
 
     @property
     def retention_ms(self) -> float:

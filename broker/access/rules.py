@@ -38,6 +38,7 @@ RULES: Final[Mapping[str, Need]] = {
     "cluster.metrics": Need.ROLE,
     "cluster.state": Need.CLUSTER,
     "clusters.change": Need.CLUSTER,
+    "clusters.failover": Need.CLUSTER,
     "access.list": Need.CLUSTER,
     "access.revoke": Need.CLUSTER,
     "tenants.list": Need.CLUSTER,

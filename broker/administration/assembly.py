@@ -10,13 +10,17 @@ from broker.access.rules import RATE_POLICIES, SET_RATES, Resource
 from broker.administration.access import AccessAdministration
 from broker.administration.admission import Admission
 from broker.administration.catalog import AdministeredCatalog
+from broker.administration.failover import Failover
 from broker.administration.local import LocalAdministration
 from broker.administration.routed import RoutedAdministration
 from broker.administration.routing import Routing
 from broker.administration.unclaimed import UnclaimedAdministration
 from broker.broker import Broker
+from broker.peers.links import PeerLinks
+from broker.peers.sharing import Sharing
 from magnetar.admin.admin import Admin
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.tls import TlsSettings
 from metadata.store import MetadataStore
 from tenants.administration import TenantAdministration
 from tenants.clusters import ClusterAdministration
@@ -38,6 +42,8 @@ class Administration(NamedTuple):
     policies: PolicyView
     members: ClusterMembers
     clusters: ClusterAdministration
+    sharing: Sharing
+    failover: Failover
     unclaimed: UnclaimedAdministration
     admission: Admission
     clock: Clock
@@ -46,9 +52,10 @@ class Administration(NamedTuple):
 def administration_of(
     broker: Broker, store: MetadataStore, clock: Clock,
     peer: Callable[[str], Admin], defaults: TopicPolicies | None = None,
+    links: PeerLinks | None = None,
 ) -> Administration:
     """`peer` is another broker's administration, by its address; `defaults` are the policies where
-    nothing is stored."""
+    nothing is stored; `links` reach other clusters."""
     here = LocalAdministration(broker, clock)
     catalog = AdministeredCatalog(store, broker.catalog, broker.directory)
     topics = RoutedAdministration(
@@ -59,10 +66,14 @@ def administration_of(
         if RATE_POLICIES.intersection(names):
             await broker.permit(asking.get(), SET_RATES, Resource())
 
+    tenants = TenantAdministration(store, defaults=defaults, permit=permit_policies)
+    links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())
+    sharing = Sharing(store, broker.peers, links.transport, clock)
     return Administration(
-        topics, here, TenantAdministration(store, defaults=defaults, permit=permit_policies),
+        topics, here, tenants,
         PermissionAdministration(store), AccessAdministration(broker, store, peer),
         PolicyView(store, defaults=defaults), ClusterMembers(store), ClusterAdministration(store),
+        sharing, Failover(broker, tenants, topics.topics, sharing, links.transport),
         UnclaimedAdministration(store, broker.ledgers, broker.catalog, broker.resolver),
         Admission(broker.settings.limits.administration.calls), clock,
     )

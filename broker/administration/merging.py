@@ -59,7 +59,7 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
         replication=tuple(
             _sum_of_peer(cluster, partitions) for cluster in
             sorted({peer.cluster for one in partitions for peer in one.replication})),
-        origins=_origins(partitions),
+        origins=_origins(partitions), standby=min(one.standby for one in partitions),
     )
 
 

@@ -55,7 +55,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         dropped_messages=topic.quota.status().evicted_messages + (
             0 if topic.memory is None else topic.memory.dropped_messages
         ),
-        quota=_quota(topic),
+        quota=_quota(topic), standby=topic.standby,
     )
 
 

@@ -1,1 +1,2 @@
-"""The other clusters: `directory` knows them, and `links` connects to them."""
+"""The other clusters: `directory` knows them, `links` connects to them, and `sharing` keeps their
+tenants, namespaces and policies alike."""

@@ -46,7 +46,11 @@ class PeerLinks:
 
     def admin(self, name: str) -> Admin:
         """Raises ResourceNotFound."""
-        return Admin(AnyBroker(self.connections(name)))
+        return Admin(self.transport(name))
+
+    def transport(self, name: str) -> AnyBroker:
+        """Raises ResourceNotFound."""
+        return AnyBroker(self.connections(name))
 
     async def close(self) -> None:
         await asyncio.gather(*self._closing, *(one.close() for _, one in self._open.values()))

@@ -21,6 +21,8 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "CreateCluster": "clusters.change",
     "UpdateCluster": "clusters.change",
     "DeleteCluster": "clusters.change",
+    "ShareSettings": "clusters.change",
+    "Failover": "clusters.failover",
     "CreateTenant": "tenants.create",
     "ListTenants": "tenants.list",
     "GetTenant": "tenants.get",

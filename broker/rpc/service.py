@@ -103,6 +103,7 @@ class BrokerService:
                 principal, request.topic, addresses.inward(request.unreachable_address),
                 must_exist=request.must_exist,
             )
+            standby = await self._broker.standby(found.topic)
         except NotServing as error:
             # Told by the transport, so that the client asks the next broker it knows.
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
@@ -116,6 +117,7 @@ class BrokerService:
         return pb.LookupReply(
             owner_address=address or found.owner_address, topic=found.topic,
             relay=found.relay or address is None, partitions=found.partitions, here=found.here,
+            cluster_id=self._cluster_id, standby=standby,
         ).SerializeToString()
 
     def _check_listener(self, name: str) -> None:

@@ -86,6 +86,8 @@ class Topic:
         self.log = log
         self.meters = meters
         self.policies = policies
+        self.standby = ""
+        """Why producers are refused. It is set only at loading, when there are none."""
         self._limits = limits
         self._clock = clock
         self._session_gate = gate

@@ -87,6 +87,11 @@ class Client(Handling, Closable):
     `service_url` names one or more brokers of the cluster. The default is MAGNETAR_SERVICE_URL, or
     else this machine. The client connects when the first producer, consumer or reader is created.
 
+    With `magnetar://a1,a2;b1,b2` each namespace uses one of two sites. It leaves a site that is on
+    standby or has failed for `site_switch_seconds`, but at most once in that time. To choose for
+    yourself, give a `site_provider`: it gets a tenant/namespace every second, must not block, and
+    returns the site's position in the URL, from 0. `admin` always uses the first site.
+
     `magnetar+tls://` connections trust the certificate authorities in `tls_trust_certs_file_path`.
     The default is the file named by MAGNETAR_TLS_TRUST_CERTS, or else the system's authorities.
     For mutual TLS, give `tls_certificate_file_path` and `tls_private_key_file_path`. Host names are
@@ -119,6 +124,8 @@ class Client(Handling, Closable):
         tls_server_name: str | None = None,
         listener_name: str | None = None,
         authentication: Authentication | None = None,
+        site_switch_seconds: float = 10,
+        site_provider: Callable[[str], int] | None = None,
         interceptors: Sequence[Interceptor] = (),
         clock: Clock | None = None,
         random: Random | None = None,
@@ -126,6 +133,8 @@ class Client(Handling, Closable):
         url = ServiceUrl.parse(service_url) if service_url else ServiceUrl.default()
         if operation_timeout_seconds <= 0 or connection_timeout_ms <= 0:
             raise InvalidArgument("timeouts must be above 0")
+        if site_switch_seconds < 0:
+            raise InvalidArgument("site_switch_seconds is 0 or more")
         if keep_alive_interval_seconds < 0.05:
             raise InvalidArgument("keep_alive_interval_seconds is 0.05 or more")
         check_range("initial_backoff_interval_ms", initial_backoff_interval_ms, 1, LONGEST_MS)
@@ -140,6 +149,7 @@ class Client(Handling, Closable):
         self._settings = ConnectionSettings(
             operation_timeout_seconds, connection_timeout_ms / 1000, tls,
             keep_alive_interval_seconds, authentication or from_environment(),
+            site_switch_s=site_switch_seconds, site_provider=site_provider,
             first_backoff_s=min(initial_backoff_interval_ms, max_backoff_interval_ms) / 1000,
             most_backoff_s=max_backoff_interval_ms / 1000,
             listener_name=listener_name and parse_listener_name(listener_name))

@@ -164,6 +164,10 @@ class NotOwner(MagnetarError):
     """Another broker owns the topic; look it up again."""
 
 
+class SiteChanged(MagnetarError):
+    """The client has moved to another cluster, where messages have other ids."""
+
+
 class Unauthorized(MagnetarError):
     """The client or server did not prove that it may do this."""
 

@@ -11,15 +11,17 @@ class ReceivedEntry:
     """A delivered entry and which of its messages wait to be handed out."""
 
     __slots__ = (
-        "entry_id", "epoch", "last_chance", "ledger_id", "meant", "next_index", "partition",
-        "redelivery_count", "suspects", "topic_name", "view",
+        "cluster", "entry_id", "epoch", "last_chance", "ledger_id", "meant", "next_index",
+        "partition", "redelivery_count", "suspects", "topic_name", "view",
     )
 
     def __init__(
         self, topic_name: str, partition: int, ledger_id: int, entry_id: int, view: EntryView,
         meant: list[int] | range, redelivery_count: int, epoch: int, suspects: int = 0,
-        last_chance: bool = False,
+        last_chance: bool = False, cluster: int = 0,
     ) -> None:
+        self.cluster = cluster
+        """See `Sites.cluster_of`."""
         self.topic_name = topic_name
         self.partition = partition
         self.ledger_id = ledger_id
@@ -75,7 +77,10 @@ class Message:
     @property
     def message_id(self) -> MessageId:
         entry = self.entry
-        return MessageId(entry.partition, entry.ledger_id, entry.entry_id, self.index)
+        found = MessageId(entry.partition, entry.ledger_id, entry.entry_id, self.index)
+        if entry.cluster:
+            object.__setattr__(found, "_cluster", entry.cluster)
+        return found
 
     @property
     def publish_timestamp(self) -> int:
@@ -114,6 +119,11 @@ class Message:
 
     def __repr__(self) -> str:
         return f"Message({self.message_id}, {len(self.data)} bytes)"
+
+
+def cluster_of(what: Message | MessageId) -> int:
+    """Where it was received. An id from anywhere else counts as one of the first cluster."""
+    return what.entry.cluster if isinstance(what, Message) else getattr(what, "_cluster", 0)
 
 
 def id_of(what: Message | MessageId) -> MessageId:

@@ -13,8 +13,14 @@ _FORMAT = struct.Struct(">Biqqi")
 _VERSION = 1
 
 
+class _FromCluster:
+    """Remembers the cluster of a received message, outside the fields of its id."""
+
+    __slots__ = ("_cluster",)
+
+
 @dataclass(frozen=True, order=True, slots=True)
-class MessageId:
+class MessageId(_FromCluster):
     """Totally ordered within a partition. -1 as partition: the topic has none.
 
     An `entry_id` of -1 with a ledger id of 0 or more is the id of a message that was recognised

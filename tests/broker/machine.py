@@ -56,11 +56,11 @@ class Machine:
 
 
 @asynccontextmanager
-async def machine() -> AsyncIterator[Machine]:
+async def machine(seed: int | str = 1) -> AsyncIterator[Machine]:
     store = EmbeddedStore.open(None)
     session = store.open_session()
     await initialize_cluster(
-        session, random_bytes=random.Random(1).randbytes, clock=SystemClock()
+        session, random_bytes=random.Random(seed).randbytes, clock=SystemClock()
     )
     bookie = BookieNode(
         BookieSettings(BookieId("k1"), limits=LIMITS), session, TcpNetwork(), MemoryDisk(),

@@ -27,6 +27,7 @@ from metadata.partitioned_topics import (
     decode_any_topic,
     encode_partitioned_topic,
 )
+from metadata.peers import Peer, PeersRecord, decode_peers, encode_peers
 from metadata.revoked_tokens import (
     RevokedTokensRecord,
     decode_revoked_tokens,
@@ -116,6 +117,10 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
         BookieRegistration(B1, Address("10.0.0.1", 3181), Address("10.0.0.1", 8001), "rack-a",
                            True, "77aa", FIRST_LEVEL),
         lambda record: encode_bookie(record, SESSION_ID), decode_bookie,
+    ),
+    "peers": (
+        PeersRecord("east", True, {"west": Peer("magnetar+tls://w", "https://w", *"abcd")}),
+        encode_peers, decode_peers,
     ),
     "revoked_tokens": (
         RevokedTokensRecord({"5f" * 16: 1_700_000_000_000}), encode_revoked_tokens,

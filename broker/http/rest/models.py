@@ -38,13 +38,6 @@ class Reason(Model):
     reason: str
 
 
-class Cluster(Model):
-    service_url: str
-    service_url_tls: str = ""
-    broker_service_url: str
-    broker_service_url_tls: str = ""
-
-
 class Tenant(Model):
     """No allowed clusters: all."""
 

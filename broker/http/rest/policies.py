@@ -8,6 +8,7 @@ from typing import Final
 
 from pydantic import Field
 
+from broker.http.rest.clusters import CLUSTER, check_own_name
 from broker.http.rest.models import (
     BacklogQuota,
     Count,
@@ -27,7 +28,7 @@ from broker.http.rest.pulsar_policies import (
     quota_taken_back,
     quotas_of,
 )
-from broker.http.rest.route import CLUSTER, Call, Route
+from broker.http.rest.route import Call, Route
 from magnetar.topic import TopicName
 from tenants.policy_view import DEFAULT
 
@@ -61,6 +62,7 @@ async def _found(call: Call) -> Found:
         return await policies.of_topic(TopicName.parse(call.topic))
     if "namespace" in call.path:
         return await policies.of_namespace(call.path["tenant"], call.path["namespace"])
+    check_own_name(call)
     return await policies.of_cluster()
 
 
@@ -81,6 +83,7 @@ async def _change(call: Call, changes: Changes) -> None:
         await tenants.change_namespace_policies(
             call.path["tenant"], call.path["namespace"], changes)
     else:
+        check_own_name(call)
         await tenants.change_cluster_policies(changes)
 
 
@@ -131,6 +134,7 @@ async def _set(call: Call) -> None:
 
 
 async def _effective(call: Call) -> list[Effective]:
+    check_own_name(call)
     topic = TopicName.parse(call.topic) if "topic" in call.path else None
     namespace = (call.path["tenant"], call.path["namespace"]) if "namespace" in call.path else None
     return [
@@ -175,7 +179,7 @@ def _routes() -> Iterator[Route]:
                 yield route
         yield from _quota_routes(level)
         yield from _own_routes(f"a {level}", LEVELS[level])
-    yield from _own_routes("the cluster", f"/admin/v2/clusters/{CLUSTER}")
+    yield from _own_routes("the cluster", CLUSTER)
 
 
 ROUTES: Final = tuple(_routes())

@@ -7,9 +7,10 @@ from typing import Final
 
 from pydantic import Field
 
+from broker.http.rest.clusters import check_own_name
 from broker.http.rest.models import BOUNDARIES, Bookie, Bookies, Leader, Lookup, Model, Page
 from broker.http.rest.paging import Listed, page_of
-from broker.http.rest.route import CLUSTER, TEXT, Call, Route
+from broker.http.rest.route import TEXT, Call, Route
 from broker.http.rest.statistics import Details, Topic, topic_statistics
 from broker.http.rest.urls import urls_of
 from magnetar import __version__
@@ -39,6 +40,7 @@ async def _with_http(call: Call) -> list[BrokerRegistration]:
 
 
 async def _brokers(call: Call) -> list[str]:
+    check_own_name(call)
     return [str(one.admin_address) for one in await _with_http(call)]
 
 
@@ -136,7 +138,7 @@ ROUTES: Final = (
         "GET", "/admin/v2/brokers/version", "cluster.get", "Magnetar's version", _version,
         answer=str, media=TEXT),
     Route(
-        "GET", f"/admin/v2/brokers/{CLUSTER}", "cluster.get", "Brokers that are alive", _brokers,
+        "GET", "/admin/v2/brokers/{cluster}", "cluster.get", "Brokers that are alive", _brokers,
         answer=list[str]),
     Route(
         "GET", "/admin/v2/bookies/all", "cluster.get", "All bookies, those that are down too",

@@ -26,7 +26,7 @@ from broker.http.rest.models import (
     Retention,
     SubscribeRate,
 )
-from broker.http.rest.route import CLUSTER
+from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument
 from tenants.policies import MIB, BacklogQuotaPolicy, PolicyValue
 
@@ -197,7 +197,13 @@ OF_NAMESPACE: Final = {
     **RATES,
 }
 """By their fields in `NamespacePolicies`."""
+REPLICATION: Final = PulsarPolicy(
+    None, "replication", list[str], ("replication_clusters",),
+    lambda found: [*cluster_names(found["replication_clusters"])],
+    lambda names: {"replication_clusters": names}, HTTPStatus.FORBIDDEN)
+"""A namespace has routes of its own for it, which know this cluster's name."""
 PULSAR_POLICIES: Final = (
+    REPLICATION,
     *OF_NAMESPACE.values(), _plain(None, "maxMessageSize", "max_message_size_bytes", Count))
 
 QUOTA_LIMITS: Final[dict[QuotaType, str]] = {
@@ -238,22 +244,22 @@ def quota_taken_back(kind: QuotaType, found: Found) -> Changes:
     return changes if others[0] in found else {**changes, "backlog_quota_policy": None}
 
 
-def namespace_policies(found: Found) -> NamespacePolicies:
+def namespace_policies(found: Found, cluster: str) -> NamespacePolicies:
     """What of ours Pulsar has a name for."""
     fields = {
-        field: {CLUSTER: value} if field in RATES else value
+        field: {cluster: value} if field in RATES else value
         for field, policy in OF_NAMESPACE.items() if (value := policy.of(found)) is not None
     }
     return NamespacePolicies.model_validate({**fields, "backlog_quota_map": quotas_of(found)})
 
 
-def changes_of(wanted: NamespacePolicies) -> Changes:
+def changes_of(wanted: NamespacePolicies, cluster: str) -> Changes:
     """For a namespace that is made with policies."""
     changes: Changes = {}
     for field, policy in OF_NAMESPACE.items():
         value = getattr(wanted, field)
         if field in RATES:
-            value = (value or {}).get(CLUSTER)
+            value = (value or {}).get(cluster)
         if value is not None:
             changes |= policy.write(value)
     for kind, quota in (wanted.backlog_quota_map or {}).items():

@@ -10,14 +10,10 @@ from typing import Any, Final, Literal
 from broker.administration.assembly import Administration
 from broker.broker import Broker
 from broker.conversation import Principal
-from metadata.cluster import CLUSTER_NAME
 
 JSON: Final = "application/json"
 TEXT: Final = "text/plain"
 BYTES: Final = "application/octet-stream"
-
-CLUSTER: Final = CLUSTER_NAME
-"""What Pulsar's tools call the one cluster there is; it has no other name."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ from typing import Final
 from broker.http.rest import (
     access,
     backlogs,
+    clusters,
     dead_letters,
     permissions,
     policies,
@@ -19,6 +20,7 @@ from broker.http.rest import (
 from broker.http.rest.route import Route
 
 ROUTES: Final[dict[str, tuple[Route, ...]]] = {
+    "Clusters": clusters.ROUTES,
     "Tenants and namespaces": tenants.ROUTES,
     "Topics": topics.ROUTES,
     "Subscriptions": (*subscriptions.ROUTES, *backlogs.ROUTES),

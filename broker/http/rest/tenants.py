@@ -1,4 +1,4 @@
-"""Routes about the cluster's name, tenants and namespaces."""
+"""Routes about tenants and namespaces."""
 
 from __future__ import annotations
 
@@ -6,56 +6,38 @@ from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Final
 
-from broker.http.rest.models import Bundles, Cluster, Force, NamespacePolicies, Page, Tenant
+from broker.http.rest.clusters import cluster_names
+from broker.http.rest.models import Bundles, Force, NamespacePolicies, Page, Tenant
 from broker.http.rest.paging import Listed, page_of
 from broker.http.rest.permissions import grants_of, wanted_grants
-from broker.http.rest.pulsar_policies import changes_of, namespace_policies
-from broker.http.rest.route import CLUSTER, Call, Route
-from broker.http.rest.urls import urls_of
-from magnetar.admin.values import TenantInfo
-from magnetar.errors import InvalidArgument, NotSupported, ResourceNotFound
+from broker.http.rest.pulsar_policies import REPLICATION, Changes, changes_of, namespace_policies
+from broker.http.rest.route import Call, Route
+from magnetar.errors import InvalidArgument, NotSupported
 
 TENANT: Final = "/admin/v2/tenants/{tenant}"
 NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}"
-
-
-async def _clusters(_: Call) -> list[str]:
-    return [CLUSTER]
-
-
-async def _cluster(call: Call) -> Cluster:
-    if call.path["cluster"] != CLUSTER:
-        raise ResourceNotFound(
-            f"there is no cluster {call.path['cluster']}; this one is called {CLUSTER}")
-    urls = urls_of(await call.administration.members.registrations())
-    return Cluster(
-        service_url=urls.http, service_url_tls=urls.https, broker_service_url=urls.grpc,
-        broker_service_url_tls=urls.grpc_tls)
 
 
 async def _tenants(call: Call) -> Listed:
     return page_of(await call.administration.tenants.list_tenants(), call.query)
 
 
-def _check_clusters(names: Iterable[str] | None, stored: Iterable[str] = ()) -> None:
-    if unknown := {*(names or ())} - {CLUSTER, *stored}:
-        raise InvalidArgument(f"there is no cluster {min(unknown)}; this one is called {CLUSTER}")
-
-
-def _told(tenant: TenantInfo) -> Tenant:
-    return Tenant(
-        admin_roles=[*tenant.admin_roles],
-        allowed_clusters=[*(tenant.allowed_clusters or (CLUSTER,))],
-    )
+async def _check_clusters(call: Call, wanted: Tenant, stored: Iterable[str] = ()) -> None:
+    known = await cluster_names(call)
+    if unknown := {*(wanted.allowed_clusters or ())} - {*known, *stored}:
+        raise InvalidArgument(f"there is no cluster {min(unknown)}, only {', '.join(known)}")
 
 
 async def _tenant(call: Call) -> Tenant:
-    return _told(await call.administration.tenants.get_tenant(call.path["tenant"]))
+    tenant = await call.administration.tenants.get_tenant(call.path["tenant"])
+    return Tenant(
+        admin_roles=[*tenant.admin_roles],
+        allowed_clusters=[*(tenant.allowed_clusters or await cluster_names(call))])
 
 
 async def _create_tenant(call: Call) -> None:
     wanted: Tenant = call.body or Tenant()
-    _check_clusters(wanted.allowed_clusters)
+    await _check_clusters(call, wanted)
     await call.administration.tenants.create_tenant(
         call.path["tenant"], admin_roles=wanted.admin_roles or (),
         allowed_clusters=wanted.allowed_clusters or ())
@@ -64,7 +46,7 @@ async def _create_tenant(call: Call) -> None:
 async def _update_tenant(call: Call) -> None:
     wanted: Tenant = call.body
     before = await call.administration.tenants.get_tenant(call.path["tenant"])
-    _check_clusters(wanted.allowed_clusters, before.allowed_clusters)
+    await _check_clusters(call, wanted, before.allowed_clusters)
     await call.administration.tenants.update_tenant(
         call.path["tenant"], admin_roles=wanted.admin_roles,
         allowed_clusters=wanted.allowed_clusters)
@@ -90,18 +72,19 @@ async def _namespaces(call: Call) -> Listed:
 async def _namespace(call: Call) -> NamespacePolicies:
     found = await call.administration.tenants.get_namespace(
         call.path["tenant"], call.path["namespace"])
-    return namespace_policies(found.policies).model_copy(update={
-        "replication_clusters": [CLUSTER], "bundles": Bundles(),
+    return namespace_policies(found.policies, call.broker.peers.own_name).model_copy(update={
+        "replication_clusters": await _replication(call), "bundles": Bundles(),
         "auth_policies": await grants_of(call),
     })
 
 
 async def _create_namespace(call: Call) -> None:
     wanted: NamespacePolicies = call.body or NamespacePolicies()
-    _check_clusters(wanted.replication_clusters)
+    policies = changes_of(wanted, call.broker.peers.own_name)
+    policies |= _replicating_to(call, wanted.replication_clusters)
     grants = wanted_grants(call.namespace, wanted.auth_policies)
     await call.administration.tenants.create_namespace(
-        call.path["tenant"], call.path["namespace"], changes_of(wanted))
+        call.path["tenant"], call.path["namespace"], policies)
     for one in grants:
         await call.administration.permissions.grant(
             one.role, one.actions, namespace="" if one.topic else call.namespace, topic=one.topic)
@@ -117,15 +100,21 @@ async def _exists(call: Call) -> None:
     await call.administration.tenants.get_namespace(call.path["tenant"], call.path["namespace"])
 
 
-async def _replication(call: Call) -> list[str]:
-    await _exists(call)
-    return [CLUSTER]
+async def _replication(call: Call) -> object:
+    found = await call.administration.tenants.get_namespace(
+        call.path["tenant"], call.path["namespace"])
+    return REPLICATION.of(found.policies) or [call.broker.peers.own_name]
+
+
+def _replicating_to(call: Call, clusters: list[str] | None) -> Changes:
+    """Pulsar's tools name this cluster alone where they mean no replication."""
+    others = {*(clusters or ())} - {call.broker.peers.own_name}
+    return REPLICATION.write(clusters if others else None)
 
 
 async def _replicate(call: Call) -> None:
-    await _exists(call)
-    if {*call.body} != {CLUSTER}:
-        raise InvalidArgument(f"every namespace is in the cluster {CLUSTER}, and in no other")
+    await call.administration.tenants.change_namespace_policies(
+        call.path["tenant"], call.path["namespace"], _replicating_to(call, call.body))
 
 
 async def _bundles(call: Call) -> Bundles:
@@ -134,12 +123,6 @@ async def _bundles(call: Call) -> Bundles:
 
 
 ROUTES: Final = (
-    Route(
-        "GET", "/admin/v2/clusters", "cluster.get", "Names of clusters: always one", _clusters,
-        answer=list[str]),
-    Route(
-        "GET", "/admin/v2/clusters/{cluster}", "cluster.get", "Where the cluster is reached",
-        _cluster, answer=Cluster),
     Route(
         "GET", "/admin/v2/tenants", "tenants.list", "All tenants", _tenants, answer=list[str],
         query=Page),
@@ -166,7 +149,7 @@ ROUTES: Final = (
         _replication, answer=list[str]),
     Route(
         "POST", f"{NAMESPACE}/replication", "namespaces.update",
-        "Accepts only the one cluster there is", _replicate, body=list[str],
+        "Replicate a namespace between these clusters", _replicate, body=list[str],
         bad_value=HTTPStatus.FORBIDDEN),
     Route(
         "GET", f"{NAMESPACE}/bundles", "namespaces.get",

@@ -15,7 +15,6 @@ FEATURES: Final = {
     r"offload|removeOffload": "offloading",
     r"compaction": "compaction",
     r"transactions": "transactions",
-    r"replicat": "geo-replication",
     r"brokers/configuration": "changing a broker's settings while it runs",
     r"properties|property/": "properties of namespaces",
     r"permissions/[^/]+/|subscriptionAuthMode": "grants on single subscriptions",

@@ -13,6 +13,8 @@ class ClusterCalls:
 
     def __init__(self, administration: Administration) -> None:
         self._clusters = administration.clusters
+        self._failover = administration.failover
+        self._sharing = administration.sharing
 
     def calls(self) -> Calls:
         """By method name."""
@@ -22,6 +24,8 @@ class ClusterCalls:
             "CreateCluster": (pb.PeerRequest, pb.DoneReply, self._create),
             "UpdateCluster": (pb.PeerRequest, pb.DoneReply, self._update),
             "DeleteCluster": (pb.ClusterRequest, pb.DoneReply, self._delete),
+            "Failover": (pb.FailoverRequest, pb.FailoverReply, self._fail_over),
+            "ShareSettings": (pb.ShareSettingsRequest, pb.ShareSettingsReply, self._sharing.answer),
         }
 
     async def _list(self, _: pb.ListClustersRequest, reply: pb.ClustersReply) -> None:
@@ -39,6 +43,10 @@ class ClusterCalls:
 
     async def _delete(self, request: pb.ClusterRequest, _: pb.DoneReply) -> None:
         await self._clusters.delete(request.cluster)
+
+    async def _fail_over(self, request: pb.FailoverRequest, reply: pb.FailoverReply) -> None:
+        fill(reply.status, await self._failover.step(
+            request.namespace, request.to_cluster, force=request.force))
 
 
 def _given(request: pb.PeerRequest) -> dict[str, str]:

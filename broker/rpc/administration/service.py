@@ -98,7 +98,8 @@ class AdminService:
             raise InvalidFrame(f"invalid {name} request: {error}") from error
         asking.set(principal)
         await self._broker.permit(principal, OPERATIONS[name], _resource_of(request))
-        with nullcontext() if name in READS else audited(principal, f"{name}: {_shown(request)}"):
+        quiet = name in READS or name == "ShareSettings"  # which logs only what it changes
+        with nullcontext() if quiet else audited(principal, f"{name}: {_shown(request)}"):
             await work(request, reply)
 
     def _seconds_left(self, context: Context) -> float:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TypedDict, Unpack
 
 from magnetar.admin.codec import read
+from magnetar.admin.topic_values import FailoverStatus
 from magnetar.admin.transport import Transport, ask
 from magnetar.admin.values import ClusterInfo
 from magnetar.wire import admin_pb2 as pb
@@ -54,6 +55,14 @@ class Clusters:
     async def delete(self, name: str) -> None:
         """Remove a peer; brokers disconnect from it. Raises ResourceNotFound."""
         await ask(self._transport, "DeleteCluster", pb.ClusterRequest(cluster=name), pb.DoneReply)
+
+    async def failover(self, namespace: str, to: str, *, force: bool = False) -> FailoverStatus:
+        """Make `to` the only cluster that takes the namespace's producers. The others stop taking
+        them and send what they have: call this again until the status has no `waiting`. With
+        `force` it is done at once, without the others. Raises InvalidArgument."""
+        request = pb.FailoverRequest(namespace=namespace, to_cluster=to, force=force)
+        reply = await ask(self._transport, "Failover", request, pb.FailoverReply)
+        return read(FailoverStatus, reply.status)
 
 
 def _peer_request(name: str, service_url: str | None, options: PeerOptions) -> pb.PeerRequest:

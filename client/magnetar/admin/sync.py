@@ -52,6 +52,7 @@ class Clusters(_Blocking[AsyncClusters]):
     create = _blocking(AsyncClusters.create)
     update = _blocking(AsyncClusters.update)
     delete = _blocking(AsyncClusters.delete)
+    failover = _blocking(AsyncClusters.failover)
 
 
 class Tenants(_Blocking[AsyncTenants]):

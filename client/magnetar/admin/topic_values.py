@@ -245,6 +245,18 @@ class TopicStats:
     partitions: tuple[TopicStats, ...] = ()
     replication: tuple[ReplicationStats, ...] = ()
     origins: tuple[OriginStats, ...] = ()
+    standby: str = ""
+    """Why this cluster refuses producers, once the last publish has settled; else empty."""
+
+
+@dataclass(frozen=True, slots=True)
+class FailoverStatus:
+    """It is done when `waiting` is empty. Then `origins` says up to which time of each other
+    cluster the topics of the active one are complete."""
+
+    active_cluster: str
+    waiting: str = ""
+    origins: tuple[OriginStats, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ READS = frozenset({
 """Calls that change nothing."""
 REPEATABLE = READS | {
     "CancelScheduled", "MoveScheduled", "GrantPermission", "RevokePermission", "RevokeToken",
-    "RestoreToken", "RenameCluster", "UpdateCluster"}
+    "RestoreToken", "RenameCluster", "UpdateCluster", "Failover", "ShareSettings"}
 """Calls that end the same when they are made twice, so that they are made again when an answer
 was lost."""
 

@@ -18,10 +18,14 @@ def indexes_of(bits: int) -> list[int]:
     return [index for index, bit in enumerate(reversed(f"{bits:b}")) if bit == "1"]
 
 
-def select(view: EntryView, indexes: Sequence[int], *, derived: bool = True) -> bytes:
+def select(
+    view: EntryView, indexes: Sequence[int], *, derived: bool = True, producer_name: str = "",
+    sequence_shift: int = 0,
+) -> bytes:
     """The client part with only the messages at `indexes` (growing, not empty).
 
-    `derived=False` is for the producer itself, which may still cut what it sends.
+    `derived=False` is for the producer itself, which may still cut, rename and renumber what it
+    sends.
     """
     if not indexes:
         raise InvalidArgument("an entry holds at least one message")
@@ -39,12 +43,14 @@ def select(view: EntryView, indexes: Sequence[int], *, derived: bool = True) -> 
 
     first = header.first_sequence_id
     sequence_ids = numbers(Flag.SEQUENCE_IDS) or [first + index for index in indexes]
+    if sequence_shift:
+        sequence_ids = [number + sequence_shift for number in sequence_ids]
     consecutive = sequence_ids[-1] - sequence_ids[0] == len(indexes) - 1
     properties = None
     if flags & Flag.PROPERTIES:
         properties = [view.properties(index) for index in indexes]
     return encode_batch(
-        header.producer_name,
+        producer_name or header.producer_name,
         sequence_ids[0],
         [view.payload(index) for index in indexes],
         publish_time_ms=header.publish_time_ms,

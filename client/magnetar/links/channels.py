@@ -64,7 +64,7 @@ class Channels:
             if not self._url.tls:
                 return grpc.aio.insecure_channel(address, options=options)
             server_name = self._tls.server_name or os.environ.get(SERVER_NAME_VARIABLE)
-            if server_name and address in self._url.addresses:
+            if server_name and address in self._url.all_addresses:
                 options = (*options, ("grpc.ssl_target_name_override", server_name))
             return grpc.aio.secure_channel(address, self._read_credentials(), options=options)
 

@@ -13,6 +13,7 @@ import re
 from asyncio import _get_running_loop
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 from threading import local
 from typing import Any
@@ -36,6 +37,7 @@ from magnetar.links.backoff import Backoff
 from magnetar.links.channels import Channels
 from magnetar.links.detours import Detours
 from magnetar.links.service_url import DEFAULT_PORT, ServiceUrl
+from magnetar.links.sites import SiteProvider, Sites
 from magnetar.links.trust import SERVER_NAME_VARIABLE, TRUST_VARIABLE, ClientTls
 from magnetar.runtime.clock import Clock
 from magnetar.wire import broker_pb2 as pb
@@ -78,6 +80,8 @@ class ConnectionSettings:
     only_listed: bool = False
     """Whether only the addresses of the service URL are contacted; they relay to other brokers."""
     listener_name: str = ""
+    site_switch_s: float = 10.0
+    site_provider: SiteProvider | None = None
 
     @property
     def keep_alive_ms(self) -> int:
@@ -236,6 +240,7 @@ class Connections:
         self.clock = clock
         self.random = random
         self._channels = Channels(url, settings.tls)
+        self.sites = Sites(url, settings.site_switch_s, settings.site_provider, clock)
         self._detours = Detours(clock)
         self._met_broker = False
         self._wrong_ports: set[str] = set()
@@ -296,7 +301,9 @@ class Connections:
                 found = _owner(via, reply)
                 owner = found.address
                 async with asyncio.timeout(attempts.limit_s(attempt_s)) as attempt:
+                    cluster = self.sites.cluster_of(topic)
                     stream = await self._open_at(owner, method, first_frame(found.relay))
+                    self.sites.track(topic, cluster, stream)
                     while not await self._told(stream, opened):
                         if asked_for_patience:  # told again, to keep the stream busy both ways
                             await stream.write(b"")
@@ -347,10 +354,10 @@ class Connections:
                 raise failure
             await attempts.failed(failure)
 
-    async def open_watch(self, frame: bytes) -> Stream:
+    async def open_watch(self, namespace: str, frame: bytes) -> Stream:
         """Send this frame and return the stream of answers. Each call takes the next broker of the
         service URL; if it cannot be reached, the first `read` raises."""
-        addresses = self._url.addresses
+        addresses = self.sites.addresses_for(namespace)
         address = addresses[self._next_watched % len(addresses)]
         self._next_watched += 1
         try:
@@ -366,6 +373,7 @@ class Connections:
     async def close(self) -> None:
         """Close all connections and their streams."""
         self._closed = True
+        await self.sites.close()
         await self._channels.close()
 
     def backoff(self) -> Backoff:
@@ -382,7 +390,7 @@ class Connections:
         return self._attempts(self.clock.monotonic_s() + seconds)
 
     def _no_answer(self, address: str = "") -> OperationTimeout:
-        return OperationTimeout(f"no answer from {address or ', '.join(self._url.addresses)}")
+        return OperationTimeout(f"no answer from {address or ', '.join(self._url.all_addresses)}")
 
     async def _find_owner(
         self, topic: str, unreachable: str, must_exist: bool = False
@@ -403,15 +411,19 @@ class Connections:
     async def _look_up(
         self, topic: str, unreachable: str, must_exist: bool = False
     ) -> tuple[str, pb.LookupReply]:
-        """Ask the brokers in turn, starting with the last one that answered."""
         request = pb.LookupRequest(
             topic=topic, unreachable_address=unreachable, must_exist=must_exist)
+        return await self.sites.look_up(topic, partial(self._ask_in_turn, request))
+
+    async def _ask_in_turn(
+        self, request: pb.LookupRequest, addresses: tuple[str, ...]
+    ) -> tuple[str, pb.LookupReply]:
+        """Start with the last broker that answered."""
         failure: MagnetarError = ConnectionFailed("no broker in the service URL")
-        addresses = self._url.addresses
         for offset in range(len(addresses)):
             seed = (self._next_seed + offset) % len(addresses)
             address = addresses[seed]
-            if address == unreachable and len(addresses) > 1:
+            if address == request.unreachable_address and len(addresses) > 1:
                 continue
             try:
                 frame = await self._call(address, "Lookup", request.SerializeToString())
@@ -429,7 +441,7 @@ class Connections:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The addresses in the service URL."""
+        """The addresses of the first site in the service URL."""
         return self._url.addresses
 
     async def _call(self, address: str, name: str, request: bytes) -> bytes:
@@ -528,7 +540,7 @@ class Connections:
             self._channels.close_soon(channel)
             self._wrong_ports.add(address)
             # Later it may be a balancer that has no broker at the moment.
-            if self._met_broker or not self._wrong_ports.issuperset(self._url.addresses):
+            if self._met_broker or not self._wrong_ports.issuperset(self._url.all_addresses):
                 raise
             raise NoBroker(str(error)) from error
         except LinkLost as error:

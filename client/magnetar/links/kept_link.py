@@ -26,6 +26,8 @@ class KeptLink(ABC):
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
+        self._cluster: int | None = None
+        """See `Sites.cluster_of`."""
         self._stream: Stream | None = None
         self._task: asyncio.Task[None] | None = None
         self._waker: asyncio.Future[None] | None = None
@@ -72,6 +74,11 @@ class KeptLink(ABC):
     @abstractmethod
     def _wake(self) -> None:
         """Make the writer look for something to send."""
+
+    def _enter_cluster(self, topic: str) -> bool:
+        """Call before a stream is opened. Returns whether the last one went to another cluster."""
+        before, self._cluster = self._cluster, self._connections.sites.cluster_of(topic)
+        return before not in (None, self._cluster)
 
     def _keep(self, name: str) -> None:
         """Start the task that serves the stream and its successors."""

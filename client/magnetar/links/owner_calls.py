@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable
 from typing import TypeVar
 
-from magnetar.errors import MagnetarError, OperationTimeout
+from magnetar.errors import MagnetarError, NotOwner, OperationTimeout
 from magnetar.links.connection import SERVICE, Connections, LinkLost, Open, Owner
 from magnetar.wire.errors import RETRYABLE
 
@@ -21,6 +21,7 @@ class OwnerCalls:
         self.topic = topic
         self._owner: Owner | None = None
         self._unreachable = ""
+        self._cluster = 0
 
     async def call(
         self, method: str, request: Open, read: Callable[[bytes], Reply], *, answer_s: float,
@@ -55,19 +56,21 @@ class OwnerCalls:
 
     async def _ask(self, method: str, request: Open, answer_s: float) -> bytes:
         connections = self._connections
-        owner = await self._find()
+        owner, cluster = await self._find(), self._cluster
         try:
             async with asyncio.timeout(connections.settings.attempt_timeout_s):
                 channel = await connections.reach(owner.address)
         except TimeoutError as error:
             raise OperationTimeout(f"no answer from {owner.address}") from error
+        if cluster != connections.sites.cluster_of(self.topic):
+            raise NotOwner(f"{self.topic} has moved to another site")
         return await connections.call_on(
             channel, owner.address, SERVICE + method, request(owner.relay), answer_s)
 
     async def _find(self) -> Owner:
         if self._owner is None:
             self._owner = await self._connections.owner_of(self.topic, self._unreachable)
-            self._unreachable = ""
+            self._unreachable, self._cluster = "", self._connections.sites.cluster_of(self.topic)
         return self._owner
 
     def _failed(self, error: MagnetarError) -> bool:

@@ -1,4 +1,5 @@
-"""`magnetar://host:port[,host:port…]`, or `magnetar+tls://` for an encrypted link."""
+"""`magnetar://host:port[,host:port…]`, or `magnetar+tls://` for an encrypted link. Semicolons
+separate the brokers of different sites."""
 
 from __future__ import annotations
 
@@ -19,6 +20,15 @@ class ServiceUrl:
 
     addresses: tuple[str, ...]
     tls: bool
+    other_sites: tuple[tuple[str, ...], ...] = ()
+
+    @property
+    def sites(self) -> tuple[tuple[str, ...], ...]:
+        return self.addresses, *self.other_sites
+
+    @property
+    def all_addresses(self) -> tuple[str, ...]:
+        return sum(self.sites, ())
 
     @classmethod
     def parse(cls, text: str) -> ServiceUrl:
@@ -28,8 +38,9 @@ class ServiceUrl:
         if not separator or scheme not in ("magnetar", "magnetar+tls"):
             meant = f"magnetar://{(rest if separator else scheme).rstrip('/') or 'host:port'}"
             raise InvalidArgument(f"{text!r} is no service URL; write {meant}")
-        addresses = tuple(_address(part, text) for part in rest.rstrip("/").split(","))
-        return cls(addresses, scheme == "magnetar+tls")
+        sites = (site.strip().removeprefix(f"{scheme}://").rstrip("/") for site in rest.split(";"))
+        first, *others = (tuple(_address(part, text) for part in site.split(",")) for site in sites)
+        return cls(first, scheme == "magnetar+tls", tuple(others))
 
     @classmethod
     def default(cls) -> ServiceUrl:

@@ -78,7 +78,7 @@ class WatchStream:
         self._anew = answered = False
         request = self._request()
         request.keep_alive_ms = self._connections.settings.keep_alive_ms
-        stream = await self._connections.open_watch(request.SerializeToString())
+        stream = await self._connections.open_watch(request.namespace, request.SerializeToString())
         try:
             self._stream = stream
             first = _parsed(await stream.read())

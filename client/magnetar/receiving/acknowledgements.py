@@ -81,6 +81,14 @@ class Acknowledgement:
         return found
 
 
+def dropped() -> Acknowledgement:
+    """The acknowledgement of a message from a site that was left: the new site delivers it again,
+    as it does a message whose acknowledgement had not crossed."""
+    group = Acknowledgement()
+    group.finish(None)
+    return group
+
+
 class Acknowledgements:
     """Many acknowledgements; await it to know that all are durable."""
 
@@ -201,8 +209,8 @@ class Acknowledger:
         group.finish(error)
         return True
 
-    def fail(self, error: MagnetarError) -> None:
-        """Fail all groups; nothing more is sent."""
+    def fail(self, error: MagnetarError | None) -> None:
+        """End all groups with this outcome, without sending them."""
         for group in (self._in_flight, *self._full, self._open):
             if group is not None:
                 group.finish(error)

@@ -16,15 +16,17 @@ from magnetar.errors import (
     InvalidArgument,
     MagnetarError,
     OperationTimeout,
+    SiteChanged,
 )
 from magnetar.links.connection import Connections
-from magnetar.message import Message, id_of
+from magnetar.message import Message, cluster_of, id_of
 from magnetar.message_id import MessageId, stored_id
 from magnetar.receiving.acknowledgement_timer import AcknowledgementTimer
 from magnetar.receiving.acknowledgements import (
     Acknowledgement,
     Acknowledgements,
     Acknowledger,
+    dropped,
     position_of,
 )
 from magnetar.receiving.collecting import Collecting
@@ -71,6 +73,8 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._timeouts = AcknowledgementTimer(
             timeout_ms / 1000, connections.clock, self._give_up_waiting) if timeout_ms else None
         self._active = False
+        self._has_moved = False
+        """Whether the application may have messages of another cluster."""
         self.share_poison_guard(PoisonGuard(connections.clock))
 
     def share_poison_guard(self, poison_guard: PoisonGuard) -> None:
@@ -124,8 +128,9 @@ class TopicConsumer(ConsumerLink, Consumer):
             position = message.entry.position
             bits[position] = bits.get(position, 0) | 1 << message.index
         positions = [position_of(*one) for one in bits.items()]
-        await self._ask(lambda request, request_id: request.begin.CopyFrom(
-            pb.Begin(request_id=request_id, positions=positions)))
+        with suppress(SiteChanged):
+            await self._ask(lambda request, request_id: request.begin.CopyFrom(
+                pb.Begin(request_id=request_id, positions=positions)))
 
     async def receive(self, timeout_millis: int | None = None) -> Message:
         """See Consumer."""
@@ -202,6 +207,8 @@ class TopicConsumer(ConsumerLink, Consumer):
         """See Consumer."""
         if self._end is not None:
             raise self._end
+        if self._has_moved and self._is_foreign(message):
+            return dropped()
         group = self._acknowledger.add(message)
         if self._waker is not None and not self._collecting.holds:
             self._send_acknowledgements()
@@ -211,7 +218,7 @@ class TopicConsumer(ConsumerLink, Consumer):
 
     def acknowledge_many(self, messages: Iterable[Message | MessageId]) -> Acknowledgements:
         """See Consumer."""
-        if self._timeouts is not None:
+        if self._timeouts is not None or self._has_moved:
             return Acknowledgements(map(self.acknowledge, messages))
         if self._end is not None:
             raise self._end
@@ -233,6 +240,8 @@ class TopicConsumer(ConsumerLink, Consumer):
                 "cumulative acknowledgement is not possible with hold_failed_keys, since earlier"
                 " messages may wait for a failed one; acknowledge each message")
         message_id = id_of(message)
+        if self._is_foreign(message):
+            return dropped()
         group = self._acknowledger.add_cumulative(message_id)
         self._wake()
         if self._timeouts is not None:
@@ -246,6 +255,8 @@ class TopicConsumer(ConsumerLink, Consumer):
         """See Consumer."""
         if self._end is not None:
             raise self._end
+        if self._is_foreign(message):
+            return
         count = message.redelivery_count if isinstance(message, Message) else 0
         delay_ms = self._backoff.delay_ms(count) if delay is None else delay_ms_of(delay)
         self._returns.add(*_place(message), Terms(delay_ms, short_reason(reason)))
@@ -257,7 +268,12 @@ class TopicConsumer(ConsumerLink, Consumer):
         if self._end is not None:
             raise self._end
         for message in messages:
-            self._returns.add(*_place(message), UNTRIED)
+            if not self._is_foreign(message):
+                self._returns.add(*_place(message), UNTRIED)
+
+    def _is_foreign(self, message: Message | MessageId) -> bool:
+        """Whether it came from another cluster; in this one its id belongs to another message."""
+        return self._has_moved and cluster_of(message) != self._cluster
 
     def redeliver_unacknowledged_messages(self) -> None:
         """See Consumer."""
@@ -364,6 +380,17 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._said_in_hand = self._queue.in_hand()
             opening.in_hand.extend(position_of(*one) for one in self._said_in_hand.items())
         return opening
+
+    def _moved(self, error: SiteChanged) -> None:
+        self._has_moved, self._return_token = True, ""
+        self._queue.forget_positions()
+        self._returns.forget()
+        self._acknowledger.fail(None)
+        self._fail_requests(error)
+        self._damaged.clear()
+        if self._timeouts is not None:
+            self._timeouts.clear()
+        self.poison_guard.settled.wake()
 
     def _linked_again(self) -> None:
         self._returns.send_again(self._said_in_hand if self._came_back else {})

@@ -19,6 +19,7 @@ from magnetar.errors import (
     InvalidFrame,
     MagnetarError,
     OperationTimeout,
+    SiteChanged,
 )
 from magnetar.links.connection import CONSUME, Connections, Stream
 from magnetar.links.kept_link import KeptLink
@@ -97,6 +98,10 @@ class ConsumerLink(KeptLink):
     @abstractmethod
     def _answered(self, done: pb.RequestDone) -> None:
         """Handle the answer to a request that was not made with `_ask`."""
+
+    def _moved(self, error: SiteChanged) -> None:
+        """Called before a stream to another cluster is opened; raise the error to end."""
+        raise error
 
     def _linked_again(self) -> None:
         """Called when a new stream is open."""
@@ -302,6 +307,11 @@ class ConsumerLink(KeptLink):
             must_exist=self.must_exist, retry=retry)
 
     def _first_frame(self, relay: bool) -> bytes:
+        if self._enter_cluster(self.topic):
+            self._moved(SiteChanged(
+                f"{self.topic} is now served by another cluster, where messages have other ids;"
+                " start again from a time"))
+        self._queue.cluster = self._cluster or 0
         opening = self._open_request()
         opening.topic, opening.relay, opening.must_exist = self.topic, relay, self.must_exist
         opening.keep_alive_ms = self._connections.settings.keep_alive_ms
@@ -470,11 +480,15 @@ class ConsumerLink(KeptLink):
 
     def _finish(self, error: MagnetarError) -> None:
         super()._finish(error)
+        self._fail_requests(error)
+        self._ended(error)
+        self._wake_receivers()
+
+    def _fail_requests(self, error: MagnetarError) -> None:
         for _, future in self._requests.values():
             if not future.done():
                 future.set_exception(error)
-        self._ended(error)
-        self._wake_receivers()
+        self._requests.clear()
 
 
 def check_bounds(most: int, most_bytes: int | None) -> None:

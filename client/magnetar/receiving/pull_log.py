@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from functools import partial
 
 from magnetar.entry import parse_prefix
 from magnetar.errors import SubscriptionNotFound, Unauthorized
 from magnetar.links.connection import Connections
 from magnetar.links.owner_calls import OwnerCalls
-from magnetar.message import Message, ReceivedEntry
+from magnetar.message import Message, ReceivedEntry, cluster_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.acknowledgements import position_of
 from magnetar.receiving.consumer_options import ConsumerOptions
@@ -52,6 +53,7 @@ class PullLog:
         self._lease_ms = lease_ms
         self._calls = OwnerCalls(connections, topic.full)
         self._pulled = False
+        self._pulled_at: int | None = None
         self.at_end = False
         """Whether the topic is terminated and all of it was acknowledged."""
 
@@ -67,8 +69,11 @@ class PullLog:
     async def _receive(self, max_messages: int, max_bytes: int, wait_ms: int) -> list[Message]:
         opening = self._options.open_request()
         opening.topic = self._topic.full
+        cluster = 0
 
         def request(relay: bool) -> bytes:
+            nonlocal cluster
+            cluster = self._connections.sites.cluster_of(opening.topic)
             opening.relay = relay
             return pb.ReceiveRequest(
                 consumer=opening, max_messages=max_messages, max_bytes=max_bytes,
@@ -77,17 +82,18 @@ class PullLog:
 
         self._pulled = True
         return await self._calls.call(
-            "Receive", request, self._received, answer_s=wait_ms / 1000 + SLACK_S,
+            "Receive", request, lambda frame: self._received(frame, cluster),
+            answer_s=wait_ms / 1000 + SLACK_S,
             patience_s=self._connections.settings.operation_timeout_s)
 
-    def _received(self, frame: bytes) -> list[Message]:
+    def _received(self, frame: bytes, cluster: int) -> list[Message]:
         reply = pb.ReceiveReply.FromString(frame)
         if reply.HasField("error"):
             raise to_exception(reply.error)
-        self.at_end = reply.end_of_topic
-        return [message for one in reply.deliveries for message in self._messages(one)]
+        self.at_end, self._pulled_at = reply.end_of_topic, cluster
+        return [message for one in reply.deliveries for message in self._messages(one, cluster)]
 
-    def _messages(self, delivery: pb.Delivery) -> Iterable[Message]:
+    def _messages(self, delivery: pb.Delivery, cluster: int) -> Iterable[Message]:
         _, client_part = parse_prefix(memoryview(delivery.entry))
         view, meant = opened_delivery(client_part, Delivered(
             delivery.ledger_id, delivery.entry_id, delivery.entry, delivery.skip,
@@ -95,33 +101,41 @@ class PullLog:
         ))
         entry = ReceivedEntry(
             self._topic.full, self._topic.partition, delivery.ledger_id, delivery.entry_id, view,
-            meant, delivery.redelivery_count, delivery.epoch)
+            meant, delivery.redelivery_count, delivery.epoch, cluster=cluster)
         return [Message(entry, index) for index in meant]
 
     async def settle(self, told: Settlement) -> None:
         """Settle messages; returns when acknowledgements are durable. Raises the broker's error."""
+        try:
+            await self._calls.call(
+                "Settle", partial(self._settle_request, told), _settled, answer_s=SLACK_S,
+                patience_s=self._connections.settings.operation_timeout_s)
+        except SubscriptionNotFound:
+            # After a change of site, only the next pull creates it.
+            if self._pulled_at in (None, self._connections.sites.cluster_of(self._topic.full)):
+                raise
+
+    def _settle_request(self, told: Settlement, relay: bool) -> bytes:
+        """Leaves out the ids of other clusters, which belong to other messages in this one."""
+        cluster = self._connections.sites.cluster_of(self._topic.full)
+
+        def positions(message_ids: list[MessageId]) -> list[pb.Position]:
+            return positions_of(one for one in message_ids if cluster_of(one) == cluster)
+
         request = pb.SettleRequest(
             topic=self._topic.full, subscription=self._options.subscription_name,
             type=self._options.open_request().type, consumer_name=self._options.consumer_name,
-            individual=positions_of(told.acknowledge), extend=positions_of(told.extend),
-            lease_ms=told.lease_ms, close=told.close,
+            individual=positions(told.acknowledge), extend=positions(told.extend),
+            lease_ms=told.lease_ms, close=told.close, relay=relay,
         )
-        if (last := told.cumulative) is not None:
+        if (last := told.cumulative) is not None and cluster_of(last) == cluster:
             request.cumulative.CopyFrom(pb.Position(
                 ledger_id=last.ledger_id, entry_id=last.entry_id, batch_index=last.batch_index))
         for delay_ms, failed in told.negative.items():
-            request.negative.add(
-                positions=positions_of(failed), delay_ms=delay_ms, reason=told.reason)
+            request.negative.add(positions=positions(failed), delay_ms=delay_ms, reason=told.reason)
         if told.unused:
-            request.negative.add(positions=positions_of(told.unused), uncounted=True)
-
-        def frame(relay: bool) -> bytes:
-            request.relay = relay
-            return request.SerializeToString()
-
-        await self._calls.call(
-            "Settle", frame, _settled, answer_s=SLACK_S,
-            patience_s=self._connections.settings.operation_timeout_s)
+            request.negative.add(positions=positions(told.unused), uncounted=True)
+        return request.SerializeToString()
 
     async def leave(self) -> None:
         """Give back unsettled messages. It is no error if the subscription was deleted, or the

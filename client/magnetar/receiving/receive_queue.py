@@ -106,6 +106,8 @@ class ReceiveQueue:
         self.on_suspects: Callable[[], None] = _ignore
         self._last_suspects: ReceivedEntry | None = None
         """The last entry that waits here and has some."""
+        self.cluster = 0
+        """Where the messages come from; see `Sites.cluster_of`."""
         self.paused = False
         """Whether no messages are requested."""
         self.held_back = False
@@ -155,7 +157,7 @@ class ReceiveQueue:
         entry = ReceivedEntry(
             self._topic_name, self._partition, *position, view, meant,
             delivered.redelivery_count, delivered.epoch,
-            int.from_bytes(delivered.suspects, "little"), delivered.last_chance)
+            int.from_bytes(delivered.suspects, "little"), delivered.last_chance, self.cluster)
         self._append(entry)
         if entry.suspects:
             self._last_suspects = entry
@@ -329,9 +331,13 @@ class ReceiveQueue:
         if epoch > self._epoch or self._new_link:
             self._epoch, self._new_link = epoch, False
             self._drop(lambda entry: entry.epoch < epoch)
-            self._held.clear()
-            self._out.clear()
-            self.last_handed_out = self.first_delivered = None
+            self.forget_positions()
+
+    def forget_positions(self) -> None:
+        """Forget which messages were handed out."""
+        self._held.clear()
+        self._out.clear()
+        self.last_handed_out = self.first_delivered = None
 
     def new_link(self) -> None:
         """Prepare for a new connection, on which the broker delivers all unacknowledged

@@ -152,6 +152,15 @@ class Batch:
                 self.due_ms = [self.due_ms[index] for index in kept]
         return bool(kept)
 
+    def relabel(self, producer_name: str, sequence_shift: int) -> None:
+        """Prepare it for another cluster. Only consecutive sequence ids can be shifted."""
+        self.first_sequence_id += sequence_shift
+        if self.encoded is not None:
+            view = EntryView(self.encoded)
+            self.encoded = select(
+                view, range(view.count), derived=False, producer_name=producer_name,
+                sequence_shift=sequence_shift)
+
     def message_id(self, partition: int, index: int) -> MessageId | ScheduledId:
         """The id of one message of a settled batch; raises the batch's error."""
         outcome = self.outcome

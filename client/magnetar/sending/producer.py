@@ -59,6 +59,7 @@ class Producer(KeptLink, Closable):
         self._topic = topic
         self._partition = topic.partition
         self._core = core
+        self._chosen_name = core.producer_name
         self._schedule = TopicSchedule(connections, topic.full)
         self._properties = dict(properties)
         self._access_mode = access_mode
@@ -317,8 +318,13 @@ class Producer(KeptLink, Closable):
             self.topic, PRODUCE, self._first_frame, self._opened, deadline_s, retry=retry)
 
     def _first_frame(self, relay: bool) -> bytes:
+        if self._enter_cluster(self.topic):
+            self._core.moved()
+            self._topic_epoch = 0
+        # A name that one cluster generated may belong to somebody else in another.
+        name = self._core.producer_name if self._core.producer_epoch else self._chosen_name
         return pb.ProduceRequest(open=pb.OpenProducer(
-            topic=self.topic, producer_name=self._core.producer_name,
+            topic=self.topic, producer_name=name,
             producer_epoch=self._core.producer_epoch, properties=self._properties, relay=relay,
             access_mode=_ACCESS_MODES[self._access_mode], topic_epoch=self._topic_epoch,
             keep_alive_ms=self._connections.settings.keep_alive_ms,

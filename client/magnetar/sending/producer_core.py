@@ -82,6 +82,9 @@ class ProducerCore:
         self.limits = limits or ProducerLimits()
         self._codec = codec
         self._initial_sequence_id = initial_sequence_id
+        self._user_numbers = initial_sequence_id is not None
+        """Whether the application chooses sequence ids, which then mean the same at every site."""
+        self._moved = False
         self.send_timeout_s = send_timeout_s
         self._open: Batch | None = None
         self._queue: deque[Batch] = deque()
@@ -157,6 +160,7 @@ class ProducerCore:
         ):
             batch = self._new_batch(sequence_id, delayed)
         if batch.sequence_ids is not None or sequence_id is not None:
+            self._user_numbers = True
             batch.add_sequence_id(self._upcoming(sequence_id))
         if options is not None:
             batch.options.append((len(batch.payloads), options))
@@ -255,6 +259,7 @@ class ProducerCore:
                 f"{self.pending_bytes} bytes are already queued; await ready() and send again"
             )
         self._seal()
+        self._user_numbers = True
         batch = encoded_batch(encoded, header, self._clock.monotonic_s())
         self._queue.append(batch)
         self.pending_bytes += size
@@ -290,11 +295,31 @@ class ProducerCore:
         self.producer_name, self.producer_epoch = producer_name, producer_epoch
         self.max_message_bytes = max_message_bytes or self.max_message_bytes
         self.paced(0, 0, throttled=False)
+        if self._moved:
+            self._continue_after(last_sequence_id)
         self._stored_before = max(self._stored_before, last_sequence_id)
         if self._next_sequence_id is None:
             initial = self._initial_sequence_id
             self._next_sequence_id = (last_sequence_id if initial is None else initial) + 1
             self.last_sequence_id = last_sequence_id
+
+    def moved(self) -> None:
+        """The next connection goes to another cluster, where this producer is new."""
+        self._moved, self.producer_epoch = True, 0
+
+    def _continue_after(self, last_sequence_id: int) -> None:
+        """An earlier producer of this name may have used our next numbers in this cluster, which
+        would then drop our messages as duplicates."""
+        self._moved, self._stored_before = False, -1
+        if self._next_sequence_id is None:
+            return
+        self._seal()
+        first = self._queue[0].waiting_sequence_id if self._queue else self._next_sequence_id
+        shift = 0 if self._user_numbers else max(last_sequence_id + 1 - first, 0)
+        for batch in self._queue:
+            batch.relabel(self.producer_name, shift)
+        self._next_sequence_id += shift
+        self._last_added += shift
 
     def paced(self, messages_per_s: int, bytes_per_s: int, *, throttled: bool) -> None:
         """The topic's publish rate (0: no limit), and whether it holds this producer back."""

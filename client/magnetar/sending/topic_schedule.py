@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from magnetar.admin.schedule_values import ScheduleOutcome
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, NotSupported
 from magnetar.links.connection import Connections
 from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.send_options import due_ms, milliseconds
@@ -41,6 +41,10 @@ class TopicSchedule:
 
     @property
     def _calls(self) -> Schedule:
+        if self._connections.sites.several:
+            raise NotSupported(
+                "a scheduled id is valid only at the site that gave it; cancel or move the message"
+                " with a client for that site alone")
         if self._made is None:
             from magnetar.admin.any_broker import AnyBroker
             from magnetar.admin.schedule import Schedule

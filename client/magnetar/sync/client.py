@@ -64,6 +64,8 @@ class Client(Closable):
         tls_server_name: str | None = None,
         listener_name: str | None = None,
         authentication: Authentication | None = None,
+        site_switch_seconds: float = 10,
+        site_provider: Callable[[str], int] | None = None,
         interceptors: Sequence[Interceptor] = (),
         clock: Clock | None = None,
         random: Random | None = None,
@@ -81,6 +83,7 @@ class Client(Closable):
                 tls_certificate_file_path=tls_certificate_file_path,
                 tls_private_key_file_path=tls_private_key_file_path,
                 tls_server_name=tls_server_name, listener_name=listener_name,
+                site_switch_seconds=site_switch_seconds, site_provider=site_provider,
                 authentication=authentication, interceptors=interceptors, clock=clock,
                 random=random)
 

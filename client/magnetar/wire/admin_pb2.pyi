@@ -278,6 +278,166 @@ class PeerRequest(_message.Message):
 Global___PeerRequest: _TypeAlias = PeerRequest  # noqa: Y015
 
 @_typing.final
+class FailoverRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    TO_CLUSTER_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    to_cluster: _builtins.str
+    force: _builtins.bool
+    """without the other clusters"""
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        to_cluster: _builtins.str = ...,
+        force: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "namespace", b"namespace", "to_cluster", b"to_cluster"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FailoverRequest: _TypeAlias = FailoverRequest  # noqa: Y015
+
+@_typing.final
+class FailoverStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACTIVE_CLUSTER_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
+    ORIGINS_FIELD_NUMBER: _builtins.int
+    active_cluster: _builtins.str
+    waiting: _builtins.str
+    @_builtins.property
+    def origins(self) -> _containers.RepeatedCompositeFieldContainer[Global___OriginStats]: ...
+    def __init__(
+        self,
+        *,
+        active_cluster: _builtins.str = ...,
+        waiting: _builtins.str = ...,
+        origins: _abc.Iterable[Global___OriginStats] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_cluster", b"active_cluster", "origins", b"origins", "waiting", b"waiting"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FailoverStatus: _TypeAlias = FailoverStatus  # noqa: Y015
+
+@_typing.final
+class FailoverReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    STATUS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def status(self) -> Global___FailoverStatus: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        status: Global___FailoverStatus | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "status", b"status"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "status", b"status"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FailoverReply: _TypeAlias = FailoverReply  # noqa: Y015
+
+@_typing.final
+class StampedSetting(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    time_ms: _builtins.int
+    """with `cluster`: when and where it last changed"""
+    cluster: _builtins.str
+    key: _builtins.str
+    value: _builtins.str
+    """JSON; null: removed"""
+    def __init__(
+        self,
+        *,
+        time_ms: _builtins.int = ...,
+        cluster: _builtins.str = ...,
+        key: _builtins.str = ...,
+        value: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "key", b"key", "time_ms", b"time_ms", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StampedSetting: _TypeAlias = StampedSetting  # noqa: Y015
+
+@_typing.final
+class ShareSettingsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FROM_CLUSTER_FIELD_NUMBER: _builtins.int
+    TO_CLUSTER_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    from_cluster: _builtins.str
+    to_cluster: _builtins.str
+    name: _builtins.str
+    """tenant, tenant/namespace, or a topic's full name"""
+    @_builtins.property
+    def settings(self) -> _containers.RepeatedCompositeFieldContainer[Global___StampedSetting]: ...
+    def __init__(
+        self,
+        *,
+        from_cluster: _builtins.str = ...,
+        to_cluster: _builtins.str = ...,
+        name: _builtins.str = ...,
+        settings: _abc.Iterable[Global___StampedSetting] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_cluster", b"from_cluster", "name", b"name", "settings", b"settings", "to_cluster", b"to_cluster"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShareSettingsRequest: _TypeAlias = ShareSettingsRequest  # noqa: Y015
+
+@_typing.final
+class ShareSettingsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def settings(self) -> _containers.RepeatedCompositeFieldContainer[Global___StampedSetting]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        settings: _abc.Iterable[Global___StampedSetting] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShareSettingsReply: _TypeAlias = ShareSettingsReply  # noqa: Y015
+
+@_typing.final
 class TenantInfo(_message.Message):
     """--- tenants and namespaces"""
 
@@ -1914,6 +2074,7 @@ class TopicStats(_message.Message):
     PARTITIONS_FIELD_NUMBER: _builtins.int
     REPLICATION_FIELD_NUMBER: _builtins.int
     ORIGINS_FIELD_NUMBER: _builtins.int
+    STANDBY_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     owner: _builtins.str
     epoch: _builtins.int
@@ -1938,6 +2099,7 @@ class TopicStats(_message.Message):
     dead_lettered_messages: _builtins.int
     dropped_messages: _builtins.int
     """without having been consumed"""
+    standby: _builtins.str
     @_builtins.property
     def incoming(self) -> Global___Traffic: ...
     @_builtins.property
@@ -1991,10 +2153,11 @@ class TopicStats(_message.Message):
         partitions: _abc.Iterable[Global___TopicStats] | None = ...,
         replication: _abc.Iterable[Global___ReplicationStats] | None = ...,
         origins: _abc.Iterable[Global___OriginStats] | None = ...,
+        standby: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["incoming", b"incoming", "outgoing", b"outgoing", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "dropped_messages", b"dropped_messages", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "dropped_messages", b"dropped_messages", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -59,6 +59,16 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ClusterRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
                 _registered_method=True)
+        self.Failover = channel.unary_unary(
+                '/magnetar.v1.Admin/Failover',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.FailoverRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.FailoverReply.FromString,
+                _registered_method=True)
+        self.ShareSettings = channel.unary_unary(
+                '/magnetar.v1.Admin/ShareSettings',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ShareSettingsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ShareSettingsReply.FromString,
+                _registered_method=True)
         self.CreateTenant = channel.unary_unary(
                 '/magnetar.v1.Admin/CreateTenant',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.CreateTenantRequest.SerializeToString,
@@ -336,6 +346,20 @@ class AdminServicer:
 
     def DeleteCluster(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Failover(self, request, context):
+        """Goes as far as it can without waiting; repeat it while the answer has `waiting`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ShareSettings(self, request, context):
+        """Between peers: merges the settings of a tenant, namespace or topic, and returns the result.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -672,6 +696,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.DeleteCluster,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ClusterRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'Failover': grpc.unary_unary_rpc_method_handler(
+                    servicer.Failover,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.FailoverRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.FailoverReply.SerializeToString,
+            ),
+            'ShareSettings': grpc.unary_unary_rpc_method_handler(
+                    servicer.ShareSettings,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ShareSettingsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ShareSettingsReply.SerializeToString,
             ),
             'CreateTenant': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateTenant,
@@ -1054,6 +1088,60 @@ class Admin:
             '/magnetar.v1.Admin/DeleteCluster',
             magnetar_dot_wire_dot_admin__pb2.ClusterRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Failover(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/Failover',
+            magnetar_dot_wire_dot_admin__pb2.FailoverRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.FailoverReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ShareSettings(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ShareSettings',
+            magnetar_dot_wire_dot_admin__pb2.ShareSettingsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ShareSettingsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -39,6 +39,10 @@ class AdminStub:
     CreateCluster: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PeerRequest, _admin_pb2.DoneReply]
     UpdateCluster: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PeerRequest, _admin_pb2.DoneReply]
     DeleteCluster: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ClusterRequest, _admin_pb2.DoneReply]
+    Failover: _grpc.UnaryUnaryMultiCallable[_admin_pb2.FailoverRequest, _admin_pb2.FailoverReply]
+    """Goes as far as it can without waiting; repeat it while the answer has `waiting`."""
+    ShareSettings: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ShareSettingsRequest, _admin_pb2.ShareSettingsReply]
+    """Between peers: merges the settings of a tenant, namespace or topic, and returns the result."""
     CreateTenant: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateTenantRequest, _admin_pb2.TenantReply]
     ListTenants: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListTenantsRequest, _admin_pb2.NamesReply]
     GetTenant: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantReply]
@@ -109,6 +113,10 @@ class AdminAsyncStub(AdminStub):
     CreateCluster: _aio.UnaryUnaryMultiCallable[_admin_pb2.PeerRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     UpdateCluster: _aio.UnaryUnaryMultiCallable[_admin_pb2.PeerRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     DeleteCluster: _aio.UnaryUnaryMultiCallable[_admin_pb2.ClusterRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    Failover: _aio.UnaryUnaryMultiCallable[_admin_pb2.FailoverRequest, _admin_pb2.FailoverReply]  # type: ignore[assignment]
+    """Goes as far as it can without waiting; repeat it while the answer has `waiting`."""
+    ShareSettings: _aio.UnaryUnaryMultiCallable[_admin_pb2.ShareSettingsRequest, _admin_pb2.ShareSettingsReply]  # type: ignore[assignment]
+    """Between peers: merges the settings of a tenant, namespace or topic, and returns the result."""
     CreateTenant: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateTenantRequest, _admin_pb2.TenantReply]  # type: ignore[assignment]
     ListTenants: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListTenantsRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
     GetTenant: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantReply]  # type: ignore[assignment]
@@ -206,6 +214,22 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.ClusterRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def Failover(
+        self,
+        request: _admin_pb2.FailoverRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.FailoverReply, _abc.Awaitable[_admin_pb2.FailoverReply]]:
+        """Goes as far as it can without waiting; repeat it while the answer has `waiting`."""
+
+    @_abc_1.abstractmethod
+    def ShareSettings(
+        self,
+        request: _admin_pb2.ShareSettingsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ShareSettingsReply, _abc.Awaitable[_admin_pb2.ShareSettingsReply]]:
+        """Between peers: merges the settings of a tenant, namespace or topic, and returns the result."""
 
     @_abc_1.abstractmethod
     def CreateTenant(

@@ -270,6 +270,8 @@ class LookupReply(_message.Message):
     RELAY_FIELD_NUMBER: _builtins.int
     HERE_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    STANDBY_FIELD_NUMBER: _builtins.int
     owner_address: _builtins.str
     """host:port of the owner's gRPC port"""
     topic: _builtins.str
@@ -280,6 +282,10 @@ class LookupReply(_message.Message):
     """The broker that answers is the owner: open the stream where you asked, whatever address that is."""
     partitions: _builtins.int
     """Above 0: the topic has so many partitions, named TOPIC-partition-0 and so on; look those up."""
+    cluster_id: _builtins.str
+    """ids of messages and producers are valid only in this cluster"""
+    standby: _builtins.str
+    """Why this site refuses the topic's producers, if it does: a client that knows others goes on to them."""
     @_builtins.property
     def error(self) -> Global___Error: ...
     def __init__(
@@ -291,10 +297,12 @@ class LookupReply(_message.Message):
         relay: _builtins.bool = ...,
         here: _builtins.bool = ...,
         partitions: _builtins.int = ...,
+        cluster_id: _builtins.str = ...,
+        standby: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "here", b"here", "owner_address", b"owner_address", "partitions", b"partitions", "relay", b"relay", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "error", b"error", "here", b"here", "owner_address", b"owner_address", "partitions", b"partitions", "relay", b"relay", "standby", b"standby", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

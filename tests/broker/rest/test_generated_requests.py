@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from broker.peers.links import PeerLinks
 from magnetar import AuthenticationToken, Client
+from magnetar.errors import ConnectionFailed
 from tests.broker.rest.world import enforced, rest, token_of
 
 KNOWN = """
@@ -35,8 +38,10 @@ CHECKS = (
     pytest.param(KNOWN, True, "", id="generated-credentials"),
 ])
 async def test_every_answer_is_described(
-    names: str, guarded: bool, role: str, tmp_path: Path
+    names: str, guarded: bool, role: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Generated requests may register any host as a peer, and none must be contacted.
+    monkeypatch.setattr(PeerLinks, "connections", Mock(side_effect=ConnectionFailed("no peers")))
     (tmp_path / "schemathesis.toml").write_text(names)
     credentials = ["--header", f"Authorization: Bearer {token_of(role)}"] if role else []
     async with rest(enforced(tmp_path) if guarded else None) as call:

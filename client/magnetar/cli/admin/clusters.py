@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+import time
+from typing import Annotated, Final
 
 import typer
 
-from magnetar.cli.admin.arguments import administration
+from magnetar.cli.admin.arguments import Namespace, administration
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.token import token_in
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import dump, plain, table
+from magnetar.cli.printing import dump, plain, table, when
+from magnetar.errors import OperationTimeout
+
+STEP_S: Final = 0.2
 
 app = typer.Typer(
     help="This cluster and its peers at other sites.", no_args_is_help=True, rich_markup_mode=None)
@@ -77,3 +81,34 @@ def delete(name: Name, url: ServiceUrl = DEFAULT_URL) -> None:
     with administration(url) as admin:
         admin.clusters.delete(name)
     typer.echo(f"deleted cluster {name}")
+
+
+@app.command()
+@with_json_switch
+def failover(
+    namespace: Namespace,
+    to: Annotated[str, typer.Option(metavar="CLUSTER", help="The cluster that becomes active.")],
+    force: Annotated[bool, typer.Option(
+        "--force", help="Go on without the other clusters, when one is lost.")] = False,
+    wait_s: Annotated[float, typer.Option(help="Seconds to wait for backlogs.")] = 300,
+    output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Move a namespace's producers to one cluster, after it has all messages."""
+    deadline_s, shown = time.monotonic() + wait_s, ""
+    with administration(url) as admin:
+        while (status := admin.clusters.failover(namespace, to, force=force)).waiting:
+            if time.monotonic() >= deadline_s:
+                raise OperationTimeout(
+                    f"the failover is not finished, and producers may be waiting: {status.waiting};"
+                    " run the command again, or make any cluster active with --force")
+            if status.waiting != shown:
+                typer.echo(f"waiting: {(shown := status.waiting)}", err=True)
+            time.sleep(STEP_S)
+    if output.structured:
+        dump(output, status)
+        return
+    typer.echo(f"{to} is active for {namespace}")
+    for origin in status.origins:
+        until = when(origin.complete_until_ms) or "an unknown time"
+        typer.echo(f"it has all messages of {origin.cluster}" + (
+            f" up to {until}; the rest follows when {origin.cluster} is back" if force else ""))

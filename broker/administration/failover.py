@@ -1,0 +1,166 @@
+"""Makes one cluster the only one that takes a namespace's producers.
+
+    planned:  all links up ─▶ all clusters on standby ─▶ all backlogs empty ─▶ target active
+    forced:                                                                    target active
+
+The state is in two policies of the namespace, so any broker of any cluster can take the next step.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from broker.broker import Broker
+from broker.peers.sharing import Sharing
+from magnetar.admin.topic_values import FailoverStatus, OriginStats, TopicStats
+from magnetar.admin.topics import Topics
+from magnetar.admin.transport import Transport
+from magnetar.cluster_names import cluster_names
+from magnetar.errors import InvalidArgument, MagnetarError, TopicNotFound
+from magnetar.topic import TopicName
+from tenants.administration import TenantAdministration
+from tenants.shared_settings import POLICY
+from tenants.topic_administration import TopicOperations
+
+TOPICS_AT_ONCE: Final = 64
+
+
+class Failover:
+    """`transport` reaches a peer by its name."""
+
+    def __init__(
+        self, broker: Broker, tenants: TenantAdministration, topics: TopicOperations,
+        sharing: Sharing, transport: Callable[[str], Transport],
+    ) -> None:
+        self._peers = broker.peers
+        self._resolver = broker.resolver
+        self._tenants = tenants
+        self._topics = topics
+        self._sharing = sharing
+        self._transport = transport
+
+    async def step(self, namespace: str, target: str, *, force: bool) -> FailoverStatus:
+        """Go as far as possible without waiting. Raises InvalidArgument, ResourceNotFound."""
+        sources, _, _ = await self._state(namespace, target)
+        await self._share(namespace, [target], target)
+        if force:
+            await self._set(namespace, target, pending=False)
+        elif waiting := await self._drain(namespace, sources, target):
+            return FailoverStatus(target, waiting)
+        await self._share(namespace, [target], target)
+        topics = await self._statistics(target, namespace, target)
+        return FailoverStatus(target, "", tuple(_complete_until(one, topics) for one in sources))
+
+    async def _drain(self, namespace: str, sources: Sequence[str], target: str) -> str:
+        """What a planned failover waits for; empty once the target is active."""
+        await self._share(namespace, sources, target)
+        _, active, pending = await self._state(namespace, target)
+        if active == target and not pending:  # after a forced one, messages may still be missing
+            return await self._first_obstacle(namespace, sources, target, _not_drained)
+        if active != target:
+            if waiting := await self._first_obstacle(namespace, sources, target, _broken_link):
+                return waiting  # producers are not stopped for a failover that cannot end
+            await self._set(namespace, target, pending=True)
+            await self._share(namespace, sources, target)
+        if waiting := await self._first_obstacle(namespace, sources, target, _not_drained):
+            return waiting
+        await self._set(namespace, target, pending=False)
+        await self._share(namespace, sources, target)
+        return ""
+
+    async def _state(self, namespace: str, target: str) -> tuple[tuple[str, ...], str, bool]:
+        """The other clusters, in the order in which a ring leads to the target; the active cluster;
+        and whether it is still pending."""
+        policies = (await self._tenants.get_namespace(*_parts(namespace))).policies
+        clusters = cluster_names(policies.get("replication_clusters", ""))
+        if target not in clusters:
+            raise InvalidArgument(
+                f"{namespace} is not replicated to {target}: its replication_clusters are"
+                f" {', '.join(clusters) or 'not set'}")
+        at = clusters.index(target)
+        return (
+            clusters[at + 1:] + clusters[:at], str(policies.get("active_cluster", "")),
+            bool(policies.get("failover_pending")))
+
+    async def _set(self, namespace: str, target: str, *, pending: bool) -> None:
+        """Both policies get one stamp, so that two failovers never mix."""
+        await self._sharing.settings.merge(self._peers.own_name, namespace, changes={
+            f"{POLICY}active_cluster": target, f"{POLICY}failover_pending": pending or None})
+
+    async def _share(self, namespace: str, clusters: Sequence[str], target: str) -> None:
+        for cluster in clusters:
+            try:
+                if cluster != self._peers.own_name:
+                    await self._sharing.share(cluster, *_parts(namespace))
+            except MagnetarError as error:
+                advice = "" if cluster == target else (
+                    f"; if {cluster} is lost, fail over with --force")
+                raise InvalidArgument(
+                    f"the failover needs cluster {cluster}: {error}{advice}") from error
+
+    async def _first_obstacle(
+        self, namespace: str, sources: Sequence[str], target: str,
+        obstacle: Callable[[TopicStats], str],
+    ) -> str:
+        for source in sources:
+            for topic in await self._statistics(source, namespace, target):
+                if found := obstacle(topic):
+                    return f"{topic.topic} in {source} {found}"
+        return ""
+
+    async def _statistics(self, cluster: str, namespace: str, target: str) -> list[TopicStats]:
+        """Those of each topic or partition in `cluster` that is replicated to the target."""
+        topics = (
+            self._topics if cluster == self._peers.own_name else Topics(self._transport(cluster)))
+
+        async def of_topic(name: TopicName) -> Sequence[TopicStats]:
+            clusters = (await self._resolver.resolve(name)).clusters
+            if not name.persistent or len(clusters) < 2 or not {cluster, target} <= {*clusters}:
+                return ()
+            try:
+                stats = await topics.stats(name.full)
+            except TopicNotFound:
+                return ()
+            return stats.partitions or (stats,)
+
+        found: list[TopicStats] = []
+        page = ""
+        while True:
+            listed = await topics.list(namespace, page_size=TOPICS_AT_ONCE, page=page)
+            names = (TopicName.parse(one.name) for one in listed.topics)
+            for parts in await asyncio.gather(*map(of_topic, names)):
+                found += parts
+            if not (page := listed.next_page):
+                return found
+
+
+def _parts(namespace: str) -> tuple[str, str]:
+    tenant, _, name = namespace.partition("/")
+    return tenant, name
+
+
+def _broken_link(topic: TopicStats) -> str:
+    for link in topic.replication:
+        if not link.connected:
+            return f"is not connected to {link.cluster}: {link.waiting}"
+    return "" if topic.replication else "is not replicated yet"
+
+
+def _not_drained(topic: TopicStats) -> str:
+    if not topic.standby:
+        return "still takes producers"
+    for link in topic.replication:
+        if link.backlog_messages or link.pending_acknowledgements:
+            return (
+                f"has {link.backlog_messages:,} messages and {link.pending_acknowledgements:,}"
+                f" acknowledgements left for {link.cluster}{link.waiting and ': '}{link.waiting}")
+    return _broken_link(topic)
+
+
+def _complete_until(source: str, topics: Sequence[TopicStats]) -> OriginStats:
+    times_ms = (
+        next((one.complete_until_ms for one in topic.origins if one.cluster == source), 0)
+        for topic in topics)
+    return OriginStats(source, min(times_ms, default=0))

@@ -1,0 +1,113 @@
+"""Routes about this cluster, its peers, and failover."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from broker.http.rest.models import Model
+from broker.http.rest.route import Call, Route
+from broker.http.rest.urls import urls_of
+from magnetar.errors import ResourceNotFound
+
+CLUSTER: Final = "/admin/v2/clusters/{cluster}"
+
+
+class Cluster(Model):
+    """`serviceUrl` is that of the REST API."""
+
+    service_url: str | None = ""
+    service_url_tls: str | None = ""
+    broker_service_url: str | None = ""
+    broker_service_url_tls: str | None = ""
+
+
+class Peer(Cluster):
+    """The TLS URLs are preferred. `authenticationParameters` is `token:TOKEN`, and never shown."""
+
+    authentication_parameters: str | None = None
+    broker_client_trust_certs_file_path: str | None = None
+    broker_client_certificate_file_path: str | None = None
+    broker_client_key_file_path: str | None = None
+
+
+class FailoverTarget(Model):
+    to: str
+    force: bool = False
+
+
+class FailoverStep(Model):
+    """Call again while `waiting` is not empty. Times are by origin, in ms; 0 is unknown."""
+
+    waiting: str
+    complete_until: dict[str, int]
+
+
+def check_own_name(call: Call) -> None:
+    """For a path that must name the cluster that answers. Raises ResourceNotFound."""
+    own_name = call.broker.peers.own_name
+    if (name := call.path.get("cluster", own_name)) != own_name:
+        raise ResourceNotFound(f"there is no cluster {name} here; this one is called {own_name}")
+
+
+async def cluster_names(call: Call) -> list[str]:
+    return [one.name for one in await call.administration.clusters.list()]
+
+
+async def _cluster(call: Call) -> Cluster:
+    for one in await call.administration.clusters.list():
+        if one.name == call.path["cluster"] and not one.local:
+            return Cluster(**{
+                field + "_tls" * url.lower().startswith(("https", "magnetar+tls")): url
+                for field, url in
+                (("service_url", one.admin_url), ("broker_service_url", one.service_url))})
+    check_own_name(call)
+    urls = urls_of(await call.administration.members.registrations())
+    return Cluster(
+        service_url=urls.http, service_url_tls=urls.https, broker_service_url=urls.grpc,
+        broker_service_url_tls=urls.grpc_tls)
+
+
+def _fields(peer: Peer) -> dict[str, str]:
+    secret = peer.authentication_parameters
+    given = {
+        "service_url": peer.broker_service_url_tls or peer.broker_service_url or None,
+        "admin_url": peer.service_url_tls or peer.service_url or None,
+        "token": secret and secret.removeprefix("token:"),
+        "tls_trust_certs": peer.broker_client_trust_certs_file_path,
+        "tls_certificate": peer.broker_client_certificate_file_path,
+        "tls_key": peer.broker_client_key_file_path}
+    return {name: value for name, value in given.items() if value is not None}
+
+
+async def _create(call: Call) -> None:
+    await call.administration.clusters.create(call.path["cluster"], _fields(call.body))
+
+
+async def _update(call: Call) -> None:
+    await call.administration.clusters.update(call.path["cluster"], _fields(call.body))
+
+
+async def _delete(call: Call) -> None:
+    await call.administration.clusters.delete(call.path["cluster"])
+
+
+async def _fail_over(call: Call) -> FailoverStep:
+    status = await call.administration.failover.step(
+        call.namespace, call.query.to, force=call.query.force)
+    return FailoverStep(
+        waiting=status.waiting,
+        complete_until={one.cluster: one.complete_until_ms for one in status.origins})
+
+
+ROUTES: Final = (
+    Route(
+        "GET", "/admin/v2/clusters", "cluster.get", "This cluster's name, then those of its peers",
+        cluster_names, answer=list[str]),
+    Route("GET", CLUSTER, "cluster.get", "Where a cluster is reached", _cluster, answer=Cluster),
+    Route("PUT", CLUSTER, "clusters.change", "Register a peer", _create, body=Peer),
+    Route("POST", CLUSTER, "clusters.change", "Change how a peer is reached", _update, body=Peer),
+    Route("DELETE", CLUSTER, "clusters.change", "Remove a peer", _delete),
+    Route(
+        "POST", "/admin/v2/namespaces/{tenant}/{namespace}/failover", "clusters.failover",
+        "Take the next step of a failover", _fail_over, answer=FailoverStep, query=FailoverTarget),
+)

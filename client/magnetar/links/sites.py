@@ -1,0 +1,149 @@
+"""Sends the lookups of each namespace to one site, and ends its streams at any other.
+
+Message ids, producer names and sequence ids mean something only in the cluster that gave them. So
+each cluster that has served a namespace gets a number, and links compare it before they reconnect.
+This also notices a host name that now leads to another cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Final, Protocol
+from weakref import WeakSet
+
+from magnetar.errors import InvalidArgument, NotOwner
+from magnetar.links.service_url import ServiceUrl
+from magnetar.links.site_choice import SiteChoice
+from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.errors import RETRYABLE
+
+PROVIDER_INTERVAL_S: Final = 1.0
+
+SiteProvider = Callable[[str], int]
+"""Returns the site for a tenant/namespace, as its position in the service URL, from 0."""
+Answer = tuple[str, pb.LookupReply]
+
+_log = logging.getLogger(__name__)
+
+
+class _Stream(Protocol):
+    def close(self) -> None: ...
+
+
+@dataclass(slots=True)
+class _Namespace:
+    name: str
+    choice: SiteChoice
+    cluster: int = 0
+    cluster_numbers: dict[str, int] = field(default_factory=dict)
+    streams: WeakSet[_Stream] = field(default_factory=WeakSet)
+
+    def close_streams(self) -> None:
+        while self.streams:
+            self.streams.pop().close()
+
+
+class Sites:
+    """A `provider` replaces the automatic choice."""
+
+    def __init__(
+        self, url: ServiceUrl, switch_s: float, provider: SiteProvider | None, clock: Clock
+    ) -> None:
+        self._url = url
+        self._sites = url.sites
+        self._switch_s = switch_s
+        self._provider = provider
+        self._clock = clock
+        self._namespaces: dict[str, _Namespace] = {}
+        self._polling: asyncio.Task[None] | None = None
+
+    @property
+    def several(self) -> bool:
+        return len(self._sites) > 1
+
+    def cluster_of(self, topic: str) -> int:
+        """The number of the cluster that serves the topic; 0 for the first that did."""
+        return self._of_topic(topic).cluster
+
+    def addresses_for(self, namespace: str) -> tuple[str, ...]:
+        """Those of the site that serves it; before any does, those of all sites."""
+        serving = self._named(namespace).choice.serving
+        return self._url.all_addresses if serving is None else self._sites[serving]
+
+    def track(self, topic: str, cluster: int, stream: _Stream) -> None:
+        """Close the stream as soon as another cluster serves the topic."""
+        namespace = self._of_topic(topic)
+        if cluster == namespace.cluster:
+            namespace.streams.add(stream)
+        else:
+            stream.close()
+
+    async def look_up(
+        self, topic: str, ask: Callable[[tuple[str, ...]], Awaitable[Answer]]
+    ) -> Answer:
+        """Ask the brokers of one site. Raises what `ask` raises, and NotOwner."""
+        namespace, now_s = self._of_topic(topic), self._clock.monotonic_s
+        choice = namespace.choice
+        if self._provider is not None:
+            self._follow(self._provider, namespace)
+            self._polling = self._polling or asyncio.create_task(self._poll(self._provider))
+        site, asked_s = choice.next, now_s()
+        try:
+            via, reply = await ask(self._sites[site])
+        except (*RETRYABLE, asyncio.CancelledError):  # cancelled: the attempt has timed out
+            choice.failed(site, asked_s, now_s())
+            raise
+        if reply.standby and self.several:
+            choice.declined(site, now_s())
+            raise NotOwner(reply.standby)
+        if not choice.answered(site, now_s()):
+            raise NotOwner(f"{namespace.name} has moved to another site")
+        if reply.cluster_id:
+            numbers = namespace.cluster_numbers
+            cluster = numbers.setdefault(reply.cluster_id, len(numbers))
+            if cluster != namespace.cluster:
+                _log.warning("%s is now served by another cluster, at %s", namespace.name, via)
+                namespace.cluster = cluster
+                namespace.close_streams()
+        return via, reply
+
+    async def close(self) -> None:
+        if self._polling is not None:
+            self._polling.cancel()
+            await asyncio.wait([self._polling])
+
+    def _of_topic(self, topic: str) -> _Namespace:
+        name = TopicName.parse(topic)
+        return self._named(f"{name.tenant}/{name.namespace}")
+
+    def _named(self, name: str) -> _Namespace:
+        if name not in self._namespaces:
+            self._namespaces[name] = _Namespace(name, SiteChoice(len(self._sites), self._switch_s))
+        return self._namespaces[name]
+
+    def _follow(self, provider: SiteProvider, namespace: _Namespace) -> None:
+        """A provider that fails after its first answer leaves the client where it is."""
+        choice = namespace.choice
+        try:
+            site = range(len(self._sites)).index(provider(namespace.name))
+        except Exception as error:
+            problem = f"site_provider must return 0 to {len(self._sites) - 1}: {error!r}"
+            if choice.serving is None:
+                raise InvalidArgument(problem) from error
+            _log.warning("%s", problem)
+            site = choice.serving
+        choice.prefer(site, self._clock.monotonic_s())
+        if choice.next != choice.serving:
+            namespace.close_streams()
+
+    async def _poll(self, provider: SiteProvider) -> None:
+        while True:
+            await self._clock.sleep(PROVIDER_INTERVAL_S)
+            for namespace in self._namespaces.values():
+                if namespace.choice.serving is not None:
+                    self._follow(provider, namespace)

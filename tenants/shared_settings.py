@@ -1,0 +1,160 @@
+"""Merges the settings of a tenant, namespace or topic with those of another cluster.
+
+Each policy, grant and tenant field is merged on its own, and the later change wins. A record keeps
+a stamp for each: when and where it last changed, and a digest of the value. Whoever changes a
+record need not know about stamps, because a value that differs from its digest is a new change.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Iterable, Mapping
+from hashlib import blake2b
+from typing import Any, Final, NamedTuple
+
+from magnetar.errors import InvalidArgument, NotFound
+from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName, check_name
+from metadata import paths
+from metadata.cas import create_settled, put_settled
+from metadata.records import RecordReader, encode_record
+from metadata.store import MetadataStore
+from metadata.tenants import decode_namespace, decode_tenant
+from tenants.administration import until_unopposed
+from tenants.policies import SETTINGS, Level, checked_from_store
+
+POLICY: Final = "policy "
+_GRANT: Final = "grant "
+_TENANT_FIELDS: Final = ("admin_roles", "allowed_clusters", "properties")
+_LOCAL: Final = frozenset(POLICY + setting.name for setting in SETTINGS if setting.local)
+_STAMPS: Final = "shared"
+
+_log = logging.getLogger(__name__)
+
+
+class Stamped(NamedTuple):
+    """Sorts by age. `value` is JSON, and `null` once the setting is removed."""
+
+    time_ms: int
+    cluster: str
+    key: str
+    value: str
+
+
+class SharedSettings:
+    """A `name` is that of a tenant, a tenant/namespace, or a topic's full name."""
+
+    def __init__(self, store: MetadataStore, clock: Clock) -> None:
+        self._store = store
+        self._clock = clock
+
+    async def merge(
+        self, own_name: str, name: str, theirs: Iterable[Stamped] = (), *, create: bool = False,
+        changes: Mapping[str, object] | None = None,
+    ) -> list[Stamped]:
+        """Stamp local changes, adopt those of `theirs` that are later, and return all settings.
+        `changes` are made and stamped in the same write, even if their values are not new.
+
+        Raises NotFound, InvalidArgument, InvalidFrame.
+        """
+        path, empty = _place(name)
+        offered = [one for one in theirs if one.key not in _LOCAL]
+
+        async def attempt() -> list[Stamped]:
+            record, version = await self._read(path, empty if create else None)
+            before = encode_record(record)
+            settings = _stamped(record, changes or {}, own_name, self._clock.wall_ms())
+            later = [one for one in offered if one > settings.get(one.key, ())]
+            settings.update((one.key, one) for one in later)
+            after = _checked(name, record, settings.values())
+            if version is None:
+                await create_settled(self._store, path, after)
+            elif after != before:
+                await put_settled(self._store, path, after, version)
+            for one in later:
+                _log.info("%s: cluster %s set %s to %s", name, one.cluster, one.key, one.value)
+            return [*settings.values()]
+
+        return await until_unopposed(attempt, f"the settings of {name}")
+
+    async def _read(
+        self, path: str, default: dict[str, Any] | None
+    ) -> tuple[dict[str, Any], int | None]:
+        try:
+            stored = await self._store.get(path)
+        except NotFound:
+            if default is None:
+                raise
+            if "tenant" in default:  # creating the namespace would create an empty parent
+                await self._store.get(paths.tenant(default["tenant"]))
+            return dict(default), None
+        return RecordReader("settings", stored.value).rest(), stored.version
+
+
+def _place(name: str) -> tuple[str, dict[str, Any]]:
+    """The path of the record, and the fields of an empty one."""
+    if "://" in name:
+        return paths.topic_policies(TopicName.parse(name).base.full), {}
+    tenant, slash, namespace = name.partition("/")
+    check_name(tenant, "tenant")
+    if not slash:
+        return paths.tenant(tenant), {"name": tenant}
+    check_name(namespace, "namespace")
+    return paths.namespace(tenant, namespace), {"tenant": tenant, "name": namespace}
+
+
+def _values(record: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        **{field: record[field] for field in _TENANT_FIELDS if record.get(field)},
+        **{POLICY + name: value for name, value in record.get("policies", {}).items()},
+        **{_GRANT + json.dumps([one["role"], one["topic"]]): one
+           for one in record.get("grants", ())}}
+
+
+def _stamped(
+    record: Mapping[str, Any], changes: Mapping[str, object], own_name: str, now_ms: int
+) -> dict[str, Stamped]:
+    values, stamps, found = {**_values(record), **changes}, record.get(_STAMPS, {}), {}
+    # Later than all that was seen, even if this cluster's clock is behind.
+    now_ms = max([now_ms, *(stamp[0] + 1 for stamp in stamps.values())])
+    for key in sorted({*values, *stamps} - _LOCAL):
+        value = json.dumps(values.get(key), sort_keys=True)
+        time_ms, cluster, digest = stamps.get(key, (0, "", ""))
+        if key in changes or digest != _digest(value):
+            time_ms, cluster = now_ms, own_name
+        found[key] = Stamped(time_ms, cluster, key, value)
+    return found
+
+
+def _checked(name: str, record: Mapping[str, Any], settings: Iterable[Stamped]) -> bytes:
+    """The record with these settings, if this cluster can read it."""
+    values, stamps = _values(record), {}
+    for one in settings:
+        stamps[one.key] = [one.time_ms, one.cluster, _digest(one.value)]
+        try:
+            values[one.key] = json.loads(one.value)
+        except ValueError as error:
+            raise InvalidArgument(f"{one.key} of {name} is not JSON: {error}") from error
+    fields: dict[str, Any] = {
+        field: value for field, value in record.items()
+        if field not in (*_TENANT_FIELDS, "policies", "grants")} | {_STAMPS: stamps}
+    for key, value in values.items():
+        if value is not None and key.startswith(POLICY):
+            fields.setdefault("policies", {})[key.removeprefix(POLICY)] = value
+        elif value is not None and key.startswith(_GRANT):
+            fields.setdefault("grants", []).append(value)
+        elif value is not None and key in _TENANT_FIELDS:
+            fields[key] = value
+    encoded = encode_record(fields)
+    if "://" in name:
+        checked_from_store(fields.get("policies", {}), Level.TOPIC)
+    elif "/" in name:
+        checked_from_store(decode_namespace(encoded).policies, Level.NAMESPACE)
+    else:
+        decode_tenant(encoded)
+    return encoded
+
+
+def _digest(value: str) -> str:
+    return blake2b(value.encode(), digest_size=8).hexdigest()

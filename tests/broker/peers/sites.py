@@ -1,0 +1,51 @@
+"""Whole clusters of one broker in this process, registered with each other."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from itertools import permutations
+from unittest.mock import patch
+
+from magnetar import Client
+from magnetar.errors import ResourceNotFound
+from tests.broker.machine import machine
+
+
+class Site:
+    def __init__(self, name, host, node) -> None:
+        self.name, self.machine, self.node = name, host, node
+        self.url = f"magnetar://{node.address}"
+        self.client = Client(self.url)
+        self.admin = self.client.admin
+
+
+@asynccontextmanager
+async def sites(*names: str, joined: bool = True):
+    async with AsyncExitStack() as stack:
+        stack.enter_context(patch("broker.peers.sharing.ROUND_S", 0.02))
+        found = []
+        for name in names:
+            host = await stack.enter_async_context(machine(name))
+            site = Site(name, host, await stack.enter_async_context(host.broker(name)))
+            await stack.enter_async_context(site.client)
+            await site.admin.policies.set({"retention_minutes": -1})
+            await site.admin.clusters.rename(name)
+            found.append(site)
+        for site, peer in permutations(found if joined else (), 2):
+            await site.admin.clusters.create(peer.name, peer.url)
+            await site.node.broker.peers.refresh()
+        yield found
+
+
+async def eventually(look, expected=None) -> None:
+    """Wait until `look()` gives `expected`, or without that anything true."""
+    for _ in range(3_000):
+        found = None
+        with suppress(ResourceNotFound):
+            found = await one if inspect.isawaitable(one := look()) else one
+        if found if expected is None else found == expected:
+            return
+        await asyncio.sleep(0.01)
+    raise AssertionError(f"still {found}, not {expected}")

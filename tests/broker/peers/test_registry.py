@@ -1,0 +1,106 @@
+"""Peers are registered, and their tenants, namespaces and policies come along."""
+
+from __future__ import annotations
+
+import logging
+
+import aiohttp
+import pytest
+
+from magnetar import Client
+from magnetar.errors import InvalidArgument, ResourceExists, ResourceInUse, ResourceNotFound
+from magnetar.links.connection import LinkLost
+from tests.broker.peers.sites import eventually, sites
+
+BOTH = {"replication_clusters": "east,west"}
+
+
+async def test_a_token_is_used_but_never_shown(caplog):
+    caplog.set_level(logging.DEBUG)
+    async with sites("east", "west", joined=False) as (east, west), aiohttp.ClientSession() as http:
+        path = f"http://{east.node.admin_address}/admin/v2/clusters"
+        peer = {"brokerServiceUrl": west.url, "authenticationParameters": "token:s3cret1"}
+        assert (await http.put(f"{path}/west", json=peer)).status == 204
+        await east.admin.clusters.update("west", token="s3cret2")
+        await east.admin.clusters.update("west", admin_url="https://west.example")
+        shown = await (await http.get(f"{path}/west")).json()
+        listed = await east.admin.clusters.list()
+        await east.node.broker.peers.refresh()
+        sent = await east.node._peer_links.connections("west").settings.authentication.header()
+        assert await (await http.get(path)).json() == ["east", "west"]
+
+    assert sent == "Bearer s3cret2"
+    assert (shown["brokerServiceUrl"], shown["serviceUrlTls"]) == (west.url, "https://west.example")
+    assert listed[1].has_token and "UpdateCluster" in caplog.text
+    assert "s3cret" not in f"{shown}{listed}{caplog.text}"
+
+
+async def test_mistakes_are_refused_and_change_nothing():
+    async with sites("east", "west") as (east, west):
+        admin, clusters = east.admin, east.admin.clusters
+        await admin.tenants.create("local", allowed_clusters=["east"])
+        before = await clusters.list()
+        for call, kind, text in [
+            (clusters.rename("north"), ResourceInUse, "keeps the name east"),
+            (clusters.create("east", west.url), ResourceExists, "called east itself"),
+            (clusters.create("west", west.url), ResourceExists, "already registered"),
+            (clusters.create("a,b", west.url), InvalidArgument, "not a cluster name"),
+            (clusters.update("west", "pulsar://b"), InvalidArgument, "write magnetar://b"),
+            (clusters.update("west", token="file:/etc/x"), InvalidArgument, "no token"),
+            (clusters.update("west", admin_url="http://u:p@h"), InvalidArgument, "password"),
+            (clusters.update("west", tls_trust_certs="ca"), InvalidArgument, "magnetar.tls"),
+            (clusters.delete("wset"), ResourceNotFound, r"no peer wset \(it has west\)"),
+            (clusters.failover("public/default", "west"), InvalidArgument, "not replicated"),
+            (admin.policies.set(BOTH), InvalidArgument, "for a namespace"),
+            (admin.policies.set({"replication_clusters": "wset"}, topic="t"), InvalidArgument,
+             "no cluster wset, only east, west"),
+            (admin.namespaces.create("local/n", BOTH), InvalidArgument, "may use only east"),
+        ]:
+            with pytest.raises(kind, match=text):
+                await call
+        assert await clusters.list() == before
+
+
+async def test_only_registered_addresses_are_contacted():
+    async with sites("east", "west") as (east, west), west.machine.broker("other") as other:
+        async with Client(f"magnetar://{other.address}") as client:
+            for number in range(20):
+                await client.create_producer(f"t{number}")
+        connections = east.node._peer_links.connections("west")
+
+        owner = await connections.owner_of(other.broker.registry.all()[0].name)
+
+        assert (owner.address, owner.relay) == (str(west.node.address), True)
+        with pytest.raises(LinkLost, match="not contacted"):
+            await connections.reach(str(other.address))
+
+
+async def test_a_peer_that_is_registered_under_the_wrong_name_says_so():
+    async with sites("east", "north", joined=False) as (east, north):
+        await east.admin.clusters.create("west", north.url)
+        await east.admin.namespaces.create("public/shop", BOTH)
+        await east.node.broker.peers.refresh()
+        with pytest.raises(InvalidArgument, match="is called north, not west"):
+            await east.admin.clusters.failover("public/shop", "west")
+        assert await north.admin.namespaces.list("public") == ("public/default",)
+
+
+async def test_settings_cross_both_ways_but_quorums_and_other_namespaces_stay():
+    shop = {"namespace": "acme/shop"}
+    async with sites("east", "west") as (east, west):
+        await east.admin.tenants.create("acme", admin_roles=["boss"])
+        await east.admin.namespaces.create("acme/private")
+        await east.admin.namespaces.create("acme/shop", {**BOTH, "ensemble_size": 2})
+        grants = await east.admin.permissions.grant("app", ["produce"], **shop)
+        ttl = await east.admin.policies.set({"message_ttl_ms": 5}, topic="acme/shop/t")
+
+        await eventually(lambda: west.admin.permissions.list(**shop), grants)
+        await eventually(lambda: west.admin.policies.get(topic="acme/shop/t"), ttl)
+        assert (await west.admin.tenants.get("acme")).admin_roles == ("boss",)
+        assert await west.admin.namespaces.list("acme") == ("acme/shop",)
+        assert await west.admin.policies.get(**shop) == BOTH
+
+        await west.admin.permissions.revoke("app", **shop)
+        await west.admin.policies.set({"replication_clusters": None}, **shop)
+        await eventually(lambda: east.admin.policies.get(**shop), {"ensemble_size": 2})
+        assert await east.admin.permissions.list(**shop) == ()

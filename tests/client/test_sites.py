@@ -1,0 +1,134 @@
+"""A client with two sites. They do not replicate here, so that their ids and names collide."""
+
+from __future__ import annotations
+
+import pytest
+
+from magnetar import Client, InitialPosition
+from magnetar.errors import InvalidArgument, NotSupported, SiteChanged
+from magnetar.links import sites as sites_module
+from magnetar.links.service_url import ServiceUrl
+from magnetar.links.site_choice import SiteChoice
+from tests.broker.peers.sites import eventually, sites
+
+EARLIEST = {"initial_position": InitialPosition.Earliest}
+
+
+@pytest.fixture
+async def both(monkeypatch):
+    monkeypatch.setattr(sites_module, "PROVIDER_INTERVAL_S", 0.01)
+    async with sites("east", "west", joined=False) as found:
+        yield found
+
+
+def client_of(east, west, **options) -> Client:
+    return Client(f"{east.url};{west.url}", site_switch_seconds=0, **options)
+
+
+async def publish(site, *payloads: bytes, name: str = ""):
+    async with await site.client.create_producer("t", name) as producer:
+        return [await producer.send(payload) for payload in payloads]
+
+
+async def stored(site) -> list[bytes]:
+    async with await site.client.create_reader("t", InitialPosition.Earliest) as reader:
+        count = (await site.admin.topics.stats("t")).messages
+        return [(await reader.read_next(10_000)).data for _ in range(count)]
+
+
+async def backlog(site) -> int:
+    return (await site.admin.subscriptions.stats("t", "s")).backlog_messages
+
+
+@pytest.mark.parametrize("text", ["magnetar://a,b:1;c", "magnetar://a,b:1/; magnetar://c/"])
+def test_semicolons_separate_sites(text):
+    assert ServiceUrl.parse(text).sites == (("a:6650", "b:1"), ("c:6650",))
+
+
+@pytest.mark.parametrize("text", ["magnetar://a;", "magnetar://a;magnetar+tls://b"])
+def test_a_site_that_is_empty_or_has_another_scheme_is_refused(text):
+    with pytest.raises(InvalidArgument, match="in the service URL"):
+        ServiceUrl.parse(text)
+
+
+def test_a_site_is_left_only_after_it_has_failed_for_the_set_time():
+    choice = SiteChoice(2, 10)
+    choice.answered(0, 0)
+    choice.failed(0, 1, 9)
+    choice.answered(0, 9)
+    choice.failed(0, 10, 19)
+    assert choice.next == 0
+    choice.failed(0, 19, 20)
+    assert choice.next == 1
+    choice.declined(1, 20)
+    assert choice.next == 0
+
+
+def test_a_client_does_not_return_before_the_set_time():
+    choice = SiteChoice(2, 10)
+    choice.answered(0, 0)
+    choice.declined(0, 1)
+    assert choice.answered(1, 2)
+    assert not choice.answered(0, 3)
+    choice.declined(1, 11)
+    choice.prefer(0, 11)
+    assert choice.next == 1
+    choice.declined(1, 12)
+    assert choice.next == 0
+
+
+@pytest.mark.parametrize("name", ["", "billing"])
+async def test_messages_are_not_taken_for_duplicates_of_an_earlier_producer(both, name):
+    east, west = both
+    await publish(west, b"0", b"1", b"2", name=name)
+    async with client_of(east, west) as client:
+        producer = await client.create_producer("t", name)
+        await producer.send(b"in the east")
+        east.node.broker.registry.all()[0].closing = True
+        in_flight = producer.send(b"3", partition_key="k")
+        await eventually(lambda: in_flight._batch.encoded)
+        await east.node.abort()
+        await in_flight
+        await producer.send(b"4")
+    assert await stored(west) == [b"0", b"1", b"2", b"3", b"4"]
+
+
+@pytest.mark.parametrize("pulls", [False, True])
+async def test_an_id_of_one_site_acknowledges_nothing_at_the_other(both, pulls):
+    east, west = both
+    assert await publish(east, b"east") == await publish(west, b"west")
+    async with client_of(east, west) as client:
+        subscribe = client.create_puller if pulls else client.subscribe
+        consumer = await subscribe("t", "s", **EARLIEST)
+
+        async def receive():
+            return (await consumer.pull(1, wait_millis=9_000))[0] if pulls else (
+                await consumer.receive(9_000))
+
+        old = await receive()
+        await east.node.abort()
+        await consumer.acknowledge(old)
+        new = await receive()
+        await consumer.acknowledge(old.message_id)
+        await consumer.acknowledge_cumulative(old)
+        assert (old.data, new.data, await backlog(west)) == (b"east", b"west", 1)
+        await consumer.acknowledge(new.message_id)
+        assert await backlog(west) == 0
+
+
+async def test_a_provider_moves_open_streams_and_a_reader_says_why_it_ends(both):
+    east, west = both
+    chosen = {"public/default": 1}
+    async with client_of(east, west, site_provider=chosen.get) as client:
+        producer = await client.create_producer("t")
+        await producer.send(b"west")
+        reader = await client.create_reader("t", InitialPosition.Latest)
+        chosen["public/default"] = 0
+        with pytest.raises(SiteChanged, match="other ids"):
+            await reader.read_next(9_000)
+        await producer.send(b"east")
+        with pytest.raises(NotSupported, match="only at the site that gave it"):
+            await producer.cancel(await producer.send(b"later", deliver_after=600))
+        with pytest.raises(InvalidArgument, match="site_provider must return 0 to 1"):
+            await client.create_producer("some/other/namespace")
+    assert (await stored(east), await stored(west)) == ([b"east"], [b"west"])

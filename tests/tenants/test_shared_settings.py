@@ -1,0 +1,76 @@
+"""Clusters that change their settings apart end with the same ones."""
+
+from __future__ import annotations
+
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from magnetar.errors import InvalidArgument, InvalidFrame
+from metadata.cluster import initialize_cluster
+from metadata.embedded import EmbeddedStore
+from tenants.administration import TenantAdministration
+from tenants.shared_settings import SharedSettings, Stamped
+
+
+class Cluster:
+    def __init__(self, name: str, now_ms: int) -> None:
+        self.name, self.store = name, EmbeddedStore.open(None)
+        self.session = self.store.open_session()
+        self.clock = SimpleNamespace(wall_ms=lambda: now_ms)
+        self.tenants = TenantAdministration(self.session)
+
+    async def merge(self, theirs=()):
+        return await SharedSettings(self.session, self.clock).merge(
+            self.name, "public/default", theirs)
+
+    async def exchange(self, other) -> None:
+        await self.merge(await other.merge(await self.merge()))
+
+    async def set(self, **changes) -> None:
+        await self.tenants.change_namespace_policies("public", "default", changes)
+
+    async def policies(self):
+        return (await self.tenants.get_namespace("public", "default")).policies
+
+
+@pytest.fixture
+async def clusters():
+    found = [Cluster("behind", 1), Cluster("right", 10**6), Cluster("ahead", 10**9)]
+    for one in found:
+        await initialize_cluster(one.session, random_bytes=Random(1).randbytes, clock=one.clock)
+    yield found
+    for one in found:
+        await one.session.close()
+        await one.store.close()
+
+
+async def test_a_change_wins_over_what_it_has_seen_and_keeps_other_changes(clusters):
+    behind, _, ahead = clusters
+    await ahead.set(message_ttl_ms=1, subscribe_rate=1)
+    await ahead.exchange(behind)
+    await behind.set(message_ttl_ms=None)
+    await ahead.set(subscribe_rate=2)
+    await ahead.exchange(behind)
+    assert await ahead.policies() == await behind.policies() == {"subscribe_rate": 2}
+
+
+async def test_random_changes_and_exchanges_converge(clusters):
+    random, (first, second, third) = Random(1), clusters
+    for _ in range(10):
+        for _ in range(5):
+            name = random.choice(["message_ttl_ms", "subscribe_rate", "retention_bytes"])
+            await random.choice(clusters).set(**{name: random.choice([None, 1, 2, 3])})
+            await random.choice(clusters).exchange(random.choice(clusters))
+        for other in (second, third, second):
+            await first.exchange(other)
+        assert await first.policies() == await second.policies() == await third.policies()
+
+
+@pytest.mark.parametrize("key, value", [
+    ("policy message_ttl_ms", "-5"), ("policy message_ttl_ms", "{"), ("grant x", "7")])
+async def test_what_this_cluster_could_not_read_is_not_stored(clusters, key, value):
+    with pytest.raises((InvalidArgument, InvalidFrame)):
+        await clusters[0].merge([Stamped(5, "other", key, value)])
+    assert await clusters[0].merge() == []
