@@ -24,6 +24,8 @@ from broker.access.admissions import Admissions, Ending
 from broker.access.audit import audited
 from broker.access.control import AccessControl
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, WATCH, Resource
+from broker.balance.balancer import Balancer
+from broker.balance.peer import Connect, unreachable
 from broker.catalog.topic_catalog import TopicCatalog
 from broker.catalog.topic_deletion import TopicDeletion
 from broker.catalog.topic_lifecycle import TopicLifecycle
@@ -61,6 +63,7 @@ from broker.ownership.membership import Membership
 from broker.ownership.memory_ownership import MemoryOwnership
 from broker.ownership.memory_topics import MemoryTopics
 from broker.ownership.ownership import Decision, Ownership, Probe, Verdict
+from broker.ownership.placement import Placement
 from broker.ownership.schedule_rounds import ScheduleRounds
 from broker.ownership.topic_registry import TopicRegistry
 from broker.ownership.topic_rounds import TopicRounds
@@ -118,7 +121,7 @@ class Broker:
         more_addresses: Mapping[str, Address] | None = None, forwarder: Forwarder | None = None,
         lane_limits: LaneLimits | None = None,
         on_replaced: Callable[[MagnetarError], None] = lambda _error: None,
-        access: AccessControl | None = None,
+        access: AccessControl | None = None, connect: Connect = unreachable,
     ) -> None:
         self.access = access or AccessControl()
         self._admissions = Admissions(self.access, clock)
@@ -152,12 +155,25 @@ class Broker:
             forwarder or NoForwarder(), ByteBudget(settings.limits.forwarding_bytes), clock, random,
             ForwardCounters(), lane_limits or settings.lanes, self._permit_dead_letters,
         )
+        self._held_back: dict[str, Owner] = {}
+        self._watches: dict[str, Cancel] = {}
+        self._cancels: list[Cancel] = []
+        self._tasks: list[asyncio.Task[None]] = []
+        self._redrives = 0
+        self._assemble_ownership(probe, connect)
+
+    def _assemble_ownership(self, probe: Probe, connect: Connect) -> None:
+        """The parts that load, move and unload topics."""
+        store, ledgers, resolver = self._store, self.ledgers, self.resolver
+        clock, random, settings = self.clock, self.random, self.settings
+        placement = Placement(store, resolver, self.directory, clock)
         self.registry = TopicRegistry(self._load, settings.limits)
         self.ownership = Ownership(
-            self._me, self._brokers, self.directory, probe, clock, settings.limits
+            self._me, self._brokers, self.directory, placement, probe, clock, settings.limits
         )
         self._memory = MemoryTopics(
-            self._me, MemoryOwnership(self._me, self.directory, probe, clock, settings.limits),
+            self._me,
+            MemoryOwnership(self._me, self.directory, placement, probe, clock, settings.limits),
             self.registry, resolver, clock, random, settings.limits, self.counters,
             self._make_topic,
         )
@@ -177,11 +193,10 @@ class Broker:
             store, self._gate, self.registry, self._memory, resolver, clock, settings.limits,
             self.unload, self.peers,
         )
-        self._held_back: dict[str, Owner] = {}
-        self._watches: dict[str, Cancel] = {}
-        self._cancels: list[Cancel] = []
-        self._tasks: list[asyncio.Task[None]] = []
-        self._redrives = 0
+        self.balancer = Balancer(
+            self._membership, self.directory, placement, self.registry, self._topics, ledgers,
+            self.unload, connect, clock, settings,
+        )
 
     # --- life
 
@@ -214,6 +229,7 @@ class Broker:
         self._cancels.append(self.resolver.on_change(self.upkeep.policies_changed))
         await self._membership.join()
         self.upkeep.start()
+        self.balancer.start()
         loop = asyncio.get_running_loop()
         self._tasks = [
             loop.create_task(self.peers.run(), name="peers"),
@@ -229,12 +245,14 @@ class Broker:
                 name="reauthentication"))
 
     async def stop(self) -> None:
-        """Leave in good order: close every topic, tell the clients, take the registration back."""
+        """Leave in good order: hand over or close every topic, then take the registration back."""
+        if self.serving:
+            await while_answering(self._store, self.balancer.leave())
         self._stopping = True
         self.topic_watches.stop()
         for task in self._running_tasks():
             task.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
+            with contextlib.suppress(asyncio.CancelledError, MagnetarError):
                 await task
         if not await while_answering(self._store, self._close_topics()):
             _log.warning(
@@ -277,7 +295,7 @@ class Broker:
 
     def _running_tasks(self) -> list[asyncio.Task[None]]:
         joining = [] if self._membership.task is None else [self._membership.task]
-        return [*self._tasks, *self.upkeep.tasks, *joining]
+        return [*self._tasks, *self.upkeep.tasks, *self.balancer.tasks, *joining]
 
     def _session_changed(self, state: SessionState) -> None:
         if state is SessionState.LOST:
@@ -365,6 +383,7 @@ class Broker:
             return await self._memory.lookup(name, unreachable_address, create=create)
         if self.registry.get(name.full) is not None:
             return found_here(self._address, name.full, unreachable_address)
+        await self.registry.until_handed_over(name.full)
         record = await (
             self._obtain(name, must_exist) if create else self.catalog.existing(name))
         if isinstance(record, PartitionedTopicRecord):
@@ -526,6 +545,7 @@ class Broker:
         self, name: TopicName, create: bool = True, must_exist: bool = False
     ) -> TopicRecord:
         """The record of a topic that is a log itself, made now where the policy allows."""
+        await self.registry.until_handed_over(name.full)
         record = await (
             self._obtain(name, must_exist) if create else self.catalog.existing(name))
         if isinstance(record, PartitionedTopicRecord):
@@ -576,7 +596,7 @@ class Broker:
             log = await ManagedLog.open(
                 name, me.broker_id, me.incarnation, topics=self._topics, ledgers=self.ledgers,
                 clock=self.clock, policy=log_policy(policies), on_fenced=fenced,
-                may_take=may_take,
+                may_take=may_take, read_ahead=self.balancer.arrivals.take_read_ahead(name),
             )
         except LedgerFenced as error:
             raise NotOwner(f"another broker took {name}: {error}; look it up again") from error
@@ -654,9 +674,9 @@ class Broker:
                     topic.abandon()
 
         def changed() -> None:
-            if not topic.closed and (not reading or reading[0].done()):
+            if not topic.closing and (not reading or reading[0].done()):
                 reading[:] = [loop.create_task(read())]
             elif reading:
-                reading[0].add_done_callback(lambda _task: None if topic.closed else changed())
+                reading[0].add_done_callback(lambda _task: None if topic.closing else changed())
 
         self._watches[topic.name] = self._topics.watch(topic.name, changed)

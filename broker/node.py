@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from random import Random
 
 from prometheus_client.registry import Collector
@@ -25,6 +26,7 @@ from broker.forwarding.sdk_forwarder import SdkForwarder
 from broker.health import BrokerHealth
 from broker.http.server import BrokerHttp
 from broker.peers.links import PeerLinks
+from broker.rpc.administration.balance_calls import GrpcPeer
 from broker.rpc.administration.peers import Peers
 from broker.rpc.door import GrpcDoor
 from broker.rpc.peer_channels import plain_channel, tls_channels
@@ -141,6 +143,7 @@ class BrokerNode:
             GrpcProbe(self._open_channel), self.address,
             {name: self._announced(name) for name in self._listening if name != GRPC},
             self._forwarder, on_replaced=self._on_replaced, access=self._access,
+            connect=partial(GrpcPeer, self._peers, self.settings.limits),
         )
         self._peer_links = PeerLinks(
             self.broker.peers, self._clock, self._random,

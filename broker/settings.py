@@ -121,6 +121,40 @@ class AdministrationLimits:
 
 
 @dataclass(frozen=True, slots=True)
+class BalanceLimits:
+    """Moving topics between live brokers."""
+
+    moves_per_minute: int = setting(
+        120, 0, 10_000, "Topics that the leader moves per minute; 0 turns balancing off.",
+        section="Balancing and draining")
+    least_load: float = setting(
+        2_000.0, 0, 1e9,
+        "A broker with less load (messages plus KiB per second, in and out) keeps its topics.")
+    start_ratio: float = setting(
+        1.2, 1, 100, "Balancing starts when a broker has this many times the mean load.",
+        at_least="stop_ratio")
+    stop_ratio: float = setting(
+        1.1, 1, 100, "Balancing stops when no broker has this many times the mean load.")
+    patience_s: float = setting(
+        5.0, 0, 86_400, "How long the load must be uneven before balancing starts.")
+    rest_s: float = setting(
+        15.0, 0, 86_400, "How long a topic stays on a broker before the leader may move it.")
+    interval_s: float = setting(
+        2.0, 0.1, 3_600, "Pause between two checks of load and placement policies.")
+    reported_topics: int = setting(
+        256, 1, 10_000, "Busiest topics of each broker from which the leader chooses.")
+    settle_s: float = setting(
+        2.0, 0, 600,
+        "How long a hand-off waits for consumers that share a subscription to acknowledge the"
+        " messages that they are working on.")
+    stop_s: float = setting(
+        10.0, 0, 3_600, "How long a stopping broker hands topics over before it closes the rest.")
+    moves_at_once: int = setting(32, 1, 1_000, "Topics that a draining broker moves at a time.")
+    call_timeout_s: float = setting(
+        2.0, 0.1, 600, "Timeout for another broker to report its load or to prepare for a topic.")
+
+
+@dataclass(frozen=True, slots=True)
 class BrokerLimits:
     """Named bounds; each queue, cache, batch and retry in this room has its own."""
 
@@ -271,6 +305,8 @@ class BrokerLimits:
         60.0, 1, 86_400, "A watched namespace is listed again after this, even if unchanged.")
 
     administration: AdministrationLimits = group(AdministrationLimits, "administration")
+
+    balance: BalanceLimits = group(BalanceLimits, "balance")
 
     load_timeout_s: float = setting(
         30.0, 1, 3_600, "Timeout for loading a topic.",

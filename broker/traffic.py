@@ -39,13 +39,19 @@ class TrafficCounter:
 
     def read(self, now_s: float) -> Traffic:
         """The counters, and their growth a second over the last minute."""
+        return Traffic(self.messages, self.bytes, *self.rates(now_s, WINDOW_S))
+
+    @property
+    def active(self) -> bool:
+        """Whether anything was counted since the oldest sample."""
+        return self.messages != self._samples[0][1]
+
+    def rates(self, now_s: float, window_s: float) -> tuple[float, float]:
+        """Messages and bytes per second."""
         then_s, messages, size_bytes = self._samples[0]
         for sample in self._samples:
             then_s, messages, size_bytes = sample
-            if then_s > now_s - WINDOW_S:
+            if then_s > now_s - window_s:
                 break
         elapsed_s = max(now_s - then_s, 1.0)
-        return Traffic(
-            self.messages, self.bytes, (self.messages - messages) / elapsed_s,
-            (self.bytes - size_bytes) / elapsed_s,
-        )
+        return (self.messages - messages) / elapsed_s, (self.bytes - size_bytes) / elapsed_s

@@ -23,9 +23,10 @@ from ledger.log_positions import UNKNOWN_ENTRIES, LogPositions
 from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
 from ledger.schedule_log import ScheduleLog
-from ledger.state_log import StateLog
+from ledger.state_log import ReadAhead, StateLog
 from ledger.topic_record import MayTake, OwnedTopic, from_anybody
 from ledger.wire import StoredEntry
+from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     EntryNotFound,
     LedgerError,
@@ -34,6 +35,7 @@ from magnetar.errors import (
 )
 from magnetar.ids import BrokerId, EntryId, LedgerId
 from magnetar.runtime.clock import Clock
+from metadata.brokers import BrokerRegistration
 from metadata.topics import LedgerInfo, Owner, TopicRecord, TopicRepository
 
 MAX_OPEN_READERS: Final = 64
@@ -103,6 +105,7 @@ class ManagedLog(LogPositions):
         policy: LogPolicy,
         on_fenced: Callable[[LedgerError], None],
         may_take: MayTake = from_anybody,
+        read_ahead: ReadAhead | None = None,
     ) -> ManagedLog:
         """Take ownership of the topic; `topic` is the full name of one that has a record.
 
@@ -115,7 +118,7 @@ class ManagedLog(LogPositions):
         )
         recovered, state_records, schedule_readers = await asyncio.gather(
             _recover(owned.record, ledgers),
-            StateLog.recover(owned.record.state_ledgers, ledgers),
+            StateLog.recover(owned.record.state_ledgers, ledgers, read_ahead or {}),
             ScheduleLog.recover(owned.record.schedule_ledgers, ledgers),
         )
         if recovered:
@@ -226,12 +229,15 @@ class ManagedLog(LogPositions):
         Raises LedgerFenced."""
         await self._chain.roll()
 
-    async def close(self) -> None:
+    async def close(self, successor: BrokerRegistration | None = None) -> None:
         """Store pending entries, close the ledgers, and take no more appends (M10). The record
-        still names this broker as owner until another takes the topic. Raises LedgerFenced."""
+        then names `successor` (M16); without one it names this broker until another takes the
+        topic. Raises LedgerFenced."""
         await self.schedule.close()
-        await self._chain.close()
-        await self.state.close()
+        await all_done([self._chain.close(), self.state.close()])
+        if successor is not None:
+            owner = Owner(successor.broker_id, successor.incarnation, self.owner.epoch + 1)
+            await self._owned.update(lambda record: replace(record, owner=owner))
         await self._owned.drop_deleted()
         self._owned.fence("it was closed by its owner")
 

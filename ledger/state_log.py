@@ -14,7 +14,7 @@ from typing import Final
 
 from ledger.chain import EndedLedger, LedgerChain, OnAppended
 from ledger.doomed_ledgers import delete_doomed, with_doomed
-from ledger.driver import LedgerStore, LedgerWriterHandle
+from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
 from ledger.quorum import Quorums
 from ledger.topic_record import OwnedTopic
 from magnetar.errors import LedgerError, LedgerFenced
@@ -24,6 +24,9 @@ from metadata.topics import TopicRecord
 
 REPLAY_ENTRIES: Final = 4096
 REPLAY_BYTES: Final = 4 << 20
+
+ReadAhead = dict[LedgerId, list[bytes]]
+"""The first records of state ledgers. Confirmed entries never change, so they cannot be stale."""
 
 
 class StateLog:
@@ -49,18 +52,23 @@ class StateLog:
 
     @classmethod
     async def recover(
-        cls, state_ledgers: Sequence[LedgerId], ledgers: LedgerStore
+        cls, state_ledgers: Sequence[LedgerId], ledgers: LedgerStore, read: ReadAhead
     ) -> list[bytes]:
-        """Close the ledgers and read their records. Raises RecoveryAborted, EntryUnknown."""
+        """Close the ledgers and return their records, some of which may be `read` already. Raises
+        RecoveryAborted, EntryUnknown."""
         readers = await asyncio.gather(*(ledgers.recover(one) for one in state_ledgers))
-        records: list[bytes] = []
         for reader in readers:
-            first = 0
-            while first <= reader.last_entry:
-                entries = await reader.read(EntryId(first), REPLAY_ENTRIES, REPLAY_BYTES)
-                records.extend(entry.body for entry in entries)
-                first += len(entries)
-        return records
+            await _read_on(reader, read)
+        return [record for ledger_id in state_ledgers for record in read[ledger_id]]
+
+    @classmethod
+    async def read_ahead(
+        cls, state_ledgers: Sequence[LedgerId], ledgers: LedgerStore, read: ReadAhead
+    ) -> None:
+        """Add the confirmed records to `read`, without fencing their writer (R15). Raises
+        LedgerNotFound, EntryUnknown."""
+        for ledger_id in state_ledgers:
+            await _read_on(await ledgers.open(ledger_id), read)
 
     @property
     def pending_bytes(self) -> int:
@@ -125,6 +133,13 @@ class StateLog:
 
         await self._owned.update(changed)
         await delete_doomed(self._owned, self._ledgers)
+
+
+async def _read_on(reader: ReadHandle, read: ReadAhead) -> None:
+    records = read.setdefault(reader.ledger_id, [])
+    while len(records) <= reader.last_entry:
+        entries = await reader.read(EntryId(len(records)), REPLAY_ENTRIES, REPLAY_BYTES)
+        records.extend(entry.body for entry in entries)
 
 
 def _with_state_ledger(

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
+from magnetar.errors import NotFound
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
 from metadata import paths
 from metadata.bookies import address_of, optional_address_of
+from metadata.cas import put_settled
 from metadata.directory import Directory
-from metadata.levels import FIRST_LEVEL, LEVEL, level_field
+from metadata.levels import FIRST_LEVEL, HAND_OFF, LEVEL, common_level, level_field
 from metadata.records import Json, RecordReader, encode_record
 from metadata.registration import Registrations
 from metadata.store import Cancel, MetadataStore
@@ -39,6 +41,8 @@ class BrokerRegistration:
     more_addresses: Mapping[str, Address] = field(default_factory=dict, hash=False)
     listeners: Mapping[str, Address] = field(default_factory=dict, hash=False, kw_only=True)
     """Addresses for the clients of other networks, by listener name."""
+    draining: bool = field(default=False, kw_only=True)
+    """It gives its topics away and is given no new ones."""
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
 
     @property
@@ -66,6 +70,22 @@ def broker_at(brokers: Iterable[BrokerRegistration], address: str) -> BrokerRegi
     return None
 
 
+def hand_off_targets(brokers: Iterable[BrokerRegistration]) -> tuple[BrokerRegistration, ...]:
+    """The brokers to which topics can be handed over."""
+    return tuple(one for one in brokers if one.level >= HAND_OFF and not one.draining)
+
+
+def not_draining(brokers: tuple[BrokerRegistration, ...]) -> tuple[BrokerRegistration, ...]:
+    """The brokers over which topics are hashed: all of them if all drain, or if one is too old to
+    know about draining, since they must agree."""
+    return brokers if common_level(brokers) < HAND_OFF else hand_off_targets(brokers) or brokers
+
+
+def leader_of(brokers: Iterable[BrokerRegistration]) -> BrokerRegistration | None:
+    """The broker that balances load. Registrations are ephemeral, so this is an election."""
+    return min(hand_off_targets(brokers), key=lambda one: one.broker_id, default=None)
+
+
 def encode_broker(registration: BrokerRegistration, session_id: int) -> bytes:
     """The stored form of a registration made by this session."""
     admin_address = registration.admin_address
@@ -78,6 +98,7 @@ def encode_broker(registration: BrokerRegistration, session_id: int) -> bytes:
             "address": str(registration.address),
             "admin_address": "" if admin_address is None else str(admin_address),
             "session": f"{session_id:x}",
+            **({"draining": True} if registration.draining else {}),
             **level_field(registration.level),
             **({"machine": registration.machine} if registration.machine else {}),
             **({"more_addresses": more} if more else {}),
@@ -100,6 +121,7 @@ def decode_broker(value: bytes) -> BrokerRegistration:
         reader.text("machine", ""),
         {name: address_of(text) for name, text in reader.properties("more_addresses")},
         listeners={name: address_of(text) for name, text in reader.properties("listeners")},
+        draining=reader.flag("draining"),
         unknown_fields=reader.rest(),
     )
 
@@ -119,6 +141,17 @@ class BrokerRepository:
             paths.broker(registration.broker_id),
             lambda session_id: encode_broker(registration, session_id),
         )
+
+    async def set_draining(self, registration: BrokerRegistration, draining: bool) -> None:
+        """Change this session's registration. Raises NotFound if that incarnation has ended."""
+        path = paths.broker(registration.broker_id)
+        record = await self._store.get(path)
+        stored = decode_broker(record.value)
+        if stored.incarnation != registration.incarnation:
+            raise NotFound(f"another broker has the id {registration.broker_id}")
+        if stored.draining != draining:
+            value = encode_broker(replace(stored, draining=draining), self._store.session_id)
+            await put_settled(self._store, path, value, record.version)
 
     async def unregister(self, broker_id: BrokerId) -> None:
         """Remove the registration; it may be absent already."""

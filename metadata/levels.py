@@ -21,7 +21,9 @@ STORED_ROLES: Final = 4
 """Adds to a subscription's options the roles of whoever named its dead-letter topic."""
 REPAIR: Final = 5
 """Adds bookies that repair ledgers, and that can be decommissioned while they run."""
-LEVEL: Final = REPAIR
+HAND_OFF: Final = 6
+"""Adds brokers that hand topics over, and that respect draining and placement policies."""
+LEVEL: Final = HAND_OFF
 """The newest formats that this release reads."""
 
 NO_BOUND: Final = 1 << 30

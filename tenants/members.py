@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from magnetar.admin.values import BookieInfo, BrokerInfo
 from metadata.bookies import BookieRegistration, BookieRepository
-from metadata.brokers import BrokerRegistration, BrokerRepository
+from metadata.brokers import BrokerRegistration, BrokerRepository, leader_of
 from metadata.store import MetadataStore
 
 
@@ -17,12 +17,15 @@ class ClusterMembers:
 
     async def brokers(self) -> tuple[BrokerInfo, ...]:
         """Live brokers, by id."""
+        brokers = await self._brokers.list()
+        leader = leader_of(brokers)
         return tuple(
             BrokerInfo(
                 one.broker_id, str(one.address),
                 "" if one.admin_address is None else str(one.admin_address), one.incarnation,
+                one is leader, one.draining,
             )
-            for one in await self._brokers.list()
+            for one in brokers
         )
 
     async def registrations(self) -> list[BrokerRegistration]:

@@ -33,6 +33,7 @@ INT64_MAX: Final = 2**63 - 1
 MINUTE_MS: Final = 60_000
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
+TEXT_CHARACTERS: Final = 4_096
 
 PolicyValue = int | bool | str
 
@@ -100,7 +101,7 @@ class Setting:
             if not isinstance(value, bool):
                 raise PolicyError(self.name, f"must be true or false, not {value!r}")
             return value
-        if self.type is str:
+        if self.name == "replication_clusters":
             try:
                 return ",".join(cluster_names(value))
             except InvalidArgument as error:
@@ -112,6 +113,11 @@ class Setting:
                     self.name, f"must be {' or '.join(self.choices)}, not {value!r}"
                 )
             return self.type(chosen)
+        if self.type is str:
+            if type(value) not in (str, int) or len(str(value)) > TEXT_CHARACTERS:
+                raise PolicyError(
+                    self.name, f"must be a text of at most {TEXT_CHARACTERS:,} characters")
+            return str(value).strip()
         if isinstance(value, str):
             value = self._number(value)
         if isinstance(value, bool) or not isinstance(value, int):
@@ -261,6 +267,19 @@ class TopicPolicies:
         " then others get them.",
         minimum=0, maximum=3_600_000,
     )
+    primary_brokers: str = _setting(
+        "", "Ids of the brokers that serve the namespace, as patterns with commas between them:"
+        " `gold-*`, or `!gold-*` for all others; empty means all.", narrowest=Level.NAMESPACE,
+        local=True,
+    )
+    secondary_brokers: str = _setting(
+        "", "The brokers that serve the namespace while no primary one can; if none of these can"
+        " either, any broker does.", narrowest=Level.NAMESPACE, local=True,
+    )
+    anti_affinity_group: str = _setting(
+        "", "Namespaces of a tenant with the same group are served by different brokers, as far as"
+        " there are enough.", narrowest=Level.NAMESPACE,
+    )
     global_order: bool = _setting(
         False, "Whether the topic keeps one order of all its messages; then it cannot be"
         " partitioned, whatever `auto_create_partitions` says.",
@@ -354,6 +373,11 @@ class TopicPolicies:
         return "" if cluster == active else (
             f"cluster {cluster} is on standby; publish to {active}, or run `magnetar admin clusters"
             " failover`")
+
+    @property
+    def restrict_brokers(self) -> bool:
+        """Whether some brokers may not serve the topic."""
+        return bool(self.primary_brokers or self.secondary_brokers or self.anti_affinity_group)
 
     @property
     def retention_ms(self) -> float:

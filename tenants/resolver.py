@@ -63,6 +63,10 @@ class PolicyResolver:
         """The policies where no namespace or topic sets others; raises as `resolve`."""
         return self._defaults.overlay(await self._cluster_level())
 
+    async def stored_for_namespace(self, tenant: str, name: str) -> dict[str, PolicyValue]:
+        """What the cluster and the namespace set, without defaults; raises as `resolve`."""
+        return {**await self._cluster_level(), **await self._namespace_level(tenant, name)}
+
     def on_change(self, callback: Callable[[], None]) -> Cancel:
         """Call back after a change, or a possible change, of a level that was resolved."""
         return self._kept.on_change(callback)

@@ -31,6 +31,8 @@ SET_RATES: Final = "policies.set_rates"
 RATE_POLICIES: Final = frozenset(
     field.name for field in fields(TopicPolicies) if "rate" in field.name.split("_"))
 """They protect tenants from each other, so a tenant's administrator cannot change them."""
+SET_ISOLATION: Final = "policies.set_isolation"
+ISOLATION_POLICIES: Final = frozenset({"primary_brokers", "secondary_brokers"})
 
 RULES: Final[Mapping[str, Need]] = {
     "cluster.health": Need.NOTHING,
@@ -39,6 +41,8 @@ RULES: Final[Mapping[str, Need]] = {
     "cluster.state": Need.CLUSTER,
     "clusters.change": Need.CLUSTER,
     "clusters.failover": Need.CLUSTER,
+    "brokers.drain": Need.CLUSTER,
+    "brokers.move_topic": Need.CLUSTER,
     "access.list": Need.CLUSTER,
     "access.revoke": Need.CLUSTER,
     "tenants.list": Need.CLUSTER,
@@ -56,6 +60,7 @@ RULES: Final[Mapping[str, Need]] = {
     "policies.get": Need.TENANT,
     "policies.set": Need.TENANT,
     SET_RATES: Need.CLUSTER,
+    SET_ISOLATION: Need.CLUSTER,
     LOOKUP: Need.USE,
     WATCH: Need.USE,
     PRODUCE: Need.PRODUCE,

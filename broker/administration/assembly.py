@@ -6,7 +6,13 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from broker.access.asking import asking
-from broker.access.rules import RATE_POLICIES, SET_RATES, Resource
+from broker.access.rules import (
+    ISOLATION_POLICIES,
+    RATE_POLICIES,
+    SET_ISOLATION,
+    SET_RATES,
+    Resource,
+)
 from broker.administration.access import AccessAdministration
 from broker.administration.admission import Admission
 from broker.administration.catalog import AdministeredCatalog
@@ -65,6 +71,8 @@ def administration_of(
     async def permit_policies(names: Iterable[str]) -> None:
         if RATE_POLICIES.intersection(names):
             await broker.permit(asking.get(), SET_RATES, Resource())
+        if ISOLATION_POLICIES.intersection(names):
+            await broker.permit(asking.get(), SET_ISOLATION, Resource())
 
     tenants = TenantAdministration(store, defaults=defaults, permit=permit_policies)
     links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())

@@ -29,6 +29,8 @@ BROKER_METRICS: Final = MetricTable("magnetar_broker_", {
         "relays": "Streams passed on to another broker because the client cannot reach it.",
         "topic_watchers": "Clients following which topics are created and deleted.",
         "takeovers_total": "Topics taken over from brokers that stopped answering.",
+        "hand_offs_total": "Topics handed over to another broker.",
+        "failed_hand_offs_total": "Hand-offs that were refused or did not finish.",
         "failed_topics_total": "Topics closed because their data could not be written."
         " They open again at the next request.",
         "admin_calls_total": "Administration calls.",
@@ -143,6 +145,8 @@ def _totals(broker: Broker) -> dict[str, Value]:
     counted |= {f"schedule_{name}": value for name, value in counted.pop("schedules").items()}
     counted |= asdict(broker.lanes.counters)
     counted["takeovers"] = broker.ownership.takeovers_total
+    counted["hand_offs"] = broker.balancer.hand_offs.completed
+    counted["failed_hand_offs"] = broker.balancer.hand_offs.failed
     return {f"{name}_total": value for name, value in counted.items()}
 
 

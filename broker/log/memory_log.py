@@ -258,7 +258,7 @@ class MemoryLog(LogPositions):
     async def mark_deleting(self) -> None:
         raise NotSupported(f"{self._record.name} is not persistent: it ends with its last user")
 
-    async def close(self) -> None:
+    async def close(self, _successor: object = None) -> None:
         """Reject further appends. Entries stay readable until `abandon`."""
         self.error = self.error or LedgerClosed(f"{self._record.name} is closed")
 

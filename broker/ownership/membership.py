@@ -51,6 +51,8 @@ class Membership:
         self._on_replaced = on_replaced
         self.brokers = BrokerRepository(store)
         self.registration: BrokerRegistration | None = None
+        self.draining = False
+        """Outlasts a session, but not the process."""
         self.task: asyncio.Task[None] | None = None
         """Joins again, or finds out whether this broker was replaced."""
 
@@ -64,12 +66,17 @@ class Membership:
         """Register. Raises ResourceInUse if another live broker has the id."""
         registration = BrokerRegistration(
             self._settings.broker_id, f"{self._random.getrandbits(64):016x}", self._address,
-            self._admin_address, machine=self._settings.machine,
+            self._admin_address, machine=self._settings.machine, draining=self.draining,
             more_addresses=self._more_addresses, listeners=self._settings.listeners,
         )
         await self._take_name(registration)
         await self.brokers.register(registration)
         self.registration = registration
+
+    async def set_draining(self, draining: bool) -> None:
+        """Tell the other brokers. Raises NotServing, MetadataError."""
+        await self.brokers.set_draining(self.me(), draining)
+        self.draining = draining
 
     def session_changed(self, state: SessionState) -> None:
         """Drop the registration when the session is lost, and register again with the next one."""

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from broker.ownership.ownership import Probe, ProbeResult, preferred
+from broker.ownership.placement import Placement
 from broker.settings import BrokerLimits
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerRegistration
@@ -49,11 +50,12 @@ class MemoryOwnership:
     """Decides where topics are served; does not load them."""
 
     def __init__(
-        self, me: Callable[[], BrokerRegistration], brokers: Brokers, probe: Probe, clock: Clock,
-        limits: BrokerLimits,
+        self, me: Callable[[], BrokerRegistration], brokers: Brokers, placement: Placement,
+        probe: Probe, clock: Clock, limits: BrokerLimits,
     ) -> None:
         self._me = me
         self._brokers = brokers
+        self._placement = placement
         self._probe = probe
         self._clock = clock
         self._limits = limits
@@ -64,15 +66,18 @@ class MemoryOwnership:
         """The topic's owner according to the current view, without probing; None for this
         broker."""
         me = self._me()
+        # The directory's copy says whether this broker is draining.
+        me = next((one for one in self._brokers.all() if one.incarnation == me.incarnation), me)
         candidates = (me, *(
             one for one in self._brokers.all()
             if one.broker_id != me.broker_id and not self._presumed_dead(one)
         ))
-        found = preferred(topic, candidates)
+        found = preferred(topic, self._placement.narrow(topic, candidates))
         return None if found is None or found is me else found
 
     async def for_lookup(self, topic: str, unreachable_address: str) -> Place:
         """A client looks the topic up. It could not connect to `unreachable_address`, if given."""
+        await self._placement.refresh(topic)
         while (target := self.known(topic)) is not None:
             if str(target.address) != unreachable_address and not self._is_doubtful(target):
                 return Place(target)
@@ -83,6 +88,7 @@ class MemoryOwnership:
     async def for_opening(self, topic: str) -> BrokerRegistration | None:
         """The owner of a topic that a client opens here; None for this broker. Other candidates are
         probed, since the broker that sent the client here may have seen them fail."""
+        await self._placement.refresh(topic)
         while (target := self.known(topic)) is not None:
             if await self._answers(target):
                 return target
@@ -90,6 +96,7 @@ class MemoryOwnership:
 
     async def still_mine(self, topic: str) -> bool:
         """Whether this broker still owns the topic; a broker that was skipped may be back."""
+        await self._placement.refresh(topic)
         while (target := self.known(topic)) is not None:
             if not self._is_doubtful(target) or await self._answers(target):
                 return False

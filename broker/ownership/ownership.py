@@ -14,11 +14,12 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
+from broker.ownership.placement import Placement
 from broker.settings import BrokerLimits
 from magnetar.errors import NotFound
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
-from metadata.brokers import BrokerDirectory, BrokerRegistration, BrokerRepository
+from metadata.brokers import BrokerDirectory, BrokerRegistration, BrokerRepository, not_draining
 from metadata.topics import Owner
 
 
@@ -88,7 +89,7 @@ def preferred(topic: str, brokers: tuple[BrokerRegistration, ...]) -> BrokerRegi
     """The broker for an unowned topic, by rendezvous hashing: all brokers agree on it, and few
     topics move when a broker joins or leaves."""
     return max(
-        brokers,
+        not_draining(brokers),
         key=lambda one: (zlib.crc32(f"{one.broker_id}\n{topic}".encode()), one.broker_id),
         default=None,
     )
@@ -99,11 +100,13 @@ class Ownership:
 
     def __init__(
         self, me: Callable[[], BrokerRegistration], brokers: BrokerRepository,
-        directory: BrokerDirectory, probe: Probe, clock: Clock, limits: BrokerLimits,
+        directory: BrokerDirectory, placement: Placement, probe: Probe, clock: Clock,
+        limits: BrokerLimits,
     ) -> None:
         self._me = me
         self._brokers = brokers
         self._directory = directory
+        self._placement = placement
         self._probe = probe
         self._limits = limits
         self._limiter = TakeoverLimiter(limits, clock)
@@ -137,7 +140,7 @@ class Ownership:
         target = None if owner is None else await self.owner_alive(owner)
         owned = target is not None
         if target is None:
-            target = preferred(topic, self._directory.all())
+            target = preferred(topic, await self._placement.brokers_for(topic))
             if target is None or target.broker_id == self._me().broker_id:
                 return HERE
         if str(target.address) != unreachable_address:

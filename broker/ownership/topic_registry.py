@@ -10,6 +10,7 @@ from broker.ownership.ownership import HERE, Decision
 from broker.settings import BrokerLimits
 from broker.topic.topic import Topic
 from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner, OperationTimeout
+from metadata.brokers import BrokerRegistration
 
 Load = Callable[[str, Decision], Awaitable[Topic]]
 
@@ -41,6 +42,12 @@ class TopicRegistry:
         """Whether the topic is being loaded, closed or deleted."""
         return name in self._loading or name in self._closing
 
+    def check_room(self) -> None:
+        """Raises ConnectionFailed if no further topic may be loaded."""
+        if len(self._topics) + len(self._loading) >= self._limits.topics:
+            raise ConnectionFailed(
+                f"topic limit reached ({self._limits.topics:,} per broker; setting topics)")
+
     async def obtain(self, name: str, decision: Decision = HERE) -> Topic:
         """The open topic, loaded if necessary. Raises what loading raises."""
         topic = self.get(name)
@@ -48,9 +55,7 @@ class TopicRegistry:
             return topic
         task = self._loading.get(name)
         if task is None:
-            if len(self._topics) + len(self._loading) >= self._limits.topics:
-                raise ConnectionFailed(
-                    f"topic limit reached ({self._limits.topics:,} per broker; setting topics)")
+            self.check_room()
             task = asyncio.get_running_loop().create_task(self._run_load(name, decision))
             self._loading[name] = task
             task.add_done_callback(lambda done: self._loaded(name, done))
@@ -80,6 +85,12 @@ class TopicRegistry:
         if closing is not None:
             await asyncio.wait([closing])
 
+    async def until_handed_over(self, name: str) -> None:
+        """If the topic is closing for a successor, wait until its record says so."""
+        topic = self._topics.get(name)
+        if topic is not None and topic.successor is not None:
+            await self.until_closed(name)
+
     def _loaded(self, name: str, task: asyncio.Task[Topic]) -> None:
         self._loading.pop(name, None)
         if not task.cancelled():
@@ -90,11 +101,12 @@ class TopicRegistry:
         if self._topics.get(topic.name) is topic:
             del self._topics[topic.name]
 
-    async def unload(self, topic: Topic) -> None:
+    async def unload(self, topic: Topic, successor: BrokerRegistration | None = None) -> None:
         """Close a topic gracefully; loading it again waits for that. The topic is closed even if
         this raises."""
-        if topic.closing:
+        if topic.closing or topic.name in self._closing:
             return
+        topic.successor = successor
         task = asyncio.get_running_loop().create_task(topic.close())
         self._closing[topic.name] = task
         try:
@@ -148,4 +160,6 @@ class TopicRegistry:
         results = await asyncio.gather(
             *(self.unload(topic) for topic in self.all()), return_exceptions=True
         )
+        for topic in self.all():
+            await self.until_handed_over(topic.name)
         return [result for result in results if isinstance(result, MagnetarError)]

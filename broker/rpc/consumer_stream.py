@@ -20,7 +20,7 @@ from broker.rpc.stream_codec import (
 )
 from broker.rpc.stream_writer import Context, StreamWriter
 from magnetar import request_id
-from magnetar.errors import InvalidFrame, MagnetarError
+from magnetar.errors import InvalidFrame, LedgerClosed, MagnetarError, TopicMoved
 from magnetar.wire import broker_pb2 as pb
 
 MAX_PERMITS = 1 << 31
@@ -112,7 +112,9 @@ class ConsumerStream:
         cumulative = position_of(asked.cumulative) if asked.HasField("cumulative") else None
 
         def done(error: MagnetarError | None) -> None:
-            self._writer.put(done_frame(request_id, error))
+            # A closing topic ends the stream, and the client repeats the request on the next.
+            if not isinstance(error, (LedgerClosed, TopicMoved)):
+                self._writer.put(done_frame(request_id, error))
 
         session.acknowledge(positions_of(asked.individual), cumulative, done)
 
@@ -150,4 +152,7 @@ class ConsumerStream:
             self._session.resume()
 
     def _end(self, error: MagnetarError) -> None:
-        self._writer.finish(pb.ConsumeReply(error=error_of(error)).SerializeToString())
+        if isinstance(error, TopicMoved):
+            self._writer.fail(error)  # the service knows which address this client can reach
+        else:
+            self._writer.finish(pb.ConsumeReply(error=error_of(error)).SerializeToString())

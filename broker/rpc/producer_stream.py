@@ -16,7 +16,7 @@ from broker.rpc.stream_codec import (
 )
 from broker.rpc.stream_writer import Context, StreamWriter
 from magnetar import request_id
-from magnetar.errors import InvalidFrame, MagnetarError
+from magnetar.errors import InvalidFrame, MagnetarError, TopicMoved
 from magnetar.runtime.network import Buffer
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_batches
@@ -116,7 +116,10 @@ class ProducerStream:
             self._writer.finish(pb.ProduceReply(closed=True).SerializeToString())
 
     def _end(self, error: MagnetarError) -> None:
-        self._writer.finish(pb.ProduceReply(error=error_of(error)).SerializeToString())
+        if isinstance(error, TopicMoved):
+            self._writer.fail(error)  # the service knows which address this client can reach
+        else:
+            self._writer.finish(pb.ProduceReply(error=error_of(error)).SerializeToString())
 
 
 def _batches_and_close(frame: bytes) -> tuple[Sequence[Buffer], bool]:

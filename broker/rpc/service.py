@@ -27,7 +27,7 @@ from broker.rpc.stream_codec import consume_request, error_of, produce_request
 from broker.rpc.stream_writer import Context
 from broker.rpc.topic_watch_stream import TopicWatchStream
 from magnetar import __version__
-from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError
+from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, TopicMoved
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.listener_name import LISTENER_VARIABLE
 
@@ -155,12 +155,22 @@ class BrokerService:
                     owner, kind.method, request.SerializeToString(), frames, context))
             else:
                 await kind.stream(self._broker, principal, context).run(opening, frames)
+        except TopicMoved as moved:
+            await self._redirect(kind, moved, context)
         except Exception as error:
             if not isinstance(error, MagnetarError):
                 _log.exception("the stream of a %s failed", kind.party)
             await context.write(kind.reply(error=error_of(error)).SerializeToString())
         finally:
             self.streams -= 1
+
+    async def _redirect(self, kind: _Conversation, moved: TopicMoved, context: Context) -> None:
+        error = error_of(moved)
+        addresses = ClientAddresses.of(self._broker.directory.all(), context)
+        error.owner_address = addresses.outward(moved.owner_address) or ""
+        await context.write(kind.reply(error=error).SerializeToString())
+        # Let the client hang up. If its next write failed, it would drop its last receipts unread.
+        await self._broker.clock.sleep(self._broker.settings.limits.goodbye_s)
 
     async def _watch_topics(self, frame: bytes, context: Context) -> None:
         self.streams += 1

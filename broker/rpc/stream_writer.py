@@ -40,6 +40,7 @@ class StreamWriter:
         self._frames: deque[bytes | Callable[[], bytes]] = deque()
         self._something = asyncio.Event()
         self._finished = False
+        self._error: Exception | None = None
         self._keeping_alive: asyncio.Future[None] | None = None
         self.pending_bytes = 0
 
@@ -73,6 +74,12 @@ class StreamWriter:
             self._finished = True
             self._something.set()
 
+    def fail(self, error: Exception) -> None:
+        """Write what waits, then let `run_beside` raise this."""
+        if not self._finished:
+            self._error = error
+            self.finish()
+
     async def run_beside(self, reading: Coroutine[Any, Any, None]) -> None:
         """Write while the client's frames are read, until either ends; raises what ended the
         reading."""
@@ -82,6 +89,8 @@ class StreamWriter:
             if reader.done():
                 reader.result()
                 await writing
+            if self._error is not None:
+                raise self._error
         finally:
             ended = [*tasks, self._keeping_alive] if self._keeping_alive else [*tasks]
             for task in ended:

@@ -142,6 +142,7 @@ class Subscription:
         self.deleted = False
         """Set when deletion begins, so that no snapshot brings the subscription back."""
         self._closed = False
+        self._recalled = False
         self.dead_lettered_messages = 0
         self.forward_plans: dict[str, ForwardPlanned] = {}
         """The forwarding plans whose outcome is still unknown, by target topic."""
@@ -232,7 +233,16 @@ class Subscription:
         self.dispatcher.offer_all()
 
     def may_dispatch(self) -> bool:
-        return self.dispatch_blocked() is None
+        return not self._recalled and self.dispatch_blocked() is None
+
+    def recall(self) -> None:
+        """Before a hand-off: stop dispatch for good, and have consumers send their acknowledgements
+        and give back what they prefetched, as they do when they are put on standby."""
+        self._recalled = True
+        for consumer in self.consumers:
+            if consumer.held:
+                consumer.tell(ConsumerEvent.ACKNOWLEDGE_AT_ONCE)
+                consumer.tell(ConsumerEvent.STANDS_BY)
 
     def dispatch_blocked(self) -> Block | None:
         """Why all dispatch is paused: a limit is reached, or another broker may still be

@@ -47,6 +47,7 @@ from broker.topic.memory_keeper import MemoryKeeper
 from broker.topic.retention import Retention
 from broker.topic.topic_state import TopicState
 from broker.topic.truncation import truncate
+from broker.traffic import TrafficCounter
 from ledger.managed_log import LogPolicy
 from magnetar.errors import (
     ConnectionFailed,
@@ -58,9 +59,11 @@ from magnetar.errors import (
     ResourceExists,
     ResourceInUse,
     SubscriptionNotFound,
+    TopicMoved,
     TopicNotFound,
 )
 from magnetar.runtime.clock import Clock
+from metadata.brokers import BrokerRegistration
 from tenants.policies import TopicPolicies
 
 _log = logging.getLogger(__name__)
@@ -121,7 +124,9 @@ class Topic:
         self._notify_scheduled = False
         self.closing = False
         self.closed = False
-        self.last_used_s = clock.monotonic_s()
+        self.successor: BrokerRegistration | None = None
+        """The broker to which `close` hands the topic over."""
+        self.loaded_s = self.last_used_s = clock.monotonic_s()
 
     async def load(self) -> None:
         """Recover from the state ledger and the log's tail. Read errors propagate."""
@@ -183,11 +188,14 @@ class Topic:
         """The subscriptions by name, without readers, which forward nothing."""
         return self.state.subscriptions
 
+    def traffic_counters(self) -> list[TrafficCounter]:
+        """Of the messages that come in, and of those that go out to each subscription."""
+        return [self.publishing.traffic, *(one.dispatcher.traffic for one in self.subscriptions())]
+
     def sample_traffic(self, now_s: float) -> None:
         """Called periodically to compute message rates."""
-        self.publishing.traffic.sample(now_s)
-        for subscription in self.subscriptions():
-            subscription.dispatcher.traffic.sample(now_s)
+        for counter in self.traffic_counters():
+            counter.sample(now_s)
 
     def refuse_if_closing(self) -> None:
         if self.closing:
@@ -504,6 +512,7 @@ class Topic:
         self.closing = True
         self.lanes.close()
         self.schedule.stop()
+        farewell = NotOwner(f"{self._name} is moving to another broker; look it up again")
         try:
             async with asyncio.timeout(self._limits.drain_timeout_s):
                 while (
@@ -518,13 +527,14 @@ class Topic:
                 if not self.closed and self.state.checkpoint_is_due:
                     await self.durable_epoch()
                 if not self.closed:
-                    await self.log.managed.close()
+                    await self.log.managed.close(self.successor)
+                    if self.successor is not None:
+                        farewell = TopicMoved(str(farewell), str(self.successor.address))
         except TimeoutError:
             raise OperationTimeout(f"{self._name} did not finish its work in time") from None
         finally:
             if not self.closed:
-                self._end_sessions(NotOwner(
-                    f"{self._name} is moving to another broker; look it up again"))
+                self._end_sessions(farewell)
 
     def _end_sessions(self, error: MagnetarError) -> None:
         self.closing = self.closed = True

@@ -271,11 +271,14 @@ class TopicState:
     def compaction_is_due(self) -> bool:
         """Whether there are too many state ledgers, or the state log is far larger than a
         snapshot."""
+        return self.outgrew(self._limits.state_compaction_bytes)
+
+    def outgrew(self, size_bytes: int) -> bool:
+        """Like `compaction_is_due`, for a state log that may have this size in any case."""
         log = self._log.managed
         if len(log.record.state_ledgers) > self._limits.state_ledgers:
             return True
-        size = log.state.size_bytes
-        return size > max(self._limits.state_compaction_bytes, 4 * self._snapshot_bytes)
+        return log.state.size_bytes > max(size_bytes, 4 * self._snapshot_bytes)
 
     async def compact(self) -> None:
         """Replace the state ledger by one that begins with a snapshot."""

@@ -22,6 +22,7 @@
     ├── TopicNotFound / SubscriptionNotFound / MessageNotFound
     ├── ResourceExists / ResourceNotFound / ResourceInUse      administration
     ├── NotOwner                   another broker owns the topic
+    │   └── TopicMoved             it was just handed over to that broker
     ├── Unauthorized               the client or server did not prove its identity
     ├── MetadataError
     │   ├── NotFound / AlreadyExists / BadVersion / NotEmpty
@@ -166,6 +167,14 @@ class NotOwner(MagnetarError):
 
 class SiteChanged(MagnetarError):
     """The client has moved to another cluster, where messages have other ids."""
+
+
+class TopicMoved(NotOwner):
+    """The topic was handed over to the broker at `owner_address`; connect there."""
+
+    def __init__(self, message: str, owner_address: str = "") -> None:
+        super().__init__(message)
+        self.owner_address = owner_address
 
 
 class Unauthorized(MagnetarError):

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 
+from broker.balance.peer import Connect, unreachable
 from broker.broker import Broker
 from broker.conversation import (
     ITSELF,
@@ -115,7 +116,7 @@ class World:
     async def broker(
         self, name: str = "b1", policies: TopicPolicies = NO_POLICIES,
         limits: BrokerLimits | None = None, address: Address | None = None,
-        lane_limits: LaneLimits = LANE_LIMITS,
+        lane_limits: LaneLimits = LANE_LIMITS, connect: Connect = unreachable,
     ) -> Node:
         session = self.ground.embedded.open_session()
         directory = BookieDirectory(BookieRepository(session))
@@ -131,6 +132,7 @@ class World:
             session, ledgers, resolver, clock, chance, settings, probe,
             address or Address("127.0.0.1", 7000 + int(name.strip("b"))),
             forwarder=self.forwarder, lane_limits=lane_limits, on_replaced=self.replaced.append,
+            connect=connect,
         )
         await broker.start()
         node = Node(broker, session, directory, resolver, probe, clock)

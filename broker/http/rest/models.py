@@ -191,6 +191,10 @@ class Leader(Model):
     service_url: str
 
 
+class Drain(Model):
+    topics_left: int
+
+
 class Bookie(Model):
     bookie_id: str
 

@@ -28,6 +28,7 @@ class Part:
 
 PARTS: Final[dict[str, Part]] = {
     "cluster": Part(str, "Name of the cluster"),
+    "broker": Part(str, "Id of a broker, or its HTTP address as the list of brokers has it"),
     "domain": Part(Literal["persistent", "non-persistent"], "Kind of topic"),
     "tenant": Part(str, "Name of a tenant"),
     "namespace": Part(str, "Name of a namespace, without its tenant"),

@@ -7,8 +7,9 @@ from typing import Final
 
 from pydantic import Field
 
+from broker.balance.peer import Peer
 from broker.http.rest.clusters import check_own_name
-from broker.http.rest.models import BOUNDARIES, Bookie, Bookies, Leader, Lookup, Model, Page
+from broker.http.rest.models import BOUNDARIES, Bookie, Bookies, Drain, Leader, Lookup, Model, Page
 from broker.http.rest.paging import Listed, page_of
 from broker.http.rest.route import TEXT, Call, Route
 from broker.http.rest.statistics import Details, Topic, topic_statistics
@@ -17,7 +18,7 @@ from magnetar import __version__
 from magnetar.errors import InvalidArgument, NotOwner, ResourceNotFound, TopicNotFound
 from magnetar.setting import values_of
 from magnetar.topic import TopicName
-from metadata.brokers import BrokerRegistration
+from metadata.brokers import BrokerRegistration, leader_of
 
 BUNDLE: Final = "_".join(BOUNDARIES)
 
@@ -45,12 +46,27 @@ async def _brokers(call: Call) -> list[str]:
 
 
 async def _leader(call: Call) -> Leader:
-    """Any broker does any call, so tools may take the first for the leader."""
+    """Tools send their calls there. Any broker does them, so one stands in for a leader without
+    HTTP."""
     found = await _with_http(call)
     if not found:
         raise ResourceNotFound("no broker serves HTTP to others")
-    urls = urls_of(found[:1])
-    return Leader(broker_id=str(found[0].admin_address), service_url=urls.http or urls.https)
+    leader = leader_of(found) or found[0]
+    urls = urls_of([leader])
+    return Leader(broker_id=str(leader.admin_address), service_url=urls.http or urls.https)
+
+
+async def _named_broker(call: Call) -> Peer:
+    by_address = {str(one.admin_address): one.broker_id for one in await _with_http(call)}
+    return call.broker.balancer.peer(by_address.get(call.path["broker"], call.path["broker"]))
+
+
+async def _drain(call: Call) -> Drain:
+    return Drain(topics_left=await (await _named_broker(call)).drain(True))
+
+
+async def _resume(call: Call) -> None:
+    await (await _named_broker(call)).drain(False)
 
 
 async def _health(call: Call) -> str:
@@ -119,7 +135,13 @@ ROUTES: Final = (
         answer=list[str]),
     Route(
         "GET", "/admin/v2/brokers/leaderBroker", "cluster.get",
-        "A broker that does any call, as each of them", _leader, answer=Leader),
+        "The broker that balances load", _leader, answer=Leader),
+    Route(
+        "POST", "/admin/v2/brokers/{broker}/drain", "brokers.drain",
+        "Move all topics to other brokers; repeat until none is left", _drain, answer=Drain),
+    Route(
+        "DELETE", "/admin/v2/brokers/{broker}/drain", "brokers.drain",
+        "Let a drained broker take topics again", _resume),
     Route(
         "GET", "/admin/v2/brokers/health", "cluster.health", "`ok` while this broker serves",
         _health, answer=str, media=TEXT),

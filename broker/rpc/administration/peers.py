@@ -17,7 +17,7 @@ from broker.administration.routing import OwnerUnreachable
 from broker.rpc.credentials import Metadata, passed_on
 from broker.rpc.peer_channels import OpenChannel, plain_channel
 from magnetar.admin.admin import Admin
-from magnetar.admin.transport import SERVICE
+from magnetar.admin.transport import SERVICE, Transport
 from magnetar.errors import ConnectionFailed, OperationTimeout
 
 MAX_CHANNELS: Final = 64
@@ -38,7 +38,10 @@ class Peers:
         self._channels: OrderedDict[str, _Peer] = OrderedDict()
 
     def __call__(self, address: str) -> Admin:
-        return Admin(_Passing(self, address))
+        return Admin(self.transport(address))
+
+    def transport(self, address: str) -> Transport:
+        return _Passing(self, address)
 
     def peer(self, address: str) -> _Peer:
         """The link to a broker, made when it is first needed."""
@@ -105,6 +108,14 @@ class _Passing:
             raise ConnectionFailed(
                 f"{self._address} was lost during {method}: {error.details()}; whether it was done"
                 " is unknown"
+            ) from error
+        except (asyncio.CancelledError, grpc.aio.UsageError) as error:
+            task = asyncio.current_task()
+            if task is not None and task.cancelling():
+                raise
+            # Another call failed and closed the channel.
+            raise ConnectionFailed(
+                f"{self._address} was lost during {method}; whether it was done is unknown"
             ) from error
         finally:
             peer.calls -= 1

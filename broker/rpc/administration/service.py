@@ -19,6 +19,7 @@ from broker.administration.limits import REQUEST_BYTES
 from broker.broker import Broker
 from broker.conversation import NotServing, Principal
 from broker.rpc.administration.access_calls import AccessCalls
+from broker.rpc.administration.balance_calls import BalanceCalls
 from broker.rpc.administration.calls import Calls, Fill
 from broker.rpc.administration.cluster_calls import ClusterCalls
 from broker.rpc.administration.permission_calls import PermissionCalls
@@ -52,6 +53,7 @@ class AdminService:
         self._methods: Calls = {
             **TenantCalls(administration).calls(), **TopicCalls(administration).calls(),
             **PermissionCalls(administration.permissions).calls(),
+            **BalanceCalls(broker.balancer).calls(),
             **AccessCalls(administration.access).calls(), **ClusterCalls(administration).calls(),
             **UnclaimedCalls(administration.unclaimed).calls(),
         }

@@ -148,6 +148,9 @@ class Brokers(_Blocking[AsyncBrokers]):
     """`client.admin.brokers`."""
 
     list = _blocking(AsyncBrokers.list)
+    load = _blocking(AsyncBrokers.load)
+    drain = _blocking(AsyncBrokers.drain)
+    resume = _blocking(AsyncBrokers.resume)
 
 
 class Bookies(_Blocking[AsyncBookies]):

@@ -16,12 +16,12 @@ READS = frozenset({
     "EffectivePolicies", "ListTopics", "GetTopic", "TopicStats", "ListSubscriptions",
     "SubscriptionStats", "PeekMessages", "GetMessage", "FirstMessageIds", "LastMessageIds",
     "ListBrokers", "ListBookies", "ListUnclaimed", "WhySpace", "ListScheduled", "CountScheduled",
-    "ListRevokedTokens", "ListRefusals", "ListClusters",
+    "ListRevokedTokens", "ListRefusals", "GetBrokerLoad", "ListClusters",
 })
 """Calls that change nothing."""
 REPEATABLE = READS | {
     "CancelScheduled", "MoveScheduled", "GrantPermission", "RevokePermission", "RevokeToken",
-    "RestoreToken", "RenameCluster", "UpdateCluster", "Failover", "ShareSettings"}
+    "RestoreToken", "RenameCluster", "UpdateCluster", "Failover", "ShareSettings", "DrainBroker"}
 """Calls that end the same when they are made twice, so that they are made again when an answer
 was lost."""
 

@@ -60,6 +60,29 @@ class BrokerInfo:
     """Where it serves HTTP; empty: nowhere."""
     incarnation: str
     """Tells this life of it from its others."""
+    leader: bool = False
+    """Whether it balances the load of all brokers."""
+    draining: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class TopicLoad:
+    """A topic's part of its broker's load."""
+
+    topic: str
+    load: float
+
+
+@dataclass(frozen=True, slots=True)
+class BrokerLoad:
+    """How busy a broker is."""
+
+    broker_id: str
+    load: float
+    """Messages plus KiB per second, in and out, over the last 10 to 20 seconds."""
+    topics: int
+    movable: tuple[TopicLoad, ...]
+    """The busiest of the topics that the leader may move now."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -145,6 +145,7 @@ class Stream:
         self._call = call
         self._channel = channel
         self.address = address
+        self.relayed = False
         self.frames_read = 0
 
     async def broker_answers(self, within_s: float) -> bool:
@@ -283,27 +284,32 @@ class Connections:
     async def open_stream(
         self, topic: str, method: str, first_frame: Open, opened: Opened,
         deadline_s: float | None, *, unreachable: str = "", must_exist: bool = False,
-        retry: tuple[type[MagnetarError], ...] = RETRYABLE,
+        retry: tuple[type[MagnetarError], ...] = RETRYABLE, moved_to: str = "",
     ) -> Stream:
         """Find the topic's owner and open a stream to it; repeat until that succeeds.
 
         `deadline_s` is on the monotonic clock; None tries for ever, as it does from when a broker
         asks for patience. A topic that `must_exist` is not made. Raises the first error that
         another attempt cannot cure, and ConnectionFailed or OperationTimeout at the deadline.
+        With `moved_to`, the first attempt goes to that address without a lookup.
         """
         attempts, attempt_s = self._attempts(deadline_s), self.settings.attempt_timeout_s
         while True:
             owner = via = ""
             asked_for_patience = False
             try:
-                async with asyncio.timeout(attempts.limit_s(attempt_s)):
-                    via, reply = await self._find_owner(topic, unreachable, must_exist)
-                found = _owner(via, reply)
+                if moved_to and moved_to not in self._detours:
+                    found, moved_to = Owner(moved_to, via, relay=False), ""
+                else:
+                    async with asyncio.timeout(attempts.limit_s(attempt_s)):
+                        via, reply = await self._find_owner(topic, unreachable, must_exist)
+                    found = _owner(via, reply)
                 owner = found.address
                 async with asyncio.timeout(attempts.limit_s(attempt_s)) as attempt:
                     cluster = self.sites.cluster_of(topic)
                     stream = await self._open_at(owner, method, first_frame(found.relay))
                     self.sites.track(topic, cluster, stream)
+                    stream.relayed = found.relay
                     while not await self._told(stream, opened):
                         if asked_for_patience:  # told again, to keep the stream busy both ways
                             await stream.write(b"")

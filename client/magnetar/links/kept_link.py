@@ -8,7 +8,7 @@ from collections.abc import Coroutine
 from typing import Any, ClassVar, NoReturn
 
 from magnetar.concurrency.together import last_chance, until_one_fails
-from magnetar.errors import AlreadyClosed, MagnetarError
+from magnetar.errors import AlreadyClosed, MagnetarError, TopicMoved
 from magnetar.links.connection import Connections, Stream
 from magnetar.links.keep_alive import KeepAlive
 
@@ -33,6 +33,7 @@ class KeptLink(ABC):
         self._waker: asyncio.Future[None] | None = None
         """What the writer waits for when it has nothing to send."""
         self._end: MagnetarError | None = None
+        self._moved_to = ""
         self._parted = asyncio.Event()
         """The broker confirmed the end, or the link was lost."""
         self._keep_alive = KeepAlive(connections.clock, self._wake)
@@ -80,6 +81,10 @@ class KeptLink(ABC):
         before, self._cluster = self._cluster, self._connections.sites.cluster_of(topic)
         return before not in (None, self._cluster)
 
+    def _new_owner(self, topic: str) -> str:
+        """Where the last stream said that the topic moved, unless the client left that cluster."""
+        return self._moved_to if self._cluster == self._connections.sites.cluster_of(topic) else ""
+
     def _keep(self, name: str) -> None:
         """Start the task that serves the stream and its successors."""
         self._task = asyncio.get_running_loop().create_task(self._run(), name=name)
@@ -109,7 +114,7 @@ class KeptLink(ABC):
         while True:
             if self._stream is None:
                 self._stream = await self._reconnect()
-            before = self._progress
+            before, relayed = self._progress, self._stream.relayed
             error = await until_one_fails(
                 *self._serve(self._stream), *self._keep_alive.watch(self._stream))
             self._drop_link()
@@ -117,7 +122,10 @@ class KeptLink(ABC):
                 return
             if not isinstance(error, self._curable):
                 raise error
-            if self._progress != before:
+            moved_to = error.owner_address if isinstance(error, TopicMoved) else ""
+            # Through a relay, the address is one for the relaying broker's network.
+            self._moved_to = "" if relayed else moved_to
+            if moved_to or self._progress != before:
                 backoff.reset()
             else:
                 await self._connections.clock.sleep(backoff.next_s())

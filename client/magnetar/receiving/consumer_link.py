@@ -304,7 +304,7 @@ class ConsumerLink(KeptLink):
     ) -> Stream:
         return await self._connections.open_stream(
             self.topic, CONSUME, self._first_frame, self._opened, deadline_s,
-            must_exist=self.must_exist, retry=retry)
+            must_exist=self.must_exist, retry=retry, moved_to=self._new_owner(self.topic))
 
     def _first_frame(self, relay: bool) -> bytes:
         if self._enter_cluster(self.topic):

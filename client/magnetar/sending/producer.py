@@ -315,7 +315,8 @@ class Producer(KeptLink, Closable):
         self, deadline_s: float | None, retry: tuple[type[MagnetarError], ...]
     ) -> Stream:
         return await self._connections.open_stream(
-            self.topic, PRODUCE, self._first_frame, self._opened, deadline_s, retry=retry)
+            self.topic, PRODUCE, self._first_frame, self._opened, deadline_s, retry=retry,
+            moved_to=self._new_owner(self.topic))
 
     def _first_frame(self, relay: bool) -> bytes:
         if self._enter_cluster(self.topic):

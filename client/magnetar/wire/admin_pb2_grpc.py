@@ -294,6 +294,26 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListBrokersRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.ListBrokersReply.FromString,
                 _registered_method=True)
+        self.GetBrokerLoad = channel.unary_unary(
+                '/magnetar.v1.Admin/GetBrokerLoad',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.BrokerRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.BrokerLoadReply.FromString,
+                _registered_method=True)
+        self.DrainBroker = channel.unary_unary(
+                '/magnetar.v1.Admin/DrainBroker',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.DrainBrokerRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
+                _registered_method=True)
+        self.ExpectTopic = channel.unary_unary(
+                '/magnetar.v1.Admin/ExpectTopic',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.MoveTopicRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
+        self.HandOffTopic = channel.unary_unary(
+                '/magnetar.v1.Admin/HandOffTopic',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.MoveTopicRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.ListBookies = channel.unary_unary(
                 '/magnetar.v1.Admin/ListBookies',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListBookiesRequest.SerializeToString,
@@ -644,6 +664,32 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetBrokerLoad(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DrainBroker(self, request, context):
+        """Starts moving all topics away; answers within about a second how many are left.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ExpectTopic(self, request, context):
+        """Between brokers: the owner announces a topic to its successor; the leader proposes a move.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def HandOffTopic(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListBookies(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -931,6 +977,26 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ListBrokers,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListBrokersRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.ListBrokersReply.SerializeToString,
+            ),
+            'GetBrokerLoad': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetBrokerLoad,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.BrokerRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.BrokerLoadReply.SerializeToString,
+            ),
+            'DrainBroker': grpc.unary_unary_rpc_method_handler(
+                    servicer.DrainBroker,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.DrainBrokerRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.CountReply.SerializeToString,
+            ),
+            'ExpectTopic': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExpectTopic,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.MoveTopicRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'HandOffTopic': grpc.unary_unary_rpc_method_handler(
+                    servicer.HandOffTopic,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.MoveTopicRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
             'ListBookies': grpc.unary_unary_rpc_method_handler(
                     servicer.ListBookies,
@@ -2357,6 +2423,114 @@ class Admin:
             '/magnetar.v1.Admin/ListBrokers',
             magnetar_dot_wire_dot_admin__pb2.ListBrokersRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.ListBrokersReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetBrokerLoad(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetBrokerLoad',
+            magnetar_dot_wire_dot_admin__pb2.BrokerRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.BrokerLoadReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DrainBroker(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/DrainBroker',
+            magnetar_dot_wire_dot_admin__pb2.DrainBrokerRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExpectTopic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ExpectTopic',
+            magnetar_dot_wire_dot_admin__pb2.MoveTopicRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def HandOffTopic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/HandOffTopic',
+            magnetar_dot_wire_dot_admin__pb2.MoveTopicRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -98,6 +98,12 @@ class AdminStub:
     CancelScheduled: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CancelScheduledRequest, _admin_pb2.ScheduleOutcomeReply]
     MoveScheduled: _grpc.UnaryUnaryMultiCallable[_admin_pb2.MoveScheduledRequest, _admin_pb2.ScheduleOutcomeReply]
     ListBrokers: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListBrokersRequest, _admin_pb2.ListBrokersReply]
+    GetBrokerLoad: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BrokerRequest, _admin_pb2.BrokerLoadReply]
+    DrainBroker: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DrainBrokerRequest, _admin_pb2.CountReply]
+    """Starts moving all topics away; answers within about a second how many are left."""
+    ExpectTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.MoveTopicRequest, _admin_pb2.DoneReply]
+    """Between brokers: the owner announces a topic to its successor; the leader proposes a move."""
+    HandOffTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.MoveTopicRequest, _admin_pb2.DoneReply]
     ListBookies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListBookiesRequest, _admin_pb2.ListBookiesReply]
     ListUnclaimed: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListUnclaimedRequest, _admin_pb2.ListUnclaimedReply]
     """Ledgers that bookies hold and that the metadata, restored from a backup, were too old to have."""
@@ -172,6 +178,12 @@ class AdminAsyncStub(AdminStub):
     CancelScheduled: _aio.UnaryUnaryMultiCallable[_admin_pb2.CancelScheduledRequest, _admin_pb2.ScheduleOutcomeReply]  # type: ignore[assignment]
     MoveScheduled: _aio.UnaryUnaryMultiCallable[_admin_pb2.MoveScheduledRequest, _admin_pb2.ScheduleOutcomeReply]  # type: ignore[assignment]
     ListBrokers: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListBrokersRequest, _admin_pb2.ListBrokersReply]  # type: ignore[assignment]
+    GetBrokerLoad: _aio.UnaryUnaryMultiCallable[_admin_pb2.BrokerRequest, _admin_pb2.BrokerLoadReply]  # type: ignore[assignment]
+    DrainBroker: _aio.UnaryUnaryMultiCallable[_admin_pb2.DrainBrokerRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
+    """Starts moving all topics away; answers within about a second how many are left."""
+    ExpectTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.MoveTopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    """Between brokers: the owner announces a topic to its successor; the leader proposes a move."""
+    HandOffTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.MoveTopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     ListBookies: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListBookiesRequest, _admin_pb2.ListBookiesReply]  # type: ignore[assignment]
     ListUnclaimed: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListUnclaimedRequest, _admin_pb2.ListUnclaimedReply]  # type: ignore[assignment]
     """Ledgers that bookies hold and that the metadata, restored from a backup, were too old to have."""
@@ -555,6 +567,36 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.ListBrokersRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.ListBrokersReply, _abc.Awaitable[_admin_pb2.ListBrokersReply]]: ...
+
+    @_abc_1.abstractmethod
+    def GetBrokerLoad(
+        self,
+        request: _admin_pb2.BrokerRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.BrokerLoadReply, _abc.Awaitable[_admin_pb2.BrokerLoadReply]]: ...
+
+    @_abc_1.abstractmethod
+    def DrainBroker(
+        self,
+        request: _admin_pb2.DrainBrokerRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.CountReply, _abc.Awaitable[_admin_pb2.CountReply]]:
+        """Starts moving all topics away; answers within about a second how many are left."""
+
+    @_abc_1.abstractmethod
+    def ExpectTopic(
+        self,
+        request: _admin_pb2.MoveTopicRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
+        """Between brokers: the owner announces a topic to its successor; the leader proposes a move."""
+
+    @_abc_1.abstractmethod
+    def HandOffTopic(
+        self,
+        request: _admin_pb2.MoveTopicRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
 
     @_abc_1.abstractmethod
     def ListBookies(

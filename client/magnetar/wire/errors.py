@@ -72,6 +72,8 @@ def to_exception(error: pb.Error) -> errors.MagnetarError:
 def _to_exception(error: pb.Error) -> errors.MagnetarError:
     if error.code == pb.SEQUENCE_OVERLAP:
         return errors.SequenceOverlap(error.last_sequence_id)
+    if error.code == pb.NOT_OWNER and error.owner_address:
+        return errors.TopicMoved(error.message, error.owner_address)
     kind = _CLASSES.get(error.code)
     if kind is None:
         return errors.ConnectionFailed(f"the broker failed: {error.message}")

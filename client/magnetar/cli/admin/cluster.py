@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import typer
 
 from magnetar.cli.admin.arguments import administration
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
+from magnetar.cli.parsing.units import in_unit
 from magnetar.cli.printing import dump, plain, table
 
 brokers = typer.Typer(
@@ -15,6 +18,8 @@ brokers = typer.Typer(
 bookies = typer.Typer(
     help="The bookies of the cluster.", no_args_is_help=True, rich_markup_mode=None
 )
+
+Broker = Annotated[str, typer.Argument(help="Id of the broker, as `brokers list` shows it.")]
 
 
 @brokers.callback()
@@ -34,6 +39,42 @@ def list_brokers(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_
     with administration(url) as admin:
         found = admin.brokers.list()
     dump(output, found) if output.structured else table(map(plain, found), "no brokers")
+
+
+@brokers.command("load")
+@with_json_switch
+def show_load(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
+    """Show each broker's topics and load: messages plus KiB per second, in and out."""
+    with administration(url) as admin:
+        found = [admin.brokers.load(one.broker_id) for one in admin.brokers.list()]
+    rows = [
+        {"broker_id": one.broker_id, "topics": one.topics, "load": round(one.load)} for one in found
+    ]
+    dump(output, found) if output.structured else table(rows, "no brokers")
+
+
+@brokers.command()
+def drain(
+    broker: Broker,
+    timeout_s: Annotated[
+        float, typer.Option(
+            parser=in_unit("timeout_s", 0, whole=False), metavar="SPAN",
+            help="Fail if topics are left after this time; draining goes on.")
+    ] = 300,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Move all topics of a broker to others. It gets none until it is resumed or restarted."""
+    with administration(url) as admin:
+        admin.brokers.drain(broker, timeout_seconds=timeout_s)
+    typer.echo(f"{broker} has no topics and can be stopped")
+
+
+@brokers.command()
+def resume(broker: Broker, url: ServiceUrl = DEFAULT_URL) -> None:
+    """Let a drained broker take topics again."""
+    with administration(url) as admin:
+        admin.brokers.resume(broker)
+    typer.echo(f"{broker} takes topics again")
 
 
 @bookies.command("list")

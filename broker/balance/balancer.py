@@ -1,0 +1,150 @@
+"""Connects the parts of this room, and is the `Peer` that other brokers and operators call."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+from broker.balance.arrivals import Arrivals
+from broker.balance.eviction import Eviction
+from broker.balance.hand_off import HandOffs
+from broker.balance.leader import Leader
+from broker.balance.load import report
+from broker.balance.peer import Connect, Peer
+from broker.ownership.membership import Membership
+from broker.ownership.placement import Placement
+from broker.ownership.topic_registry import TopicRegistry
+from broker.settings import BrokerSettings
+from broker.topic.topic import Topic
+from ledger.driver import LedgerStore
+from magnetar.admin.values import BrokerLoad
+from magnetar.errors import MagnetarError, NotOwner, NotSupported, ResourceInUse, ResourceNotFound
+from magnetar.ids import BrokerId
+from magnetar.runtime.clock import Clock
+from metadata.brokers import BrokerDirectory, BrokerRegistration, hand_off_targets
+from metadata.levels import HAND_OFF
+from metadata.topics import TopicRepository
+
+LOOK_S: Final = 0.02
+
+_log = logging.getLogger(__name__)
+
+
+class Balancer:
+    """`unload` closes a topic and leaves it without an owner."""
+
+    def __init__(
+        self, membership: Membership, directory: BrokerDirectory, placement: Placement,
+        registry: TopicRegistry, topics: TopicRepository, ledgers: LedgerStore,
+        unload: Callable[[Topic], Awaitable[None]], connect: Connect, clock: Clock,
+        settings: BrokerSettings,
+    ) -> None:
+        self._membership = membership
+        self._directory = directory
+        self._registry = registry
+        self._connect = connect
+        self._clock = clock
+        self._broker_id = me = settings.broker_id
+        self._limits = limits = settings.limits.balance
+        self.arrivals = Arrivals(me, topics, ledgers, registry.obtain, clock, limits)
+        self.hand_offs = HandOffs(registry, connect, clock, limits)
+        self.leader = Leader(me, directory, placement, self._peer, clock, limits)
+        self._eviction = Eviction(
+            me, membership, directory, placement, self.hand_offs, unload, connect, clock, limits)
+        self._evict_now = asyncio.Event()
+        self._loops: list[asyncio.Task[None]] = []
+
+    def start(self) -> None:
+        self._loops = [
+            asyncio.create_task(self.leader.run(), name="leader"),
+            asyncio.create_task(self._evict_forever(), name="eviction"),
+        ]
+
+    @property
+    def tasks(self) -> list[asyncio.Task[None]]:
+        """To be cancelled when the broker stops."""
+        return [*self._loops, *self.arrivals.tasks.values(), *self.hand_offs.tasks.values()]
+
+    async def leave(self) -> None:
+        """Before a stop, hand over the topics in use, for at most `stop_s`."""
+        for task in self._loops:
+            task.cancel()
+        if not self._limits.stop_s or not self._has_successor():
+            return
+        try:
+            async with asyncio.timeout(self._limits.stop_s):
+                await self._membership.set_draining(True)
+                await self._eviction.evict(one for one in self._registry.all() if one.in_use)
+        except TimeoutError:
+            _log.warning(
+                "not all topics were handed over within %g s (setting balance.stop_s); closing the"
+                " rest", self._limits.stop_s)
+        except MagnetarError as error:
+            _log.warning("closing the topics without a hand-off: %s", error)
+
+    def peer(self, broker_id: str) -> Peer:
+        """Raises ResourceNotFound, NotSupported."""
+        return self if broker_id == self._broker_id else self._connect(self._named(broker_id))
+
+    # --- Peer
+
+    async def load(self) -> BrokerLoad:
+        return await report(self._broker_id, self._registry.all(), self._clock, self._limits)
+
+    async def expect(self, topic: str) -> None:
+        self._membership.me()
+        if self._membership.draining:
+            raise ResourceInUse(f"{self._broker_id} is draining and takes no topics")
+        self._registry.check_room()
+        await self.arrivals.expect(topic)
+
+    async def hand_off(self, topic: str, target_id: str) -> None:
+        found = self._registry.get(topic)
+        if found is None or found.memory is not None:
+            raise NotOwner(f"{self._broker_id} owns no persistent topic {topic}")
+        if target_id != self._broker_id:
+            await self.hand_offs.move(found, self._named(target_id))
+
+    async def drain(self, draining: bool) -> int:
+        """Waits a moment for the topics to leave, so that callers can poll without a pause."""
+        if draining and not self._has_successor():
+            raise ResourceInUse(
+                f"no other broker can take the topics of {self._broker_id}; start, upgrade or"
+                " resume one first")
+        await self._membership.set_draining(draining)
+        self._evict_now.set()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._limits.call_timeout_s / 2):
+                while draining and len(self._registry):
+                    await self._clock.sleep(LOOK_S)
+        return len(self._registry)
+
+    def _peer(self, broker: BrokerRegistration) -> Peer:
+        return self.peer(broker.broker_id)
+
+    def _named(self, broker_id: str) -> BrokerRegistration:
+        found = self._directory.get(BrokerId(broker_id))
+        if found is None:
+            alive = ", ".join(one.broker_id for one in self._directory.all())
+            raise ResourceNotFound(f"no live broker has the id {broker_id!r}; there are: {alive}")
+        if found.level < HAND_OFF:
+            raise NotSupported(f"{broker_id} runs a release that cannot move topics; upgrade it")
+        return found
+
+    def _has_successor(self) -> bool:
+        targets = hand_off_targets(self._directory.all())
+        return any(one.broker_id != self._broker_id for one in targets)
+
+    async def _evict_forever(self) -> None:
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._limits.interval_s):
+                    await self._evict_now.wait()
+            self._evict_now.clear()
+            try:
+                await self._eviction.evict(self._registry.all())
+            except Exception:
+                _log.exception("moving topics to other brokers failed")

@@ -1,0 +1,100 @@
+"""Decides which topics to move so that brokers have similar loads. Pure: no I/O and no clock.
+
+Balancing starts when a broker has been above `start_ratio` times the mean for `patience_s`, and
+goes on until none is above `stop_ratio`. The mean is that of the brokers that may serve the topic,
+so isolated groups of brokers are balanced each on its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cache
+from itertools import islice
+from statistics import fmean
+from typing import Final, NamedTuple
+
+from broker.settings import BalanceLimits
+from magnetar.admin.values import BrokerLoad, TopicLoad
+
+MINUTE_S: Final = 60.0
+LARGEST_SHARE: Final = 0.75
+"""Of the difference between two brokers. Moving a larger topic would only swap their roles."""
+
+Allowed = Mapping[str, frozenset[str]]
+"""The brokers that may serve each movable topic."""
+
+
+class Move(NamedTuple):
+    topic: str
+    source: str
+    target: str
+
+
+@dataclass(frozen=True, slots=True)
+class History:
+    """What one decision passes on to the next."""
+
+    uneven_since_s: float | None = None
+    balancing: bool = False
+    moved_at_s: tuple[float, ...] = ()
+
+
+def decide(
+    brokers: Sequence[BrokerLoad], allowed: Allowed, history: History, now_s: float,
+    limits: BalanceLimits,
+) -> tuple[list[Move], History]:
+    """The moves to make now, in order."""
+    recent = tuple(at_s for at_s in history.moved_at_s if now_s - at_s < MINUTE_S)
+    ratio = limits.stop_ratio if history.balancing else limits.start_ratio
+    if not any(_moves(brokers, allowed, ratio, limits.least_load)):
+        return [], History(moved_at_s=recent)
+    since_s = now_s if history.uneven_since_s is None else history.uneven_since_s
+    if now_s - since_s < limits.patience_s:
+        return [], History(since_s, False, recent)
+    wanted = _moves(brokers, allowed, limits.stop_ratio, limits.least_load)
+    moves = list(islice(wanted, limits.moves_per_minute - len(recent)))
+    return moves, History(since_s, True, (*recent, *[now_s] * len(moves)))
+
+
+def _moves(
+    brokers: Sequence[BrokerLoad], allowed: Allowed, ratio: float, least_load: float
+) -> Iterator[Move]:
+    """Relieve the busiest broker, one topic at a time, until no move helps."""
+    loads = {one.broker_id: one.load for one in brokers}
+    movable = {one.broker_id: list(one.movable) for one in brokers}
+    while movable:
+        source = max(movable, key=loads.__getitem__)
+        if loads[source] < least_load:
+            return
+        best = _best_move(source, movable[source], loads, allowed, ratio)
+        if best is None:
+            del movable[source]
+            continue
+        topic, target = best
+        movable[source].remove(topic)
+        loads[source] -= topic.load
+        loads[target] += topic.load
+        yield Move(topic.topic, source, target)
+
+
+def _best_move(
+    source: str, topics: Collection[TopicLoad], loads: Mapping[str, float], allowed: Allowed,
+    ratio: float,
+) -> tuple[TopicLoad, str] | None:
+    """The move that reduces the variance of the loads most."""
+
+    @cache
+    def target_among(brokers: frozenset[str]) -> str:
+        group = sorted({source, *brokers.intersection(loads)})
+        overloaded = loads[source] > ratio * fmean(loads[one] for one in group)
+        return min(group, key=loads.__getitem__) if overloaded else source
+
+    best, best_gain = None, 0.0
+    for topic in topics:
+        target = target_among(allowed[topic.topic])
+        difference = loads[source] - loads[target]
+        gain = topic.load * (difference - topic.load)
+        if topic.load <= LARGEST_SHARE * difference and gain > best_gain:
+            best, best_gain = (topic, target), gain
+    return best

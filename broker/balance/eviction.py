@@ -1,0 +1,99 @@
+"""Moves away the topics that this broker must not keep: all of them while it drains, otherwise
+those that placement policies want elsewhere. It needs no leader."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from typing import Final
+
+from broker.balance.hand_off import HandOffs
+from broker.balance.load import busy_topics
+from broker.balance.peer import Connect, loads_of
+from broker.ownership.membership import Membership
+from broker.ownership.placement import Placement
+from broker.settings import BalanceLimits
+from broker.topic.topic import Topic
+from magnetar.errors import MagnetarError
+from magnetar.runtime.clock import Clock
+from metadata.brokers import BrokerDirectory, hand_off_targets
+
+HEAD_START_S: Final = 0.25
+LEAST_LOAD: Final = 1.0
+"""What a quiet topic counts, so that quiet topics are spread too."""
+
+_log = logging.getLogger(__name__)
+
+
+class Eviction:
+    """`unload` closes a topic and leaves it without an owner."""
+
+    def __init__(
+        self, broker_id: str, membership: Membership, directory: BrokerDirectory,
+        placement: Placement, hand_offs: HandOffs, unload: Callable[[Topic], Awaitable[None]],
+        connect: Connect, clock: Clock, limits: BalanceLimits,
+    ) -> None:
+        self._broker_id = broker_id
+        self._membership = membership
+        self._directory = directory
+        self._placement = placement
+        self._hand_offs = hand_offs
+        self._unload = unload
+        self._connect = connect
+        self._clock = clock
+        self._limits = limits
+
+    async def _misplaced(self, topics: Iterable[Topic]) -> list[Topic]:
+        """Those in use that may not be served here. Unused ones are unloaded in time anyway."""
+        placed = [topic for topic in topics if topic.policies.restrict_brokers and topic.in_use]
+        allowed = await self._placement.allowed(topic.name for topic in placed)
+        return [topic for topic in placed if self._broker_id not in allowed[topic.name]]
+
+    async def evict(self, topics: Iterable[Topic]) -> None:
+        """Try once to move those of `topics` that must leave, the busiest first, each to the broker
+        with the least load. Non-persistent topics follow their hash instead."""
+        draining = self._membership.draining
+        if not draining:
+            topics = await self._misplaced(topics)
+        topics = [topic for topic in topics if topic.memory is None]
+        others = {
+            str(one.broker_id): one for one in hand_off_targets(self._directory.all())
+            if one.broker_id != self._broker_id}
+        if not topics or not others:
+            return
+        answers = await loads_of(list(others.values()), self._connect)
+        loads = {one.broker_id: one.load for one in answers}
+        busy = await busy_topics(topics, self._clock)
+        allowed = await self._placement.allowed(
+            (topic.name for topic in topics), leaving=self._broker_id if draining else "")
+
+        async def move(topic: Topic) -> None:
+            if topic.closing or draining != self._membership.draining:
+                return
+            targets = [one for one in loads if one in allowed[topic.name]]
+            try:
+                if not topic.in_use:
+                    await self._unload(topic)
+                elif targets:
+                    target = min(targets, key=loads.__getitem__)
+                    loads[target] += max(busy.get(topic, 0.0), LEAST_LOAD)
+                    await self._hand_offs.move(topic, others[target])
+            except MagnetarError as error:
+                _log.warning("%s was not moved to another broker: %s", topic.name, error)
+
+        await self._staggered(move, sorted(topics, key=lambda topic: -busy.get(topic, 0.0)))
+
+    async def _staggered(
+        self, move: Callable[[Topic], Coroutine[None, None, None]], topics: list[Topic]
+    ) -> None:
+        """Moves that overlap lengthen each other's pause. So each gets a head start, which is
+        shorter the more topics there are."""
+        head_start_s = min(HEAD_START_S, self._limits.stop_s / 2 / len(topics))
+        slots = asyncio.Semaphore(self._limits.moves_at_once)
+        async with asyncio.TaskGroup() as group:
+            for topic in topics:
+                await slots.acquire()
+                task = group.create_task(move(topic))
+                task.add_done_callback(lambda _: slots.release())
+                await asyncio.wait([task], timeout=head_start_s)

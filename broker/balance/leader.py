@@ -1,0 +1,73 @@
+"""The leader collects the brokers' loads and proposes moves.
+
+Nothing waits for it, and it writes nothing. Two brokers that both believe they lead can cause
+needless moves, but no harm: each move is the owner's compare-and-set.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from broker.balance.decision import History, decide
+from broker.balance.peer import Connect, loads_of
+from broker.ownership.placement import Placement
+from broker.settings import BalanceLimits
+from magnetar.errors import MagnetarError
+from magnetar.runtime.clock import Clock
+from metadata.brokers import BrokerDirectory, hand_off_targets, leader_of
+
+MEASURED_TOPICS_PER_S: Final = 5_000
+"""Rounds slow down to this rate, since a broker looks at each of its topics to report its load."""
+
+_log = logging.getLogger(__name__)
+
+
+class Leader:
+    """Runs on every broker, and acts on the elected one."""
+
+    def __init__(
+        self, broker_id: str, directory: BrokerDirectory, placement: Placement, connect: Connect,
+        clock: Clock, limits: BalanceLimits,
+    ) -> None:
+        self._broker_id = broker_id
+        self._directory = directory
+        self._placement = placement
+        self._connect = connect
+        self._clock = clock
+        self._limits = limits
+        self._history = History()
+        self._most_topics = 0
+
+    @property
+    def elected(self) -> bool:
+        leader = leader_of(self._directory.all())
+        return leader is not None and leader.broker_id == self._broker_id
+
+    async def run(self) -> None:
+        """Run rounds until cancelled."""
+        while self._limits.moves_per_minute:
+            await self._clock.sleep(
+                max(self._limits.interval_s, self._most_topics / MEASURED_TOPICS_PER_S))
+            try:
+                await self.balance()
+            except Exception:
+                _log.exception("balancing failed")
+
+    async def balance(self) -> None:
+        """Run one round."""
+        brokers = hand_off_targets(self._directory.all())
+        loads = await loads_of(brokers, self._connect) if self.elected and len(brokers) > 1 else []
+        self._most_topics = max((one.topics for one in loads), default=0)
+        allowed = await self._placement.allowed(
+            topic.topic for one in loads for topic in one.movable)
+        moves, self._history = decide(
+            loads, allowed, self._history, self._clock.monotonic_s(), self._limits)
+        by_id = {str(one.broker_id): one for one in brokers}
+        for move in moves:
+            if hand_off_targets(self._directory.all()) != brokers:
+                return  # the plan is for other brokers
+            try:
+                await self._connect(by_id[move.source]).hand_off(move.topic, move.target)
+            except MagnetarError as error:
+                _log.info("%s was not moved from %s to %s: %s", *move, error)

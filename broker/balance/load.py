@@ -1,0 +1,56 @@
+"""Measures load: messages plus KiB per second, in and out, from counters that topics keep."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from collections.abc import Sequence
+from typing import Final
+
+from broker.settings import KIB, BalanceLimits
+from broker.topic.topic import Topic
+from magnetar.admin.values import BrokerLoad, TopicLoad
+from magnetar.runtime.clock import Clock
+
+WINDOW_S: Final = 20.0
+MEASURED_AT_ONCE: Final = 500
+"""Topics between two turns of the event loop."""
+
+
+async def busy_topics(topics: Sequence[Topic], clock: Clock) -> dict[Topic, float]:
+    """The topics that have a load, with that load."""
+    loads = {}
+    for start in range(0, len(topics), MEASURED_AT_ONCE):
+        now_s = clock.monotonic_s()
+        for topic in topics[start : start + MEASURED_AT_ONCE]:
+            if load := _load_of(topic, now_s):
+                loads[topic] = load
+        await asyncio.sleep(0)
+    return loads
+
+
+def _load_of(topic: Topic, now_s: float) -> float:
+    load = 0.0
+    for counter in topic.traffic_counters():
+        if counter.active:
+            messages, size_bytes = counter.rates(now_s, WINDOW_S)
+            load += messages + size_bytes / KIB
+    return load
+
+
+async def report(
+    broker_id: str, topics: Sequence[Topic], clock: Clock, limits: BalanceLimits
+) -> BrokerLoad:
+    """Its size does not depend on the number of topics."""
+    loads = await busy_topics(topics, clock)
+    rested_s = clock.monotonic_s() - limits.rest_s
+    movable = (one for one in loads if one.loaded_s <= rested_s and _moves_without_loss(one))
+    busiest = heapq.nlargest(limits.reported_topics, movable, key=loads.__getitem__)
+    return BrokerLoad(
+        broker_id, sum(loads.values()), len(topics),
+        tuple(TopicLoad(topic.name, loads[topic]) for topic in busiest))
+
+
+def _moves_without_loss(topic: Topic) -> bool:
+    """Non-persistent topics and non-durable subscriptions exist only in their owner's memory."""
+    return topic.memory is None and all(one.durable for one in topic.state.subscriptions.values())

@@ -1,0 +1,93 @@
+"""Both ends of the calls that move topics between brokers."""
+
+from __future__ import annotations
+
+import asyncio
+
+from google.protobuf.message import Message
+
+from broker.balance.balancer import Balancer
+from broker.balance.peer import Peer
+from broker.rpc.administration.calls import Calls
+from broker.rpc.administration.peers import Peers
+from broker.settings import BrokerLimits
+from magnetar.admin.codec import fill, read
+from magnetar.admin.transport import Reply, ask
+from magnetar.admin.values import BrokerLoad
+from magnetar.errors import NotOwner, OperationTimeout
+from magnetar.wire import admin_pb2 as pb
+from metadata.brokers import BrokerRegistration
+
+Request = pb.BrokerRequest | pb.DrainBrokerRequest | pb.MoveTopicRequest
+
+
+class BalanceCalls:
+    """Any broker takes them, and passes them on to the broker that they name."""
+
+    def __init__(self, balancer: Balancer) -> None:
+        self._balancer = balancer
+
+    def calls(self) -> Calls:
+        """By method name."""
+        return {
+            "GetBrokerLoad": (pb.BrokerRequest, pb.BrokerLoadReply, self._load),
+            "DrainBroker": (pb.DrainBrokerRequest, pb.CountReply, self._drain),
+            "ExpectTopic": (pb.MoveTopicRequest, pb.DoneReply, self._expect),
+            "HandOffTopic": (pb.MoveTopicRequest, pb.DoneReply, self._hand_off),
+        }
+
+    def _peer(self, request: Request) -> Peer:
+        peer = self._balancer.peer(request.broker_id)
+        if request.forwarded and peer is not self._balancer:
+            raise NotOwner(f"another broker has the address of {request.broker_id} now")
+        return peer
+
+    async def _load(self, request: pb.BrokerRequest, reply: pb.BrokerLoadReply) -> None:
+        fill(reply.load, await self._peer(request).load())
+
+    async def _drain(self, request: pb.DrainBrokerRequest, reply: pb.CountReply) -> None:
+        reply.count = await self._peer(request).drain(not request.resume)
+
+    async def _expect(self, request: pb.MoveTopicRequest, _: pb.DoneReply) -> None:
+        await self._peer(request).expect(request.topic)
+
+    async def _hand_off(self, request: pb.MoveTopicRequest, _: pb.DoneReply) -> None:
+        await self._peer(request).hand_off(request.topic, request.target_id)
+
+
+class GrpcPeer:
+    """Another broker as a `Peer`."""
+
+    def __init__(self, peers: Peers, limits: BrokerLimits, broker: BrokerRegistration) -> None:
+        self._transport = peers.transport(str(broker.address))
+        self._limits = limits.balance
+        self._id = broker.broker_id
+
+    async def load(self) -> BrokerLoad:
+        request = pb.BrokerRequest(broker_id=self._id)
+        reply = await self._ask("GetBrokerLoad", request, pb.BrokerLoadReply)
+        return read(BrokerLoad, reply.load)
+
+    async def drain(self, draining: bool) -> int:
+        request = pb.DrainBrokerRequest(broker_id=self._id, resume=not draining)
+        return (await self._ask("DrainBroker", request, pb.CountReply)).count
+
+    async def expect(self, topic: str) -> None:
+        request = pb.MoveTopicRequest(broker_id=self._id, topic=topic)
+        await self._ask("ExpectTopic", request, pb.DoneReply)
+
+    async def hand_off(self, topic: str, target_id: str) -> None:
+        request = pb.MoveTopicRequest(broker_id=self._id, topic=topic, target_id=target_id)
+        await self._ask("HandOffTopic", request, pb.DoneReply, self._limits.settle_s)
+
+    async def _ask(
+        self, method: str, request: Message, kind: type[Reply], extra_s: float = 0.0
+    ) -> Reply:
+        timeout_s = self._limits.call_timeout_s + extra_s
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await ask(self._transport, method, request, kind)
+        except TimeoutError:
+            raise OperationTimeout(
+                f"{self._id} did not answer {method} within {timeout_s:g} s (setting"
+                " balance.call_timeout_s)") from None

@@ -1,0 +1,1 @@
+"""Moving topics between live brokers."""
