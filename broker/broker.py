@@ -59,6 +59,7 @@ from broker.forwarding.redrive import Redrive
 from broker.log.tail_cache import TailCache
 from broker.log.topic_log import TopicLog
 from broker.meters import MeterRegistry
+from broker.ownership.cut_off import CutOffWatch
 from broker.ownership.membership import Membership
 from broker.ownership.memory_ownership import MemoryOwnership
 from broker.ownership.memory_topics import MemoryTopics
@@ -168,6 +169,8 @@ class Broker:
         clock, random, settings = self.clock, self.random, self.settings
         placement = Placement(store, resolver, self.directory, clock)
         self.registry = TopicRegistry(self._load, settings.limits)
+        self.cut_off = CutOffWatch(
+            store, self.directory.all, probe, clock, random, self.registry.abandon_all)
         self.ownership = Ownership(
             self._me, self._brokers, self.directory, placement, probe, clock, settings.limits
         )
@@ -233,6 +236,7 @@ class Broker:
         loop = asyncio.get_running_loop()
         self._tasks = [
             loop.create_task(self.peers.run(), name="peers"),
+            loop.create_task(self.cut_off.run(), name="cut-off watch"),
             loop.create_task(self.rounds.run(), name="rounds over unused topics"),
             loop.create_task(self.schedule_rounds.run(), name="rounds over schedules"),
         ]

@@ -36,6 +36,9 @@ class Probe(Protocol):
 
     async def probe(self, address: Address, timeout_s: float) -> ProbeResult: ...
 
+    async def is_ready(self, address: Address, timeout_s: float) -> bool:
+        """Whether it says that it serves and reaches the metadata store."""
+
 
 class Verdict(Enum):
     """Where a topic is to be served."""

@@ -10,6 +10,7 @@ from broker.ownership.ownership import ProbeResult
 from broker.rpc.peer_channels import OpenChannel, plain_channel
 from broker.rpc.relay import SERVICE
 from magnetar.runtime.network import Address
+from magnetar.wire import broker_pb2 as pb
 
 
 class GrpcProbe:
@@ -20,14 +21,23 @@ class GrpcProbe:
 
     async def probe(self, address: Address, timeout_s: float) -> ProbeResult:
         """REFUSED only when the port itself said no; every doubt is SILENT."""
+        try:
+            await self._hello(address, timeout_s)
+        except grpc.aio.AioRpcError as error:
+            if error.code() is grpc.StatusCode.UNAVAILABLE and (
+                "refused" in (error.details() or "").lower()
+            ):
+                return ProbeResult.REFUSED
+            return ProbeResult.SILENT
+        return ProbeResult.ALIVE
+
+    async def is_ready(self, address: Address, timeout_s: float) -> bool:
+        try:
+            return (await self._hello(address, timeout_s)).ready
+        except grpc.aio.AioRpcError:
+            return False
+
+    async def _hello(self, address: Address, timeout_s: float) -> pb.HelloReply:
         async with self._open_channel(str(address)) as channel:
             hello: Any = channel.unary_unary(f"/{SERVICE}/Hello")
-            try:
-                await hello(b"", timeout=timeout_s)
-            except grpc.aio.AioRpcError as error:
-                if error.code() is grpc.StatusCode.UNAVAILABLE and (
-                    "refused" in (error.details() or "").lower()
-                ):
-                    return ProbeResult.REFUSED
-                return ProbeResult.SILENT
-            return ProbeResult.ALIVE
+            return pb.HelloReply.FromString(await hello(b"", timeout=timeout_s))

@@ -88,6 +88,7 @@ class BrokerService:
         return pb.HelloReply(
             protocol_version=PROTOCOL_VERSION, server_version=__version__, features=FEATURES,
             broker_id=self._broker.settings.broker_id, cluster_id=self._cluster_id,
+            ready=self._broker.ready,
         ).SerializeToString()
 
     async def _lookup(self, frame: bytes, context: Context) -> bytes:

@@ -70,11 +70,15 @@ class ScriptedProbe:
 
     def __init__(self) -> None:
         self.result = ProbeResult.ALIVE
+        self.ready = False
         self.asked: list[Address] = []
 
     async def probe(self, address: Address, timeout_s: float) -> ProbeResult:
         self.asked.append(address)
         return self.result
+
+    async def is_ready(self, address: Address, timeout_s: float) -> bool:
+        return self.ready
 
 
 @dataclass

@@ -55,6 +55,17 @@ async def test_a_broker_that_hangs_is_left_after_some_intervals(tmp_path: Path) 
             broker.kill()
 
 
+async def test_a_frozen_owner_is_left_before_the_default_send_timeout(tmp_path: Path) -> None:
+    with ProcessCluster(tmp_path) as cluster:
+        async with Client(cluster.service_url) as client:
+            producer = await client.create_producer("t")
+            before = await producer.send(b"before")
+
+            cluster.children[await cluster.owner_of("t")].signal(signal.SIGSTOP)
+
+            assert await producer.send(b"after") > before
+
+
 class Firewall:
     """Passes bytes on, and forgets connections without a word to either side."""
 

@@ -58,6 +58,10 @@ class SimProbe:
             refused = "refused" in str(error)
             return ProbeResult.REFUSED if refused else ProbeResult.SILENT
 
+    async def is_ready(self, address: Address, timeout_s: float) -> bool:
+        """Says yes too often, which must be safe."""
+        return await self.probe(address, timeout_s) is ProbeResult.ALIVE
+
 
 class BrokerProcess(LedgerUser):
     """One broker; its clients speak the messages of `tests.sim.messages`."""

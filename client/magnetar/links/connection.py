@@ -426,8 +426,9 @@ class Connections:
     ) -> tuple[str, pb.LookupReply]:
         """Start with the last broker that answered."""
         failure: MagnetarError = ConnectionFailed("no broker in the service URL")
+        first = self._next_seed  # other lookups change it meanwhile
         for offset in range(len(addresses)):
-            seed = (self._next_seed + offset) % len(addresses)
+            seed = (first + offset) % len(addresses)
             address = addresses[seed]
             if address == request.unreachable_address and len(addresses) > 1:
                 continue
@@ -441,7 +442,10 @@ class Connections:
             self._next_seed = seed
             reply = pb.LookupReply.FromString(frame)
             if reply.HasField("error"):
-                raise to_exception(reply.error)
+                failure = to_exception(reply.error)
+                if isinstance(failure, ConnectionFailed):  # the trouble may be this broker's alone
+                    self._next_seed += 1
+                raise failure
             return address, reply
         raise failure
 

@@ -9,6 +9,9 @@ from magnetar.errors import InvalidArgument
 MAX_FRAME_BYTES: Final = 64 << 20
 KEEPALIVE_TIME_MS: Final = 3_000
 KEEPALIVE_TIMEOUT_MS: Final = 3_000
+PING_TIMEOUT_MS: Final = 10_000
+"""The keep-alive timeout does not end a connection to a frozen process; this does, by default after
+a minute. It leaves time for the data that are queued before the ping."""
 
 ChannelOptions = tuple[tuple[str, int | str], ...]
 
@@ -26,6 +29,7 @@ CLIENT_OPTIONS: Final[ChannelOptions] = (
     *_COMMON,
     ("grpc.keepalive_time_ms", KEEPALIVE_TIME_MS),
     ("grpc.keepalive_timeout_ms", KEEPALIVE_TIMEOUT_MS),
+    ("grpc.http2.ping_timeout_ms", PING_TIMEOUT_MS),
     # The SDK has its own back-off and makes a new channel for each attempt.
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.enable_retries", 0),

@@ -1,0 +1,65 @@
+"""Notices that this broker alone has lost the metadata store (M8).
+
+A broker learns that its session has ended only when it reconnects. Until then its clients would
+wait at topics that no longer dispatch, although other brokers could take them. If no broker reaches
+the store, nobody could take them, so they stay.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import Final
+
+from broker.ownership.ownership import Probe
+from magnetar.runtime.clock import Clock
+from metadata.brokers import BrokerRegistration
+from metadata.store import MetadataStore, SessionState
+
+CHECKS_PER_TIMEOUT: Final = 4
+BROKERS_ASKED: Final = 5
+
+_log = logging.getLogger(__name__)
+
+
+class CutOffWatch:
+    """Calls `give_up` once others have reached the store for a whole session timeout and this
+    broker has not. By then its session has ended, even if a returning quorum extended it."""
+
+    def __init__(
+        self, store: MetadataStore, brokers: Callable[[], Sequence[BrokerRegistration]],
+        probe: Probe, clock: Clock, random: Random, give_up: Callable[[], None],
+    ) -> None:
+        self._store = store
+        self._brokers = brokers
+        self._probe = probe
+        self._clock = clock
+        self._random = random
+        self._give_up = give_up
+        self._checks_alone = 0
+
+    @property
+    def _interval_s(self) -> float:
+        return self._store.session_timeout_s / CHECKS_PER_TIMEOUT
+
+    async def run(self) -> None:
+        while True:
+            await self._clock.sleep(self._interval_s)
+            await self.check()
+
+    async def check(self) -> None:
+        self._checks_alone = self._checks_alone + 1 if await self._is_alone() else 0
+        if self._checks_alone == CHECKS_PER_TIMEOUT + 1:
+            _log.error(
+                "other brokers reach the metadata store and this one does not, so it leaves its"
+                " topics to them; check its network")
+            self._give_up()
+
+    async def _is_alone(self) -> bool:
+        if self._store.state is SessionState.SUSPENDED:
+            brokers = self._brokers()  # this one among them, which is not ready
+            for other in self._random.sample(brokers, min(len(brokers), BROKERS_ASKED)):
+                if await self._probe.is_ready(other.address, self._interval_s):
+                    return self._store.state is SessionState.SUSPENDED
+        return False
