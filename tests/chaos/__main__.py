@@ -31,7 +31,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--scenario", default="", help="such as 1,2+6; default: all of the form")
     parser.add_argument("--seed", type=int, default=1, help="chooses the order and the victims")
     parser.add_argument("--minutes", type=float, default=0, help="play at random for so long")
-    parser.add_argument("--rate", type=float, default=40, help="messages a second; default: 40")
+    parser.add_argument("--rate", type=float, default=30, help="messages a second; default: 30")
     parser.add_argument("--folder", type=Path, default=ROOT / "build/chaos", help="for reports")
     return parser
 

@@ -17,7 +17,6 @@ from tests.chaos.site import Site
 from tests.chaos.waiting import until
 
 _CHUNK_BYTES: Final = 1 << 20
-_PING_XID: Final = -2
 _WRITES: Final = {1, 2, 5, 14, 15}
 """ZooKeeper's create, delete, setData, multi and create2."""
 
@@ -83,11 +82,6 @@ class HalfOpen(Behaviour):
             self.hits += 1
 
 
-async def _pass_handshake(client: End, server: End) -> None:
-    await server.send(await client.frame())
-    await client.send(await server.frame())
-
-
 class LostReplies(Behaviour):
     """Closes a connection to ZooKeeper instead of passing on that a write was applied."""
 
@@ -114,21 +108,25 @@ class LostReplies(Behaviour):
                     return
                 await client.send(frame)
 
-        await _pass_handshake(client, server)
+        await server.send(await client.frame())  # the handshake has no header
+        await client.send(await server.frame())
         await _until_one_ends(requests(), replies())
 
 
-class FalsePings(Behaviour):
-    """Answers ZooKeeper's pings itself and forwards nothing, so the session ends unnoticed."""
+class FalseSession(Behaviour):
+    """Repeats ZooKeeper's first welcome and forwards nothing, so the session ends unnoticed."""
 
-    kind, unit = "unnoticed expiry", "pings answered by the proxy"
+    kind, unit = "unnoticed expiry", "reconnects welcomed by the proxy"
+    _welcome = b""
 
     async def serve(self, client: End, server: End) -> None:
-        await _pass_handshake(client, server)
-        while frame := await client.frame():
-            if struct.unpack_from(">i", frame, 4) == (_PING_XID,):
-                self.hits += 1
-                await client.send(struct.pack(">iiqi", 16, _PING_XID, 0, 0))
+        hello = await client.frame()
+        if not self._welcome:
+            await server.send(hello)
+            self._welcome = await server.frame()
+        await client.send(self._welcome)
+        self.hits += 1
+        await client.reader.read()
 
 
 @asynccontextmanager

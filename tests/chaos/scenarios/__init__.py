@@ -58,6 +58,7 @@ LIBRARY: Final = (
     Scenario("2+6", links.isolate_paused_owner, Feature.FIREWALL),
     Scenario("3+15", disks.damage_and_kill),
     Scenario("16+20", metadata.restart_during_elections),
+    Scenario("load", operations.restarts_under_load),
     Scenario("upgrade", operations.rolling_upgrade, Feature.HOOKS, Layout(release=RELEASE)),
 )
 DROP: Final = Scenario("drop", clients.drop_one_message)

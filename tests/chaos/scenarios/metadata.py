@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from tests.chaos.faults.proxy import FalsePings, LostReplies, proxied
+from tests.chaos.faults.proxy import FalseSession, LostReplies, proxied
 from tests.chaos.faults.signals import killed, restart
 from tests.chaos.probes import is_ready
 from tests.chaos.scenarios.operations import unload_storm
@@ -35,10 +35,10 @@ async def two_owners(site: Site) -> None:
     access = site.cluster.token, site.workload.history
     async with pinned(owner, *access) as old, pinned(rival, *access) as new:
         await old.open_at_owner()
-        async with proxied(site, owner, site.zookeepers, FalsePings()):
+        async with proxied(site, owner, site.zookeepers, FalseSession()):
             await site.until_expired(owner)
             with site.fault("two owners", owner) as fault:
-                if await is_ready(owner) and await old.publish():
+                if await old.publish():
                     fault.proof = "it still confirmed a message after its session had ended"
                 await until(f"{rival.name} takes the topic", new.open)
                 require(await new.publish(), f"{rival.name} does not publish as the new owner")

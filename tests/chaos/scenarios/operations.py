@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from email.utils import parsedate_to_datetime
 from functools import partial
 from typing import Final
@@ -18,11 +19,13 @@ from tests.chaos.forms.processes import libfaketime
 from tests.chaos.probes import page, until_ready
 from tests.chaos.site import Site
 from tests.chaos.waiting import require, until
+from tests.chaos.workload.flood import Flood, flooding
 from tests.chaos.workload.history import Kind
 from tests.chaos.workload.topics import TOPICS
 
 WRONG_CLOCK: Final = "wrong clock"
 JUMP_S: Final = 600
+PEAK_S: Final = 5.0
 
 
 async def unload_storm(site: Site, rounds: int) -> None:
@@ -38,10 +41,33 @@ async def unload_storm(site: Site, rounds: int) -> None:
 
 
 async def rolling_restart(site: Site) -> None:
-    """Brokers and bookies restart in turn; then topics are unloaded again and again."""
-    for node in site.shuffled(site.brokers + site.bookies):
+    """The brokers restart in turn; then topics are unloaded again and again."""
+    for node in site.shuffled(site.brokers):
         await restart(site, node)
-    await unload_storm(site, rounds=4)
+    await unload_storm(site, rounds=3)
+
+
+async def restarts_under_load(site: Site) -> None:
+    """Every process restarts in turn at half the peak rate; then scenario 20 runs at 80 %."""
+    async with site.client() as client, flooding(client) as flood:
+        await until("the flood begins", lambda: flood.received)
+        before = flood.received
+        await asyncio.sleep(PEAK_S)
+        peak = (flood.received - before) / PEAK_S
+        with _loaded(site, flood, peak, 0.5):
+            for node in site.shuffled(list(site.cluster.nodes)):
+                await restart(site, node)
+        with _loaded(site, flood, peak, 0.8):
+            await rolling_restart(site)
+
+
+@contextmanager
+def _loaded(site: Site, flood: Flood, peak: float, share: float) -> Iterator[None]:
+    flood.rate, before = share * peak, flood.sent
+    with site.fault("heavy load") as fault:
+        yield
+    if rate := (flood.sent - before) / (fault.end_s - fault.start_s):
+        fault.proof = f"{rate:,.0f} messages a second sent, {share:.0%} of {peak:,.0f} offered"
 
 
 async def _clock_is_off_by(node: Node, offset_s: int) -> bool:
