@@ -15,8 +15,8 @@ from typing import Final
 
 from demo.cluster import ROOT
 from tests.chaos.cluster import Form, Layout
+from tests.chaos.faults.clock import WRONG_CLOCK
 from tests.chaos.scenarios import Scenario
-from tests.chaos.scenarios.operations import WRONG_CLOCK
 from tests.chaos.site import Fault, Site
 from tests.chaos.waiting import Failure, FaultMissed
 from tests.chaos.workload.checkers import Check, check

@@ -43,6 +43,7 @@ def prepare() -> None:
     _shell(f"""
         mount --make-rprivate /
         mount -n -t tmpfs tmpfs /run
+        mount -n -t tmpfs tmpfs /dev/shm  # libfaketime leaves files there
         ip link set lo up
         ip link add name switch address 02:00:00:00:00:01 type bridge
         ip address add {RUNNER_HOST}/16 dev switch

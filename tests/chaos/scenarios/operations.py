@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import re
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from email.utils import parsedate_to_datetime
 from functools import partial
 from typing import Final
 
 from demo.cluster import ROOT
 from magnetar.errors import MagnetarError
 from tests.chaos.cluster import Node, Role
+from tests.chaos.faults.clock import WRONG_CLOCK, restart_with_own_clock, set_clock
 from tests.chaos.faults.signals import killed, restart
-from tests.chaos.forms.processes import libfaketime
 from tests.chaos.probes import page, until_ready
 from tests.chaos.site import Site
 from tests.chaos.waiting import require, until
@@ -23,7 +21,6 @@ from tests.chaos.workload.flood import Flood, flooding
 from tests.chaos.workload.history import Kind
 from tests.chaos.workload.topics import TOPICS
 
-WRONG_CLOCK: Final = "wrong clock"
 JUMP_S: Final = 600
 PEAK_S: Final = 5.0
 
@@ -70,28 +67,15 @@ def _loaded(site: Site, flood: Flood, peak: float, share: float) -> Iterator[Non
         fault.proof = f"{rate:,.0f} messages a second sent, {share:.0%} of {peak:,.0f} offered"
 
 
-async def _clock_is_off_by(node: Node, offset_s: int) -> bool:
-    date = re.search(r"^Date: (.*)$", await page(node, "/readyz"), re.M)
-    return bool(date) and abs(
-        parsedate_to_datetime(date[1]).timestamp() - time.time() - offset_s) < JUMP_S / 10
-
-
 async def clock_jumps(site: Site) -> None:
     """The clock of the broker with the delayed messages jumps ten minutes, both ways."""
     for broker in site.brokers:
-        (broker.folder / "clock").write_text("+0")
-        broker.environment = {
-            "LD_PRELOAD": str(libfaketime()), "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-            "FAKETIME_TIMESTAMP_FILE": str(broker.folder / "clock"), "FAKETIME_CACHE_DURATION": "1"}
-        await restart(site, broker)
-        broker.environment = {}
+        await restart_with_own_clock(site, broker)
     await site.workload.progress()
     owner = await site.owner("delayed")
     with site.fault(WRONG_CLOCK, owner) as fault:
         for offset_s in (*site.random.sample([JUMP_S, -JUMP_S], 2), 0):
-            (owner.folder / "next-clock").write_text(f"{offset_s:+}")
-            (owner.folder / "next-clock").replace(owner.folder / "clock")
-            await until("the clock jumps", partial(_clock_is_off_by, owner, offset_s))
+            await set_clock(owner, offset_s)
             await site.workload.progress(Kind.CONFIRMED)
         fault.proof = f"its HTTP responses were dated {JUMP_S} s ahead and behind"
 

@@ -23,6 +23,7 @@ from tests.chaos.waiting import LIMIT_S
 from tests.chaos.workload.history import KEYS, History, Kind, message_in, payload_of, place_of
 from tests.chaos.workload.topics import TOPICS
 
+BURST: Final = 3
 CONSUMERS: Final = 2
 SLOW_EVERY: Final = 40
 SLOW_S: Final = 1.5
@@ -39,8 +40,9 @@ class Program:
             topic, self._name, send_timeout_millis=int(LIMIT_S * 1000))
         chance, due_s = random.Random(topic), time.monotonic()
         for number in itertools.count():
-            due_s += chance.expovariate(self._rate / len(TOPICS))
-            await asyncio.sleep(due_s - time.monotonic())
+            if number % BURST == 0:
+                due_s += chance.uniform(0, 2) * BURST * len(TOPICS) / self._rate
+                await asyncio.sleep(due_s - time.monotonic())
             await producer.ready()
             if self.stopping.is_set():
                 return

@@ -27,9 +27,9 @@ class Topic:
 _RETAINED: Final = {"retention_minutes": -1}
 TOPICS: Final = {
     "ordered": Topic(ConsumerType.Failover, _RETAINED),
-    "keyed": Topic(ConsumerType.KeyShared, {**_RETAINED, "max_ledger_entries": 200}),
+    "keyed": Topic(ConsumerType.KeyShared, {**_RETAINED, "max_ledger_entries": 100}),
     "delayed": Topic(ConsumerType.Shared, _RETAINED, delay_s=1.0),
-    "trimmed": Topic(ConsumerType.Shared, {"max_ledger_entries": 20}),
+    "trimmed": Topic(ConsumerType.Shared, {"max_ledger_entries": 10}),
     "bounded": Topic(ConsumerType.Shared, {
-        **_RETAINED, "backlog_quota_bytes": 1_000, "backlog_quota_policy": "producer_reject"}),
+        **_RETAINED, "backlog_quota_bytes": 600, "backlog_quota_policy": "producer_reject"}),
 }
