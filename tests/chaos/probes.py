@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections.abc import Sequence
 from contextlib import closing
 from typing import Final
 
@@ -11,6 +12,7 @@ from tests.chaos.cluster import Node, Role
 from tests.chaos.waiting import Failure, until
 
 TIMEOUT_S: Final = 2.0
+_NO_METADATA: Final = re.compile("magnetar: (ConnectionFailed|ConnectionLoss|SessionExpired)")
 
 
 async def _ask(host: str, port: int, request: str) -> str:
@@ -48,10 +50,16 @@ async def require_running(node: Node) -> None:
         raise Failure(f"{node.name} exited with status {status}:\n{(await node.log())[-1_500:]}")
 
 
-async def until_ready(*nodes: Node) -> None:
+async def until_ready(*nodes: Node, options: Sequence[str] = ()) -> None:
+    """A server exits if ZooKeeper does not answer while it starts. Such a node is started again
+    with `options`, as systemd or Docker would. Any other exit raises Failure."""
     for node in nodes:
         async def ready(node: Node = node) -> bool:
-            await require_running(node)
+            if await node.exit_status() is not None:
+                log = await node.log()
+                if " ready on " not in log and _NO_METADATA.search(log):
+                    await node.start(*options)
+                await require_running(node)
             return await is_ready(node)
 
         await until(f"{node.name} is ready", ready, 0.1)

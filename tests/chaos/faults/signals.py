@@ -24,7 +24,7 @@ async def killed(site: Site, *nodes: Node, options: Sequence[str] = ()) -> Async
         yield
         for node in site.shuffled(list(nodes)):
             await node.start(*options)
-        await until_ready(*nodes)
+        await until_ready(*nodes, options=options)
 
 
 @asynccontextmanager

@@ -23,7 +23,11 @@ async def lose_quorum(site: Site) -> None:
         successor = await site.zookeeper_leader()
         await site.workload.progress()
         async with killed(site, successor):
-            await asyncio.sleep(NO_QUORUM_S)
+            await asyncio.sleep(NO_QUORUM_S / 2)
+            seen = len(site.workload.history.events())
+            await asyncio.sleep(NO_QUORUM_S / 2)
+            kinds = {event.kind for event in site.workload.history.events()[seen:]}
+            require(kinds >= {Kind.CONFIRMED, Kind.ACKNOWLEDGED}, "all traffic stopped (M8)")
             [last] = site.unharmed(site.zookeepers)
             require(not await is_ready(last), f"{last.name} serves without a quorum")
 
