@@ -18,12 +18,13 @@ import contextlib
 import logging
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import replace
+from functools import cached_property
 from random import Random
 
 from broker.access.admissions import Admissions, Ending
 from broker.access.audit import audited
 from broker.access.control import AccessControl
-from broker.access.rules import CONSUME, LOOKUP, PRODUCE, WATCH, Resource
+from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, WATCH, Resource
 from broker.balance.balancer import Balancer
 from broker.balance.peer import Connect, unreachable
 from broker.catalog.topic_catalog import TopicCatalog
@@ -63,8 +64,9 @@ from broker.ownership.cut_off import CutOffWatch
 from broker.ownership.membership import Membership
 from broker.ownership.memory_ownership import MemoryOwnership
 from broker.ownership.memory_topics import MemoryTopics
-from broker.ownership.ownership import Decision, Ownership, Probe, Verdict
+from broker.ownership.ownership import Decision, Ownership, Probe, Verdict, preferred
 from broker.ownership.placement import Placement
+from broker.ownership.replication_rounds import ReplicationRounds
 from broker.ownership.schedule_rounds import ScheduleRounds
 from broker.ownership.topic_registry import TopicRegistry
 from broker.ownership.topic_rounds import TopicRounds
@@ -73,6 +75,8 @@ from broker.peers.sharing import Sharing
 from broker.publishing.producer_session import ProducerSession
 from broker.publishing.publishing import TopicCounters
 from broker.pulling.pull_sessions import Answer
+from broker.replication.link import Link
+from broker.replication.replica import Site
 from broker.schedule.memory import ScheduleMemory
 from broker.settings import BrokerSettings, LaneLimits
 from broker.subscriptions.subscription_options import dead_letter_name
@@ -95,6 +99,7 @@ from magnetar.errors import (
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
 from magnetar.topic import TopicName
+from magnetar.wire.broker_pb2 import OpenReplication
 from metadata.brokers import BrokerDirectory
 from metadata.levels import SteadyLevel
 from metadata.partitioned_topics import AnyTopicRecord, PartitionedTopicRecord
@@ -201,6 +206,13 @@ class Broker:
             self.unload, connect, clock, settings,
         )
 
+    @cached_property
+    def site(self) -> Site:
+        """What the replicated topics share."""
+        return Site(
+            self.peers, self.settings.limits, self.clock, self.random, self._common_level,
+            self.catalog.existing)
+
     # --- life
 
     @property
@@ -230,6 +242,11 @@ class Broker:
         await self.peers.refresh()
         self._cancels.append(self.directory.on_change(self._brokers_changed))
         self._cancels.append(self.resolver.on_change(self.upkeep.policies_changed))
+        replication_rounds = ReplicationRounds(
+            self._store, self.resolver, self.site, self.catalog.partitions_by_topic,
+            self._is_to_load, lambda name: self._open(TopicName.parse(name), must_exist=True))
+        for source in (self.directory, self.resolver, self.peers):
+            self._cancels.append(source.on_change(replication_rounds.look_soon))
         await self._membership.join()
         self.upkeep.start()
         self.balancer.start()
@@ -237,6 +254,7 @@ class Broker:
         self._tasks = [
             loop.create_task(self.peers.run(), name="peers"),
             loop.create_task(self.cut_off.run(), name="cut-off watch"),
+            loop.create_task(replication_rounds.run(), name="rounds over replicated topics"),
             loop.create_task(self.rounds.run(), name="rounds over unused topics"),
             loop.create_task(self.schedule_rounds.run(), name="rounds over schedules"),
         ]
@@ -522,6 +540,24 @@ class Broker:
 
         return cancel
 
+    async def replicate(self, principal: Principal, opening: OpenReplication, link: Link) -> None:
+        """Store what another cluster sends of a topic; raises what ends the link."""
+        name = await self._admitted(principal, REPLICATE, opening.topic)
+        own_name = self.peers.own_name
+        if opening.receiver != own_name:
+            raise InvalidArgument(
+                f"the cluster at this address is {own_name}, not {opening.receiver}; correct the"
+                " address with `magnetar admin clusters update`")
+        if opening.sender not in self.peers.names:
+            raise NotPermitted(
+                f"{own_name} has no peer {opening.sender}; register it there with `magnetar admin"
+                " clusters create`")
+        if not name.persistent:
+            raise InvalidArgument(f"{name.full} is not persistent, so it is not replicated")
+        opened = await self._open(name, must_exist=True)
+        await self._admissions.during(
+            principal, REPLICATE, Resource.of(name), opened.replication.receive(opening, link))
+
     async def existing_topic(self, topic: str) -> Topic:
         """The open topic, for administration. Raises TopicNotFound, and NotOwner when another
         broker serves it."""
@@ -630,10 +666,17 @@ class Broker:
         topic = Topic(
             name, log, policies, self.settings.limits, self.clock, self._gate, self.counters,
             self._closed, self.lanes, self.schedules, self._common_level,
-            self._meters.acquire(TopicName.parse(name)),
+            self._meters.acquire(TopicName.parse(name)), self.site,
         )
         topic.standby = policies.standby(self.peers.own_name)
         return topic
+
+    def _is_to_load(self, name: str) -> bool:
+        """Whether the topic is not loaded here, and this broker must see that it has an owner."""
+        chosen = preferred(name, self.directory.all())
+        is_mine = chosen is not None and chosen.broker_id == self.settings.broker_id
+        return self.serving and self.registry.get(name) is None and (
+            is_mine or self.rounds.has_taken(name))
 
     def _common_level(self) -> int:
         return self._level.look(self.directory.all())

@@ -246,6 +246,8 @@ class OpenConsumer:
     """The token from its previous connection."""
     in_hand: Sequence[MessagePosition] = ()
     """Messages of that connection that its application still has."""
+    replicated: bool = False
+    """Mark the subscription as replicated."""
     roles: tuple[str, ...] = ()
     """The roles of the client that names `dead_letter_topic`; set by the broker."""
     host: str = ""

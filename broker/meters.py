@@ -18,8 +18,8 @@ class Meters:
     """The counters of one series."""
 
     __slots__ = (
-        "batch_bytes", "end_to_end_seconds", "incoming", "namespace", "outgoing", "publish_seconds",
-        "topic", "users",
+        "batch_bytes", "copied", "end_to_end_seconds", "incoming", "namespace", "outgoing",
+        "publish_seconds", "replicated", "topic", "users",
     )
 
     def __init__(self, namespace: str, topic: str, now_s: float) -> None:
@@ -28,6 +28,10 @@ class Meters:
         self.users = 0
         self.incoming = TrafficCounter(now_s)
         self.outgoing = TrafficCounter(now_s)
+        self.replicated = TrafficCounter(now_s)
+        """Sent to other clusters."""
+        self.copied = TrafficCounter(now_s)
+        """Received from other clusters."""
         self.publish_seconds = Histogram(SECONDS, now_s)
         self.end_to_end_seconds = Histogram(SECONDS, now_s)
         self.batch_bytes = Histogram(BYTES, now_s)

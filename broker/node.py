@@ -26,6 +26,7 @@ from broker.forwarding.sdk_forwarder import SdkForwarder
 from broker.health import BrokerHealth
 from broker.http.server import BrokerHttp
 from broker.peers.links import PeerLinks
+from broker.replication.sdk_dialer import SdkDialer
 from broker.rpc.administration.balance_calls import GrpcPeer
 from broker.rpc.administration.peers import Peers
 from broker.rpc.door import GrpcDoor
@@ -148,6 +149,7 @@ class BrokerNode:
         self._peer_links = PeerLinks(
             self.broker.peers, self._clock, self._random,
             TlsSettings() if self._tls is None else self._tls.settings)
+        self.broker.site.dialer = SdkDialer(self._peer_links)
         administration = administration_of(
             self.broker, self._store, self._clock, self._peers, self._defaults, self._peer_links)
         served = Served(cluster.cluster_id, self.broker, administration, self._doors)

@@ -35,6 +35,36 @@ class BlockLimits:
 
 
 @dataclass(frozen=True, slots=True)
+class ReplicationLimits:
+    """Sending topics to other clusters."""
+
+    window_bytes: int = setting(
+        32 * MIB, KIB, GIB,
+        "Bytes of a topic that may be on their way to one peer; at least the wanted rate times"
+        " the round-trip time.", section="Replication")
+    frame_bytes: int = setting(MIB, 1, 8 * MIB, "Bytes of entries that are sent in one frame.")
+    acknowledgement_delay_s: float = setting(
+        0.05, 0.001, 60, "Acknowledgements are collected for this long before they are sent.")
+    heartbeat_s: float = setting(
+        2.0, 0.01, 600,
+        "How often an idle topic tells each peer that it is complete; costs a write at both ends.")
+    timeout_s: float = setting(
+        30.0, 0.1, 3_600, "A link on which the peer confirms nothing for this long is replaced.")
+    retry_most_s: float = setting(2.0, 0.01, 600, "Longest pause between attempts to reach a peer.")
+    origin_runs: int = setting(
+        100_000, 1, 500_000,
+        "Runs of consecutive messages of one origin that a topic remembers, at about 300 bytes"
+        " each. Acknowledgements of older messages are not replicated.")
+    held_chunks: int = setting(
+        50_000, 1, 10_000_000,
+        "Bitmaps of 4,096 messages that a topic keeps of acknowledgements whose messages have not"
+        " arrived; further messages are delivered again.")
+    round_interval_s: float = setting(
+        10.0, 0.01, 3_600, "How often a broker looks for replicated topics without an owner.")
+    round_visits_at_once: int = setting(8, 1, 256, "Such topics that are loaded at a time.")
+
+
+@dataclass(frozen=True, slots=True)
 class ForwarderLimits:
     """Publishing to topics of other brokers, for dead letters and redriving."""
 
@@ -305,6 +335,7 @@ class BrokerLimits:
         60.0, 1, 86_400, "A watched namespace is listed again after this, even if unchanged.")
 
     administration: AdministrationLimits = group(AdministrationLimits, "administration")
+    replication: ReplicationLimits = group(ReplicationLimits, "replication")
 
     balance: BalanceLimits = group(BalanceLimits, "balance")
 

@@ -23,7 +23,9 @@ REPAIR: Final = 5
 """Adds bookies that repair ledgers, and that can be decommissioned while they run."""
 HAND_OFF: Final = 6
 """Adds brokers that hand topics over, and that respect draining and placement policies."""
-LEVEL: Final = HAND_OFF
+REPLICATION: Final = 7
+"""Adds copies from other clusters to logs and schedules, and the state records about them."""
+LEVEL: Final = REPLICATION
 """The newest formats that this release reads."""
 
 NO_BOUND: Final = 1 << 30

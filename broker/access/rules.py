@@ -27,6 +27,7 @@ PRODUCE: Final = "topics.produce"
 CONSUME: Final = "topics.consume"
 LOOKUP: Final = "topics.lookup"
 WATCH: Final = "topics.watch"
+REPLICATE: Final = "topics.replicate"
 SET_RATES: Final = "policies.set_rates"
 RATE_POLICIES: Final = frozenset(
     field.name for field in fields(TopicPolicies) if "rate" in field.name.split("_"))
@@ -65,6 +66,7 @@ RULES: Final[Mapping[str, Need]] = {
     WATCH: Need.USE,
     PRODUCE: Need.PRODUCE,
     CONSUME: Need.CONSUME,
+    REPLICATE: Need.CLUSTER,
     "topics.list": Need.USE,
     "topics.get": Need.USE,
     "topics.stats": Need.USE,

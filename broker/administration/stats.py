@@ -55,7 +55,8 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         dropped_messages=topic.quota.status().evicted_messages + (
             0 if topic.memory is None else topic.memory.dropped_messages
         ),
-        quota=_quota(topic), standby=topic.standby,
+        quota=_quota(topic), standby=topic.standby, replication=topic.replication.peers(),
+        origins=topic.replication.origins(),
     )
 
 
@@ -177,6 +178,7 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
         set_aside_messages=now.set_aside, held_keys=now.held_keys,
         draining_keys=now.draining_keys, hold_failed_keys=now.hold_failed_keys,
         max_deliveries=now.max_deliveries, dead_letter_topic=now.dead_letter_topic,
+        replicated=name in topic.replication.subscriptions,
     )
 
 

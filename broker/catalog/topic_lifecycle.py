@@ -99,6 +99,11 @@ def _refuse_if_used(topic: Topic) -> None:
         )
     if (scheduled := topic.scheduled_in_the_way("delete by force")) is not None:
         raise scheduled
+    for peer in topic.replication.peers():
+        if peer.backlog_messages:
+            raise ResourceInUse(
+                f"{topic.name} has {peer.backlog_messages:,} messages that cluster {peer.cluster}"
+                " has not confirmed; wait for that, or delete by force")
     if topic.in_use:
         raise ResourceInUse(f"{topic.name} has connected readers; close them, or delete by force")
 

@@ -15,7 +15,7 @@ from broker.dispatch.in_flight import InFlightEntries, Key
 from broker.dispatch.key_order import KeyOrder
 from broker.dispatch.waiting import Wait, Waiting, WaitingEntry, WaitingPart
 from broker.log.stored_entry import StoredEntry
-from broker.state.cursor import full_mask
+from broker.state.cursor import Cursor, full_mask
 from broker.state.redelivery import History, RedeliveryCounts, first_bytes
 from magnetar.dead_letter import MAX_REASON_BYTES
 from magnetar.errors import MagnetarError
@@ -313,6 +313,12 @@ class Returns:
         """Drop the waiting messages with ordinals first..end-1; those in flight stay."""
         if self._waiting.entries:
             self._withdraw(self._waiting.settle_range(first, end))
+
+    def settle_acknowledged(self, cursor: Cursor) -> None:
+        """Stop tracking whatever the cursor has; this is a full scan."""
+        for key in [*self._in_flight.entries, *self._waiting.entries]:
+            if (span := self.span_of(key)) and (mask := cursor.mask(*span)):
+                self.settle(key, mask)
 
     def gone(self, key: Key) -> None:
         """Drop the waiting messages of an entry that was trimmed from the log."""

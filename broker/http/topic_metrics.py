@@ -10,11 +10,14 @@ from typing import Final, Generic, TypeVar
 from broker.meters import Meters
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
+from magnetar.admin.topic_values import ReplicationStats
 from metadata.histogram import Histogram
 from metadata.metric_table import MetricTable, Value
 
 BY_TOPIC: Final = "{namespace,topic}"
 BY_SUBSCRIPTION: Final = "{namespace,topic,subscription}"
+BY_PEER: Final = "{namespace,topic,peer}"
+BY_SUBSCRIPTION_AND_PEER: Final = "{namespace,topic,subscription,peer}"
 
 Source = TypeVar("Source")
 Labels = tuple[str, ...]
@@ -81,6 +84,14 @@ _TOPIC: Final[Mapping[str, _Line[Series]]] = {
     "topic_throttled_subscriptions": _of_subscriptions(
         "Subscriptions and readers that a dispatch rate slows down.",
         lambda one: one.dispatcher.throttled_by is not None),
+    "replication_sent_messages_total": _Line(
+        "Messages that other clusters have confirmed.", lambda one: one.meters.replicated.messages),
+    "replication_sent_bytes_total": _Line(
+        "Bytes that other clusters have confirmed.", lambda one: one.meters.replicated.bytes),
+    "replication_received_messages_total": _Line(
+        "Messages accepted from other clusters.", lambda one: one.meters.copied.messages),
+    "replication_received_bytes_total": _Line(
+        "Bytes accepted from other clusters.", lambda one: one.meters.copied.bytes),
 }
 _SUBSCRIPTION: Final[Mapping[str, _Line[Subscription]]] = {
     "subscription_backlog_messages": _Line(
@@ -92,10 +103,44 @@ _SUBSCRIPTION: Final[Mapping[str, _Line[Subscription]]] = {
         "Messages sent to consumers.", lambda one: one.dispatcher.traffic.messages),
     "subscription_consumers": _Line("Connected consumers.", lambda one: len(one.consumers)),
 }
+_PEER: Final[Mapping[str, _Line[list[ReplicationStats]]]] = {
+    "replication_backlog_messages": _Line(
+        "Messages that the peer has not confirmed.",
+        lambda links: sum(one.backlog_messages for one in links)),
+    "replication_backlog_bytes": _Line(
+        "Size of those messages, without delayed ones.",
+        lambda links: sum(one.backlog_bytes for one in links)),
+    "replication_backlog_seconds": _Line(
+        "Age of the oldest of those messages.",
+        lambda links: max(one.backlog_seconds for one in links)),
+    "replication_pending_acknowledgements": _Line(
+        "Acknowledgements of replicated subscriptions that the peer has not confirmed.",
+        lambda links: sum(one.pending_acknowledgements for one in links)),
+    "replication_disconnected_topics": _Line(
+        "Topics and partitions without a link to the peer.",
+        lambda links: sum(not one.connected for one in links)),
+    "replication_dropped_messages": _Line(
+        "Messages that a quota or a truncation removed before the peer confirmed them.",
+        lambda links: sum(one.dropped_messages for one in links)),
+}
+_ORIGIN: Final[Mapping[str, _Line[list[int]]]] = {
+    "replication_complete_until_seconds": _Line(
+        "Unix time, by the peer's clock, up to which its messages have arrived here; 0 if unknown.",
+        lambda times_ms: min(times_ms) / 1000),
+}
+_LAG: Final[Mapping[str, _Line[int]]] = {
+    "subscription_replication_pending_acknowledgements": _Line(
+        "Acknowledgements of the subscription that the peer has not confirmed.", float),
+}
 
 TOPIC_METRICS: Final = MetricTable("magnetar_", {
     "By namespace and topic": {name + BY_TOPIC: one.text for name, one in _TOPIC.items()},
     "By subscription": {name + BY_SUBSCRIPTION: one.text for name, one in _SUBSCRIPTION.items()},
+    "By peer": {
+        **{name + BY_PEER: one.text for name, one in _PEER.items()},
+        **{name + BY_PEER: one.text for name, one in _ORIGIN.items()},
+        **{name + BY_SUBSCRIPTION_AND_PEER: one.text for name, one in _LAG.items()},
+    },
 })
 
 
@@ -117,6 +162,23 @@ class TopicSnapshot:
             for one in heapq.nlargest(most_subscriptions, named, lambda one: one.backlog_messages)
         }
         self.values = _read(_TOPIC, self.series) | _read(_SUBSCRIPTION, self.subscriptions)
+        self.values |= self._replication()
+
+    def _replication(self) -> dict[str, Value]:
+        shown = {(one.topic_name, one.name): labels for labels, one in self.subscriptions.items()}
+        links: dict[Labels, list[ReplicationStats]] = {}
+        origins: dict[Labels, list[int]] = {}
+        lags: dict[Labels, int] = {}
+        for labels, series in self.series.items():
+            for topic in series.topics:
+                for one in topic.replication.origins():
+                    origins.setdefault((*labels, one.cluster), []).append(one.complete_until_ms)
+                for link in topic.replication.peers():
+                    links.setdefault((*labels, link.cluster), []).append(link)
+                    lags |= {
+                        (*shown[topic.name, lag.name], link.cluster): lag.pending_acknowledgements
+                        for lag in link.subscriptions if (topic.name, lag.name) in shown}
+        return _read(_PEER, links) | _read(_ORIGIN, origins) | _read(_LAG, lags)
 
 
 def _read(lines: Mapping[str, _Line[Source]], sources: Mapping[Labels, Source]) -> dict[str, Value]:

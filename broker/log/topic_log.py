@@ -12,6 +12,7 @@ from broker.log.log_index import LogIndex
 from broker.log.memory_log import AnyLog
 from broker.log.stored_entry import StoredEntry, parse_stored
 from broker.log.tail_cache import TailCache
+from broker.state.replication_state import Copied
 from ledger.log_entry import LogEntry
 from ledger.position import BEFORE_FIRST, Position
 from magnetar.entry import Prefix, ScheduleMark, encode_prefix
@@ -62,6 +63,8 @@ class TopicLog:
         self.appended_bytes = 0
         """Total appended by this owner, including unconfirmed entries."""
         self.index = LogIndex(log)
+        self.on_entry: Callable[[StoredEntry], None] | None = None
+        """Sees each confirmed entry before anybody else."""
         self._hole: Hole | None = None
         """The last hole found, cached because other readers will reach it too."""
 
@@ -92,10 +95,11 @@ class TopicLog:
                 self.managed.learn_bytes(info.ledger_id, known[1])
 
     def append(
-        self, batch: Buffer, count: int, on_stored: OnStored, mark: ScheduleMark | None = None
+        self, batch: Buffer, count: int, on_stored: OnStored, mark: ScheduleMark | None = None,
+        copied: Copied | None = None,
     ) -> None:
         """Append one batch; `on_stored` is called in append order. Batches fired by the schedule
-        have a `mark`.
+        have a `mark`; those of other clusters are `copied`.
 
         Append times never decrease, even if the clock does or the new owner's is behind.
         """
@@ -103,7 +107,8 @@ class TopicLog:
         if now_ms > self.append_time_ms:
             self.append_time_ms = now_ms
         first = self.next_ordinal
-        prefix = Prefix(self.epoch, self.append_time_ms, first, mark=mark)
+        origin, number = copied or (None, -1)
+        prefix = Prefix(self.epoch, self.append_time_ms, first, number, origin, mark)
         body = encode_prefix(prefix) + batch
         self.next_ordinal = first + count
         self.pending_bytes += len(body)
@@ -131,6 +136,8 @@ class TopicLog:
         if mark is not None:
             self.fired = mark
         self._cache.put(entry)
+        if self.on_entry is not None:
+            self.on_entry(entry)
         on_stored(entry)
 
     def cached(self, ledger_id: int, entry_id: int) -> StoredEntry | None:

@@ -72,6 +72,10 @@ class TopicRounds:
         """Record that this broker is about to claim the topic."""
         self._taken.add(name)
 
+    def has_taken(self, name: str) -> bool:
+        """Whether the topic's record may still name this broker."""
+        return name in self._taken
+
     async def run(self) -> None:
         """Run rounds until cancelled."""
         while True:

@@ -69,6 +69,13 @@ class PublishGate:
         if error is not None:
             raise error
 
+    def check_copies(self) -> None:
+        """Raise unless copies from other clusters are accepted; only termination stops them."""
+        if self._terminating is not None:
+            raise ConnectionFailed("the topic is about to be terminated")
+        if (error := self._termination()) is not None:
+            raise error
+
     async def terminate(
         self, drained: Callable[[], Coroutine[Any, Any, None]],
         in_the_way: Callable[[], ResourceInUse | None],

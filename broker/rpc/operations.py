@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from broker.access.rules import CONSUME, LOOKUP, PRODUCE, WATCH
+from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, WATCH
 
 OPERATIONS: Final[Mapping[str, str]] = {
     "Hello": "cluster.health",
@@ -16,6 +16,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "Settle": CONSUME,
     "Redrive": CONSUME,
     "WatchTopics": WATCH,
+    "Replicate": REPLICATE,
     "ListClusters": "cluster.get",
     "RenameCluster": "clusters.change",
     "CreateCluster": "clusters.change",

@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError
 
 from broker.broker import Broker
 from broker.conversation import NotServing, Principal
+from broker.replication.receiver import replicate_request
 from broker.rpc.client_addresses import ClientAddresses
 from broker.rpc.consumer_stream import ConsumerStream
 from broker.rpc.credentials import principal_of
@@ -23,6 +24,7 @@ from broker.rpc.producer_stream import ProducerStream
 from broker.rpc.pull_service import PullService
 from broker.rpc.redrive_service import RedriveService
 from broker.rpc.relay import SERVICE, Relay
+from broker.rpc.replication_stream import ReplicationStream
 from broker.rpc.stream_codec import consume_request, error_of, produce_request
 from broker.rpc.stream_writer import Context
 from broker.rpc.topic_watch_stream import TopicWatchStream
@@ -54,6 +56,9 @@ _PRODUCE = _Conversation(
 _CONSUME = _Conversation(
     "Consume", "consumer", consume_request, ConsumerStream, pb.ConsumeReply
 )
+_REPLICATE = _Conversation(
+    "Replicate", "replication link", replicate_request, ReplicationStream, pb.ReplicateReply
+)
 
 
 class BrokerService:
@@ -77,6 +82,7 @@ class BrokerService:
             "Lookup": grpc.unary_unary_rpc_method_handler(self._lookup),
             "Produce": grpc.stream_stream_rpc_method_handler(self._produce),
             "Consume": grpc.stream_stream_rpc_method_handler(self._consume),
+            "Replicate": grpc.stream_stream_rpc_method_handler(self._replicate),
             "Receive": grpc.unary_unary_rpc_method_handler(self._pulls.receive),
             "Settle": grpc.unary_unary_rpc_method_handler(self._pulls.settle),
             "Redrive": grpc.unary_stream_rpc_method_handler(self._redrives.redrive),
@@ -136,6 +142,9 @@ class BrokerService:
 
     async def _consume(self, frames: AsyncIterator[bytes], context: Context) -> None:
         await self._converse(_CONSUME, frames, context)
+
+    async def _replicate(self, frames: AsyncIterator[bytes], context: Context) -> None:
+        await self._converse(_REPLICATE, frames, context)
 
     async def _converse(
         self, kind: _Conversation, frames: AsyncIterator[bytes], context: Context

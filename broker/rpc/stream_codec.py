@@ -97,6 +97,7 @@ def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
         request.topic, request.subscription, kind, initial, request.durable,
         request.consumer_name, start, request.start_inclusive,
         parse_filter(request.tags, request.filter), hold_failed_keys=hold,
+        replicated=request.replicate_subscription,
         max_deliveries=request.max_deliveries, dead_letter_topic=request.dead_letter_topic,
         must_exist=request.must_exist, tells_beginnings=request.tells_beginnings,
         return_token=request.return_token, in_hand=positions_of(request.in_hand),

@@ -27,6 +27,9 @@ class History:
         self._changes: dict[SchedulePlace, ScheduleMark | None] = {}
         self._fresh: dict[SchedulePlace, Record] = {}
 
+    def __len__(self) -> int:
+        return len(self._changes)
+
     def cancelled(self, place: SchedulePlace, record: Record) -> None:
         self._change(place, None, record)
 

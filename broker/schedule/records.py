@@ -1,9 +1,10 @@
 """The format of a schedule's ledgers: one versioned record per entry, little-endian.
 
     u32 crc32c      over everything after it
-    u8  version 1, u8 kind, u16 0
+    u8  version 1, or 2 for a copy from another cluster; u8 kind, u16 bytes of the origin's name
     u64 owner epoch, i64 append time in ms
     i64 number of the first message in the schedule, i64 floor in ms
+    version 2: u64 ledger, i64 entry, i64 number at the origin, then the origin's name
     kind 1: a batch, as its producer made it
     kind 2: u32 count, then as many targets: cancelled
     kind 3: one target, then a batch of one message: the target, moved to another time
@@ -23,14 +24,17 @@ from typing import Final, NamedTuple
 
 from crc32c import crc32c
 
-from magnetar.entry import ScheduleMark, SchedulePlace
+from broker.state.replication_state import Copied
+from magnetar.entry import Origin, ScheduleMark, SchedulePlace
 from magnetar.errors import CorruptRecord
 from magnetar.runtime.network import Buffer
 
 _FIXED: Final = struct.Struct("<IBBHQqqq")
 _TARGET: Final = struct.Struct("<qqQqI")
 _COUNT: Final = struct.Struct("<I")
+_COPIED: Final = struct.Struct("<Qqq")
 _VERSION: Final = 1
+_COPY_VERSION: Final = 2
 TARGETS_A_RECORD: Final = 4_096
 """Keeps a record small enough for one entry."""
 
@@ -56,6 +60,7 @@ class Head:
     append_time_ms: int
     first_sequence: int
     floor_ms: int
+    copied: Copied | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,8 +103,13 @@ def encode_schedule_record(record: ScheduleRecord) -> bytes:
 
 
 def _sealed(kind: _Kind, head: Head, *parts: Buffer) -> bytes:
+    version, name = _VERSION, b""
+    if head.copied is not None:
+        origin, number = head.copied
+        version, name = _COPY_VERSION, origin.cluster_id.encode()
+        parts = (_COPIED.pack(origin.ledger_id, origin.entry_id, number), name, *parts)
     fixed = _FIXED.pack(
-        0, _VERSION, kind, 0, head.owner_epoch, head.append_time_ms, head.first_sequence,
+        0, version, kind, len(name), head.owner_epoch, head.append_time_ms, head.first_sequence,
         head.floor_ms,
     )
     body = b"".join((fixed[4:], *parts))
@@ -115,14 +125,19 @@ def decode_schedule_record(data: Buffer) -> ScheduleRecord:
     view = memoryview(data)
     if len(view) < _FIXED.size:
         raise CorruptRecord(f"a schedule record of {len(view)} bytes is cut short")
-    crc, version, kind, _, epoch, time_ms, first_sequence, floor_ms = _FIXED.unpack_from(view)
-    if version != _VERSION or kind not in _Kind.__members__.values():
+    crc, version, kind, name_bytes, epoch, time_ms, sequence, floor_ms = _FIXED.unpack_from(view)
+    if version not in (_VERSION, _COPY_VERSION) or kind not in _Kind.__members__.values():
         raise CorruptRecord(f"not a schedule record this version knows: {version}, kind {kind}")
     if crc32c(view[4:]) != crc:
         raise CorruptRecord("a schedule record's checksum does not match its bytes")
-    head = Head(epoch, time_ms, first_sequence, floor_ms)
-    rest = view[_FIXED.size:]
+    rest, copied = view[_FIXED.size:], None
     try:
+        if version == _COPY_VERSION:
+            ledger_id, entry_id, number = _COPIED.unpack_from(rest)
+            end = _COPIED.size + name_bytes
+            origin = Origin(str(rest[_COPIED.size:end], "utf-8"), ledger_id, entry_id)
+            rest, copied = rest[end:], Copied(origin, number)
+        head = Head(epoch, time_ms, sequence, floor_ms, copied)
         match _Kind(kind):
             case _Kind.BATCH:
                 return BatchScheduled(head, rest)
@@ -132,7 +147,7 @@ def decode_schedule_record(data: Buffer) -> ScheduleRecord:
             case _Kind.MOVED:
                 (target,) = _targets(rest[:_TARGET.size], 1)
                 return Moved(head, target, rest[_TARGET.size:])
-    except struct.error as error:
+    except (struct.error, UnicodeDecodeError) as error:
         raise CorruptRecord(f"a schedule record does not read: {error}") from error
 
 

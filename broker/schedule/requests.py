@@ -21,6 +21,7 @@ from broker.schedule.records import (
 )
 from broker.schedule.runs.blocks import Fate
 from broker.schedule.runs.due import Due
+from broker.state.replication_state import Copied
 from ledger.position import Position
 from magnetar.entry import EntryView, ScheduleMark, SchedulePlace, gather
 from magnetar.errors import InvalidArgument
@@ -74,7 +75,8 @@ class Requests:
         return [answers[place] for place in places]
 
     async def move(
-        self, place: SchedulePlace, deliver_at_ms: int, *, only_from: ScheduleMark | None = None
+        self, place: SchedulePlace, deliver_at_ms: int, *, only_from: ScheduleMark | None = None,
+        copied: Copied | None = None,
     ) -> ScheduleAnswer:
         """With `only_from`, the message is moved only if it still has that mark."""
         if not 0 < deliver_at_ms <= TIME_MAX_MS:
@@ -98,7 +100,8 @@ class Requests:
             batch = gather(
                 [(message.view, message.batch_index)], [place], deliver_at_ms=[deliver_at_ms]
             )
-            await self._schedule.record_moved(Target(known.mark, place), batch, deliver_at_ms)
+            await self._schedule.record_moved(
+                Target(known.mark, place), batch, deliver_at_ms, copied)
             return ScheduleAnswer.MOVED
 
     async def _settled(

@@ -39,6 +39,7 @@ from broker.schedule.runs.due import Due
 from broker.schedule.runs.reader import RunReader
 from broker.schedule.upkeep import Upkeep
 from broker.settings import BrokerLimits
+from broker.state.replication_state import Copied, ReplicationState
 from broker.state.schedule_positions import SchedulePositions
 from ledger.position import Position
 from ledger.schedule_runs import Covered
@@ -105,7 +106,9 @@ class Schedule:
     def __init__(
         self, host: ScheduleHost, log: TopicLog, positions: SchedulePositions, limits: BrokerLimits,
         clock: Clock, counters: ScheduleCounters, memory: ScheduleMemory,
+        replication: ReplicationState,
     ) -> None:
+        self._replication = replication
         self._host = host
         self._log = log
         self._store = log.managed.schedule
@@ -159,7 +162,7 @@ class Schedule:
     def _replay(self, position: Position, record: ScheduleRecord, waits: bool) -> None:
         """`waits` is true if no run covers the record."""
         times_ms: Sequence[int] = ()
-        if isinstance(record, BatchScheduled):
+        if isinstance(record, BatchScheduled) and record.head.copied is None:
             header = parse_header(record.batch)
             self._positions.sources.replay(
                 header.producer_name, header.first_sequence_id, header.last_sequence_id,
@@ -167,6 +170,9 @@ class Schedule:
             )
         if not isinstance(record, Cancelled):
             times_ms = EntryView(record.batch, verify=False).delivery_times_ms()
+        if position > self._positions.position:
+            new_messages = len(times_ms) if isinstance(record, BatchScheduled) else 0
+            self._replication.record_stored(position, new_messages, record.head.copied)
         if waits:
             self.core.replay(position.ledger_id, position.entry_id, record, times_ms)
         self.core.resume(NOTHING, record.head.first_sequence + len(times_ms), 0)
@@ -223,16 +229,20 @@ class Schedule:
 
     # --- records
 
-    def append(self, batch: Buffer, deliver_at_ms: Sequence[int], on_stored: OnRecorded) -> None:
+    def append(
+        self, batch: Buffer, deliver_at_ms: Sequence[int], on_stored: OnRecorded,
+        copied: Copied | None = None,
+    ) -> None:
         """Schedule a batch; `on_stored` gets its place, in the order of the calls. A failure
         closes the topic instead."""
-        head = self._head(deliver_at_ms)
+        head = self._head(deliver_at_ms, copied)
         body = encode_schedule_record(BatchScheduled(head, batch))
         count = len(deliver_at_ms)
         self.core.admit(memoryview(body)[len(body) - len(batch):], deliver_at_ms, head.floor_ms)
 
         def stored(place: Position) -> None:
             self._counters.scheduled_messages += count
+            self._replication.record_stored(place, count, copied)
             on_stored(place)
 
         self._write(body, stored)
@@ -244,26 +254,27 @@ class Schedule:
         body = encode_schedule_record(Cancelled(self._head(), targets))
         self.core.cancel(targets)
 
-        def stored() -> None:
+        def stored(_place: Position) -> None:
             self._counters.cancelled_messages += len(targets)
 
         return self._written(body, stored)
 
     def record_moved(
-        self, target: Target, batch: bytes, deliver_at_ms: int
+        self, target: Target, batch: bytes, deliver_at_ms: int, copied: Copied | None = None
     ) -> asyncio.Future[None]:
         """Move a pending message; see `record_cancelled`. `batch` contains only that message."""
-        head = self._head((deliver_at_ms,))
+        head = self._head((deliver_at_ms,), copied)
         body = encode_schedule_record(Moved(head, target, batch))
         content = memoryview(body)[len(body) - len(batch):]
         self.core.move(target, content, deliver_at_ms, head.floor_ms)
 
-        def stored() -> None:
+        def stored(place: Position) -> None:
+            self._replication.record_stored(place, 0, copied)
             self._counters.moved_messages += 1
 
         return self._written(body, stored)
 
-    def _written(self, body: bytes, on_stored: Callable[[], None]) -> asyncio.Future[None]:
+    def _written(self, body: bytes, on_stored: OnRecorded) -> asyncio.Future[None]:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def failed(error: MagnetarError) -> None:
@@ -272,18 +283,18 @@ class Schedule:
                     f"the topic closed, and whether this was done is unknown; ask again: {error}"
                 ))
 
-        def stored(_place: Position) -> None:
-            on_stored()
+        def stored(place: Position) -> None:
+            on_stored(place)
             if not done.done():
                 done.set_result(None)
 
         self._write(body, stored, failed)
         return done
 
-    def _head(self, deliver_at_ms: Sequence[int] = ()) -> Head:
+    def _head(self, deliver_at_ms: Sequence[int] = (), copied: Copied | None = None) -> Head:
         core, now_ms = self.core, self._clock.wall_ms()
         floor_ms = core.floor_for(deliver_at_ms, now_ms)
-        return Head(self._log.managed.owner.epoch, now_ms, core.next_sequence, floor_ms)
+        return Head(self._log.managed.owner.epoch, now_ms, core.next_sequence, floor_ms, copied)
 
     def _write(
         self, body: bytes, on_stored: OnRecorded,
@@ -312,8 +323,10 @@ class Schedule:
     async def cancel(self, places: Sequence[SchedulePlace]) -> list[ScheduleAnswer]:
         return await self._requests.cancel(places)
 
-    async def move(self, place: SchedulePlace, deliver_at_ms: int) -> ScheduleAnswer:
-        return await self._requests.move(place, deliver_at_ms)
+    async def move(
+        self, place: SchedulePlace, deliver_at_ms: int, copied: Copied | None = None
+    ) -> ScheduleAnswer:
+        return await self._requests.move(place, deliver_at_ms, copied=copied)
 
     async def list(
         self, *, from_ms: int = 0, until_ms: int | None = None, limit: int = 100,
@@ -401,6 +414,7 @@ class Schedule:
             await self._store.roll()
         async with self._quiet():
             unneeded = min(self._positions.durable_position, self._before(self.core.oldest))
+            unneeded = min([unneeded, *self._replication.unsent_records_after])
             oldest = self.core.oldest_needed(self._store.oldest_behind(unneeded))
             unneeded = min(unneeded, self._before(oldest))
         if await self._store.trim(unneeded):

@@ -79,6 +79,16 @@ class OrdinalBitmap:
         for chunk, bits in _pieces(first, mask):
             chunks[chunk] = chunks.get(chunk, 0) | bits
 
+    def take(self, first: int, count: int) -> int:
+        """Remove first..first+count-1, and return those that were in the set as bits."""
+        found = 0
+        for chunk, wanted in _range_pieces(first, first + count):
+            if bits := self.chunks.get(chunk, 0) & wanted:
+                found |= bits << (chunk - (first >> CHUNK_BITS) << CHUNK_BITS)
+                if left := self.chunks.pop(chunk) ^ bits:
+                    self.chunks[chunk] = left
+        return found >> (first & CHUNK_MASK)
+
     def above(self, floor: int) -> list[tuple[int, int]]:
         """The non-empty (chunk, bits) pairs at or above `floor`, ascending."""
         found = []

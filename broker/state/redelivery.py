@@ -45,7 +45,7 @@ NEVER_FAILED = History()
 class RedeliveryCounts:
     """Histories by the first ordinal of an entry; gone once the entry is acknowledged."""
 
-    __slots__ = ("_changes", "_histories", "_order", "_reasons", "_recorded", "suspects")
+    __slots__ = ("_changes", "_histories", "_order", "_reasons", "_recorded", "suspects", "version")
 
     def __init__(self, recorded: bool = True) -> None:
         """Changes are tracked for `take_changes` only if `recorded` is true."""
@@ -55,6 +55,8 @@ class RedeliveryCounts:
         self._order = OrdinalHeap(self._histories)
         self._reasons = _Reasons()
         self.suspects = Suspects(recorded=recorded)
+        self.version = 0
+        """Grows with each failure."""
 
     def __contains__(self, first_ordinal: int) -> bool:
         return first_ordinal in self._histories or first_ordinal in self.suspects
@@ -81,8 +83,15 @@ class RedeliveryCounts:
         """Record a failure of the messages in `mask`. Those that hold their keys keep doing so."""
         for part, before in self.split(first_ordinal, mask):
             self._put(first_ordinal, part, replace(history, holds=history.holds or before.holds))
+        self.version += 1
         if self._recorded:
             self._changes[first_ordinal] = self._changes.get(first_ordinal, 0) | mask
+
+    def raise_to(self, first_ordinal: int, mask: int, count: int) -> None:
+        """Give the messages in `mask` at least this count."""
+        for part, before in self.split(first_ordinal, mask):
+            if part and before.count < count:
+                self.set(first_ordinal, part, replace(before, count=count))
 
     def restore(self, counted: RedeliveryCount) -> None:
         """Apply a stored count; later ones replace earlier ones."""

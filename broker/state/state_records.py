@@ -16,6 +16,11 @@ from enum import IntEnum
 
 from broker.conversation import SubscriptionKind
 from broker.state.record_fields import FORMAT_VERSION, Reader, Writer
+from broker.state.replication_records import (
+    REPLICATION_READERS,
+    ReplicationRecord,
+    write_replication,
+)
 from magnetar.errors import CorruptRecord
 
 SOURCES_A_RECORD = 200
@@ -232,7 +237,7 @@ StateRecord = (
     SubscriptionCreated | SubscriptionDeleted | Acknowledged | CursorReset | Redelivered
     | SourcesAdvanced | SourcesForgotten | Checkpoint | FilterSet | OptionsSet
     | ForwardPlanned | Suspected
-    | ScheduleProgress | ScheduleSourcesAdvanced | TopicEpoch | LogLength
+    | ScheduleProgress | ScheduleSourcesAdvanced | TopicEpoch | LogLength | ReplicationRecord
 )
 
 
@@ -255,6 +260,7 @@ class _Kind(IntEnum):
     FAILED = 36
     SUSPECTED = 40
     OPTIONS_WITH_ROLES = 41
+    # 48 to 52 are in `replication_records`.
 
 
 def encode(record: StateRecord) -> bytes:
@@ -320,6 +326,8 @@ def encode(record: StateRecord) -> bytes:
             out.number(record.epoch)
             out.text(record.claimant)
             out.number(int(record.connected))
+        case _:
+            out = write_replication(record)
     return bytes(out.out)
 
 
@@ -513,6 +521,7 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
     ),
     _Kind.TOPIC_EPOCH: _read_topic_epoch,
     _Kind.LOG_LENGTH: lambda data: LogLength(*(data.number() for _ in range(5))),
+    **REPLICATION_READERS,
 }
 
 

@@ -7,7 +7,7 @@ their delta is on Qa bookies. Those that arrive during a write go into the next 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, Protocol
 
 from broker.conversation import MessagePosition
@@ -194,6 +194,22 @@ class Acknowledging:
             host.cursor.add_mask(first, mask)
             self._returns.settle(key, mask)
             self._passed(lambda delta: delta.add_mask(first, mask))
+
+    def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
+        """See Subscription.acknowledge_ordinals."""
+        cursor = self._host.cursor
+        before = cursor.floor, cursor.acknowledged_above_floor
+        for first, end, mask in ranges:
+            if mask >= 0:
+                cursor.add_mask(first, mask)
+                self._delta.add_mask(first, mask)
+            else:
+                cursor.add_range(first, end)
+                self._delta.add_range(max(first, cursor.floor), end)
+        if before != (cursor.floor, cursor.acknowledged_above_floor):
+            self._returns.settle_acknowledged(cursor)
+            self._passed(lambda _delta: None)
+            self._host.wake()
 
     def _passed(self, note: Callable[[OrdinalBitmap], None]) -> None:
         self._host.counts.forget_below(self._host.cursor.floor)

@@ -7,7 +7,7 @@ Acknowledgements and their durability are in `acknowledging`, how messages reach
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Protocol
@@ -57,6 +57,7 @@ from broker.subscriptions.bounds import BoundNotice
 from broker.subscriptions.dead_letter_recovery import DeadLetterRecovery
 from broker.subscriptions.subscription_filter import SubscriptionFilter
 from broker.subscriptions.subscription_options import SubscriptionOptions
+from ledger.position import Position
 from magnetar.dead_letter import default_dead_letter_topic
 from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError, SubscriptionNotFound
 from magnetar.runtime.clock import Clock
@@ -96,6 +97,9 @@ class SubscriptionHost(Protocol):
     def acknowledged(self, subscription: Subscription) -> None:
         """Called when the subscription's acknowledgements have become durable."""
 
+    def seeking(self, subscription: Subscription, floor: int) -> None:
+        """Called just before a seek changes the cursor."""
+
     def subscription_idle(self, subscription: Subscription) -> None:
         """Called when the subscription's last consumer leaves."""
 
@@ -121,6 +125,8 @@ class Subscription:
         self.durable = durable
         self.created_ms = created_ms
         self.cursor = Cursor(floor)
+        self.start = floor
+        """It began at this ordinal or before: all that the cursor has passed since was its own."""
         self.counts = RedeliveryCounts(recorded=durable)
         self.epoch = 0
         self.filter = SubscriptionFilter(self)
@@ -435,6 +441,11 @@ class Subscription:
         key = (entry.ledger_id, entry.entry_id)
         self._acknowledging.pass_mask(key, entry.first_ordinal, entry.count, mask)
 
+    def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
+        """Acknowledge messages that were consumed in another cluster, even if they are in flight
+        here. A range is (first, end, mask), with the mask -1 for all."""
+        self._acknowledging.acknowledge_ordinals(ranges)
+
     def position_moved(self) -> None:
         """See AcknowledgingHost."""
         self._host.acknowledged(self)
@@ -572,32 +583,44 @@ class Subscription:
         async with self._start:
             after, floor = await self._log.locate(
                 position, initial, publish_time_ms, inclusive=inclusive)
-            if self.deleted:  # the record could move a new subscription of the same name
-                raise SubscriptionNotFound(f"subscription {self.name!r} was deleted meanwhile")
-            self.epoch += 1
-            self._absences.give_up_all()
-            self.dispatcher.paused = True
-            self.dispatcher.restart(after)
-            self.cursor.reset(floor)
-            self.counts.clear()
-            self.forward_plans.clear()
-            self.dispatcher.returns.take_all_up_again()
-            self.expiry.reset()
-            self._acknowledging.forget_delta()
-            self._started = True
-            acknowledging = self._acknowledging
-            acknowledging.durable_floor = min(acknowledging.durable_floor, floor)
-            for consumer in self.consumers:
-                consumer.told_end = False
-            try:
-                if self.durable:
-                    await self.write(CursorReset(self.name, floor))
-                    acknowledging.durable_floor = min(floor, self.cursor.floor)
-            finally:
-                # Resume for the other consumers even if the caller was cancelled.
-                self.dispatcher.paused = not self.consumers
-                self.dispatcher.schedule()
-            return self.epoch
+            if not self.deleted:
+                self._host.seeking(self, floor)
+            return await self._reset(after, floor)
+
+    async def rewind(self, ordinal: int) -> None:
+        """Follow a seek in another cluster: deliver again from this ordinal at the latest."""
+        async with self._start:
+            floor = min(ordinal, self.cursor.floor)
+            await self._reset(await self._log.before_ordinal(floor), floor)
+
+    async def _reset(self, after: Position, floor: int) -> int:
+        if self.deleted:  # the record could move a new subscription of the same name
+            raise SubscriptionNotFound(f"subscription {self.name!r} was deleted meanwhile")
+        self.epoch += 1
+        self.start = min(self.start, floor)
+        self._absences.give_up_all()
+        self.dispatcher.paused = True
+        self.dispatcher.restart(after)
+        self.cursor.reset(floor)
+        self.counts.clear()
+        self.forward_plans.clear()
+        self.dispatcher.returns.take_all_up_again()
+        self.expiry.reset()
+        self._acknowledging.forget_delta()
+        self._started = True
+        acknowledging = self._acknowledging
+        acknowledging.durable_floor = min(acknowledging.durable_floor, floor)
+        for consumer in self.consumers:
+            consumer.told_end = False
+        try:
+            if self.durable:
+                await self.write(CursorReset(self.name, floor))
+                acknowledging.durable_floor = min(floor, self.cursor.floor)
+        finally:
+            # Resume for the other consumers even if the caller was cancelled.
+            self.dispatcher.paused = not self.consumers
+            self.dispatcher.schedule()
+        return self.epoch
 
     async def last_message(self) -> MessagePosition | None:
         """The newest message; None in an empty topic."""

@@ -1,6 +1,6 @@
 """Enforces a topic's backlog quota: holds producers, rejects batches, or evicts old messages.
 
-The backlog reaches from the slowest durable subscription to the end of the topic. Without
+The backlog reaches from the slowest durable subscription or peer to the end of the topic. Without
 subscriptions and retention, it is the whole topic. Its size is computed occasionally, and in
 between estimated by adding the appended bytes, so a publish costs one comparison. Its age is
 checked only periodically, because that needs a read.
@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from broker.log.topic_log import TopicLog
+from broker.replication.topic_replication import TopicReplication
 from broker.subscriptions.subscription import Subscription
 from magnetar.errors import BacklogQuotaExceeded, MagnetarError
 from magnetar.runtime.clock import Clock
@@ -56,6 +57,7 @@ class QuotaHost(Protocol):
     """What the quota needs of its topic."""
 
     policies: TopicPolicies
+    replication: TopicReplication
 
     @property
     def name(self) -> str: ...
@@ -74,6 +76,7 @@ class BacklogQuota:
         self._size_bytes = 0
         self._at_bytes = log.appended_bytes
         self._slowest: Subscription | None = None
+        self._slowest_peer = ""
         self._look_from_s = 0.0
         self._looking: asyncio.TimerHandle | None = None
         self._evicting: asyncio.Task[None] | None = None
@@ -130,6 +133,10 @@ class BacklogQuota:
         if self._over and (subscription is self._slowest or self._slowest is None):
             self.look_soon()
 
+    def peer_advanced(self) -> None:
+        if self._over and self._slowest_peer:
+            self.look_soon()
+
     def look_soon(self) -> None:
         """Schedule a check."""
         if self._looking is None and not self._closed:
@@ -173,6 +180,11 @@ class BacklogQuota:
 
     def _floor(self) -> int:
         """The first ordinal of the backlog; the end of the log if there is no backlog."""
+        peers = ((floor, peer) for peer, floor in self._host.replication.floors().items())
+        floor, self._slowest_peer = min([(self._local_floor(), ""), *peers])
+        return floor
+
+    def _local_floor(self) -> int:
         slowest: Subscription | None = None
         for subscription in self._host.durable_subscriptions():
             if slowest is None or subscription.cursor.floor < slowest.cursor.floor:
@@ -275,6 +287,7 @@ class BacklogQuota:
             keep_from = max(keep_from, await self._log.ordinal_after(after))
         if self._host.policies is not policies:
             return  # they changed meanwhile; another check follows
+        self._host.replication.give_up_below(keep_from)
         subscriptions = list(self._host.durable_subscriptions())
         if not subscriptions:
             self.evicted_below = max(self.evicted_below, keep_from)
@@ -321,7 +334,9 @@ class BacklogQuota:
                 f"the oldest message waits for more than {policies.backlog_quota_age_ms} ms"
             )
         who = "no subscription takes them"
-        if self._slowest is not None:
+        if self._slowest_peer:
+            who = f"replication to {self._slowest_peer} is the slowest"
+        elif self._slowest is not None:
             who = f"subscription {self._slowest.name!r} is the slowest"
         advice = _ADVICE[policies.backlog_quota_policy]
         return f"{self._host.name}: {' and '.join(parts)}; {who}. {advice}"

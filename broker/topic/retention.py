@@ -16,6 +16,7 @@ from itertools import zip_longest
 from typing import Protocol
 
 from broker.log.topic_log import TopicLog
+from broker.replication.topic_replication import TopicReplication
 from broker.topic.backlog_quota import BacklogQuota
 from broker.topic.topic_state import TopicState
 from ledger.position import Position
@@ -35,6 +36,7 @@ class RetentionHost(Protocol):
 
     policies: TopicPolicies
     quota: BacklogQuota
+    replication: TopicReplication
 
     async def durable_epoch(self) -> None:
         """Write a checkpoint, and wait until it is durable."""
@@ -93,7 +95,14 @@ class Retention:
                 subscription.pass_trimmed(first)
 
     def consumed_ordinal(self) -> int | None:
-        """The ordinal below which everything is consumed; None if nothing may be deleted."""
+        """The ordinal below which everything is consumed and replicated; None if nothing may be
+        deleted."""
+        consumed = self._consumed_here()
+        if consumed is None:
+            return None
+        return min([consumed, *self._host.replication.floors().values()])
+
+    def _consumed_here(self) -> int | None:
         floors = [one.durable_floor for one in self._state.subscriptions.values() if one.durable]
         if floors:
             return min(floors)

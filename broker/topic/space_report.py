@@ -36,6 +36,7 @@ class Hold(Enum):
 
     OPEN = "it is being written"
     UNCONSUMED = "a subscription has not consumed it"
+    UNREPLICATED = "another cluster has not confirmed it"
     NO_SUBSCRIPTION = "no subscription has come to consume it"
     OLDER_LEDGER = "ledgers go from the oldest on, and an older one is held"
     RETENTION_TIME = "retention keeps it for some time"
@@ -105,7 +106,8 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
             break
         first = await log.first_ordinal_of(info.ledger_id)
         end = None if following is None else await log.first_ordinal_of(following.ledger_id)
-        holders = [*_subscriptions(topic, log.end_ordinal if end is None else end)]
+        end = log.end_ordinal if end is None else end
+        holders = [*_subscriptions(topic, end), *_peers(topic, end)]
         if not info.closed_ms:
             holders.insert(0, Holder(Hold.OPEN, Hold.OPEN.value))
         if not holders and info.ledger_id in kept:
@@ -141,6 +143,13 @@ def _subscriptions(topic: Topic, end: int) -> list[Holder]:
             name, floor,
         )
         for floor, name in behind[:SHOWN_SUBSCRIPTIONS]
+    ]
+
+
+def _peers(topic: Topic, end: int) -> list[Holder]:
+    return [
+        Holder(Hold.UNREPLICATED, f"cluster {peer} has confirmed all before message {floor}")
+        for peer, floor in topic.replication.floors().items() if floor < end
     ]
 
 

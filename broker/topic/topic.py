@@ -19,6 +19,7 @@ from broker.conversation import (
     OnEnded,
     OnEvent,
     OpenConsumer,
+    SubscriptionKind,
 )
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.subscription_stats import Block
@@ -34,6 +35,8 @@ from broker.publishing.publishing import Publishing, TopicCounters
 from broker.pulling.pull_sessions import PullSessions
 from broker.rates.rate_queue import RateQueue
 from broker.rates.subscribe_rate import SubscribeRate
+from broker.replication.replica import Replica, Site
+from broker.replication.topic_replication import TopicReplication
 from broker.schedule.memory import ScheduleMemory
 from broker.schedule.remaining import in_the_way
 from broker.schedule.schedule import Schedule
@@ -83,7 +86,7 @@ class Topic:
         self, name: str, log: TopicLog, policies: TopicPolicies, limits: BrokerLimits,
         clock: Clock, gate: DispatchGate, counters: TopicCounters,
         on_closed: Callable[[Topic], None], office: LaneOffice, memory: ScheduleMemory,
-        level: Callable[[], int], meters: Meters,
+        level: Callable[[], int], meters: Meters, site: Site,
     ) -> None:
         self._name = name
         self.log = log
@@ -104,8 +107,10 @@ class Topic:
         self.quota = BacklogQuota(self, log, clock)
         self.publish_gate = PublishGate(log, self.quota, self.release_producers)
         self.schedule = Schedule(
-            self, log, self.state.schedule, limits, clock, counters.schedules, memory
+            self, log, self.state.schedule, limits, clock, counters.schedules, memory,
+            self.state.replication,
         )
+        self.replication = TopicReplication(Replica(self, self.state, site))
         self.publishing = Publishing(
             self, log, self.state, self.schedule, limits, clock, counters
         )
@@ -134,6 +139,7 @@ class Topic:
         await self.schedule.load()
         self.state.sources.know(self.state.schedule.sources.names)
         self.state.sources.nobody_is_connected(self._clock.wall_ms())
+        await self.replication.load()
         self.lanes.resume()
         for subscription in self.state.subscriptions.values():
             subscription.loaded()
@@ -212,12 +218,14 @@ class Topic:
         if not self._notify_scheduled:
             self._notify_scheduled = True
             asyncio.get_running_loop().call_soon(self.wake_dispatch)
+            self.replication.something_stored()
 
     def entry_stored(self, size_bytes: int) -> None:
         """Count an entry that the schedule stored towards the next checkpoint, and wake the tasks
         that wait for room or for writes to drain."""
         self.state.entry_stored(size_bytes)
         self.publishing.release_if_room()
+        self.replication.something_stored()
 
     async def durable_epoch(self) -> None:
         """Write a checkpoint, which makes producer epochs durable, and wait for it."""
@@ -298,7 +306,15 @@ class Topic:
                 )))
         if found.created is not None:
             await asyncio.shield(found.created)  # concurrent callers wait for the same write
+        self.replication.subscribed(found, asked=request.replicated)
         return found
+
+    def add_subscription(self, name: str, kind: SubscriptionKind, floor: int) -> Subscription:
+        """Create a subscription that another cluster has, without waiting for its record."""
+        record = SubscriptionCreated(name, kind, floor, self._clock.wall_ms())
+        added = self.state.subscriptions[name] = self._restored_subscription(record)
+        self.state.write(record, lambda _error: None)
+        return added
 
     async def _reader(self, request: OpenConsumer) -> Subscription:
         _, floor = await self.log.locate(
@@ -332,6 +348,7 @@ class Topic:
             await asyncio.gather(*map(self.delete_subscription, members))
             return
         found.deleted = True
+        self.replication.subscriptions.deleting(name)
         if found.durable:
             await asyncio.shield(asyncio.ensure_future(self._delete(found)))
         else:
@@ -368,10 +385,21 @@ class Topic:
     def acknowledged(self, subscription: Subscription) -> None:
         """Called when a subscription's acknowledgements have become durable."""
         self.quota.moved(subscription)
+        self.replication.acknowledged(subscription)
+
+    def seeking(self, subscription: Subscription, floor: int) -> None:
+        """Called just before a seek changes the cursor."""
+        self.replication.subscriptions.seeking(subscription.name, floor)
+        self.replication.acknowledged(subscription)
+
+    def peer_advanced(self) -> None:
+        """Called when another cluster needs less of the log."""
+        self.quota.peer_advanced()
 
     def release_producers(self) -> None:
         """Let held-back producers check for room again."""
         self.publishing.release_waiters()
+        self.replication.receiver.wake()
 
     def next_consumer_id(self) -> int:
         """Unique within the topic on this owner."""
@@ -426,6 +454,7 @@ class Topic:
         """Apply new policies. Producers learn of a new size limit when they reconnect."""
         self.policies = policies
         self.publishing.policies_changed()
+        self.replication.follow()
         self.dispatch_rate.follow(topic_limit(policies))
         self.subscribe_rate.follow(policies)
         for subscription in self.subscriptions():
@@ -444,6 +473,7 @@ class Topic:
         if self.state.checkpoint_is_due:
             self.state.checkpoint(lambda _error: None)
         await self.log.managed.tidy()
+        await self.replication.maintain()
         await self.quota.maintain()
         await self.retention.apply()
         await self.schedule.maintain()
@@ -480,7 +510,8 @@ class Topic:
     async def truncate(self) -> int:
         """See TopicLifecycle.truncate."""
         self.refuse_if_closing()
-        return await truncate(self.log, self.subscriptions(), self.durable_epoch)
+        return await truncate(
+            self.log, self.subscriptions(), self.durable_epoch, self.replication.give_up_below)
 
     async def mark_deleted(self) -> None:
         """Mark the topic as deleted, and end all sessions. Raises LedgerFenced, which also closes
@@ -511,6 +542,7 @@ class Topic:
             return
         self.closing = True
         self.lanes.close()
+        self.replication.close()
         self.schedule.stop()
         farewell = NotOwner(f"{self._name} is moving to another broker; look it up again")
         try:
@@ -540,6 +572,7 @@ class Topic:
         self.closing = self.closed = True
         self.quota.close()
         self.lanes.close()
+        self.replication.close()
         self.pulls.close()
         if self._held_back_end is not None:
             self._held_back_end.cancel()

@@ -13,6 +13,7 @@ from broker.on_done import OnDone
 from broker.settings import BrokerLimits
 from broker.state.deduplication import Deduplication
 from broker.state.producer_access import ProducerAccess
+from broker.state.replication_state import ReplicationState
 from broker.state.schedule_positions import SchedulePositions
 from broker.state.state_records import (
     SOURCES_A_RECORD,
@@ -41,7 +42,7 @@ from broker.subscriptions.by_name import Subscriptions
 from broker.subscriptions.subscription import Subscription
 from ledger.position import BEFORE_FIRST, Position
 from magnetar.entry import MAX_MESSAGES_A_BATCH, parse_header, parse_prefix
-from magnetar.errors import CorruptRecord, LedgerClosed, MagnetarError
+from magnetar.errors import LedgerClosed, MagnetarError
 from magnetar.ids import EntryId, LedgerId
 from metadata.levels import STORED_ROLES, SUSPECTS
 
@@ -69,6 +70,7 @@ class TopicState:
         self.sources = Deduplication(limits.remembered_batches, limits.automatic_sources)
         self.access = ProducerAccess(limits.waiting_producers_a_topic)
         self.schedule = SchedulePositions(limits)
+        self.replication = ReplicationState()
         self.checkpoint_position = BEFORE_FIRST
         self._checkpoint_ordinal = 0
         self._since_entries = 0
@@ -100,7 +102,8 @@ class TopicState:
                 prefix, batch = parse_prefix(entry.body)
                 header = parse_header(batch)
                 after = entry.position
-                if prefix.mark is None:
+                self.replication.entry_replayed(after.ledger_id, prefix, header.count, batch)
+                if prefix.mark is None and prefix.origin is None:
                     self.sources.replay(
                         header.producer_name, header.first_sequence_id,
                         header.last_sequence_id, after.ledger_id, after.entry_id,
@@ -159,7 +162,7 @@ class TopicState:
                 if subscription is not None:  # it may have been deleted during the write
                     subscription.restore(record)
             case _:
-                raise CorruptRecord(f"no rule for {record!r}")
+                self.replication.apply(record)
 
     def write(self, record: StateRecord, on_done: OnDone) -> None:
         """Append a record. A failure is passed to `on_done` and closes the topic.
@@ -209,7 +212,7 @@ class TopicState:
         scheduled = self.schedule.position
         for part in in_parts(self.sources.take_changes()):
             self.write(SourcesAdvanced(part), lambda _error: None)
-        for record in self.schedule.changes(self._log.fired):
+        for record in (*self.replication.changes(), *self.schedule.changes(self._log.fired)):
             self.write(record, lambda _error: None)
         length = self._log_length()
         if length is not None:
@@ -258,6 +261,7 @@ class TopicState:
             if subscription.durable and not subscription.deleted:
                 records += subscription.snapshot()
         records += [SourcesAdvanced(part) for part in in_parts(self.sources.snapshot())]
+        records += self.replication.snapshot()
         records += self.schedule.snapshot(self._log.fired)
         if self.access.epoch:
             records.append(self.access.record)

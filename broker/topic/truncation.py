@@ -12,12 +12,13 @@ from magnetar.ids import EntryId
 
 async def truncate(
     log: TopicLog, subscriptions: Sequence[Subscription],
-    checkpointed: Callable[[], Awaitable[None]],
+    checkpointed: Callable[[], Awaitable[None]], give_up_below: Callable[[int], None],
 ) -> int:
     """Move every subscription past the stored messages and delete them; returns their number.
     Raises LedgerFenced or NotOwner.
 
     `checkpointed` waits until the state ledger holds all that an emptied log must not forget.
+    `give_up_below` moves the peers' cursors.
     """
     await log.managed.roll()
     ledgers = log.managed.record.ledgers
@@ -26,6 +27,7 @@ async def truncate(
         return 0
     first = await log.first_ordinal_of(closed[0].ledger_id)
     end = await _ordinal_after(log, len(closed))
+    give_up_below(end)
     for subscription in subscriptions:
         subscription.pass_trimmed(end)
     for subscription in subscriptions:

@@ -255,6 +255,7 @@ class Client(Handling, Closable):
         filter: str = "",
         tags: str = "*",
         interceptors: Sequence[Interceptor] = (),
+        replicate_subscription_state_enabled: bool = False,
     ) -> Consumer:
         """Create a consumer of a durable subscription. A new subscription starts at
         `initial_position`.
@@ -287,6 +288,8 @@ class Client(Handling, Closable):
         consumers of a subscription must use the same selection, or ConsumerBusy is raised.
         InvalidArgument shows the position of a syntax error.
 
+        `replicate_subscription_state_enabled` shares the subscription with the other clusters.
+
         Interceptors see each message and its outcome; those of the client come first.
         """
         chain = those_of(ConsumerInterceptor, self._interceptors, interceptors)
@@ -295,6 +298,7 @@ class Client(Handling, Closable):
             receiver_queue_size, negative_ack_redelivery_delay_ms, redelivery_backoff,
             unacked_messages_timeout_ms, hold_failed_keys, dead_letter_policy,
             batch_receive_policy, filter, tags, on_active_changed, chain, ack_grouping_time_ms,
+            replicate_subscription_state_enabled,
         ))
 
     async def _subscribe(

@@ -10,7 +10,7 @@ from bookie.index import MemoryIndex
 from bookie.node import BookieNode
 from bookie.settings import BookieSettings
 from broker.node import BrokerNode
-from broker.settings import AccessSettings, BrokerSettings
+from broker.settings import AccessSettings, BrokerLimits, BrokerSettings
 from magnetar.ids import BookieId, BrokerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
@@ -36,12 +36,14 @@ class Machine:
         self, name: str, listen: Address = ANY_PORT, advertised: Address | None = None,
         access: AccessSettings | None = None, tls: TlsSettings | None = None,
         listeners: dict[str, Address] | None = None,
+        limits: BrokerLimits | None = None,
     ) -> AsyncIterator[BrokerNode]:
         session = self.store.open_session()
         own_tls = None if tls is None else Tls(tls)
         node = BrokerNode(
             BrokerSettings(
                 BrokerId(name), listen=listen, advertised=advertised, admin_listen=ANY_PORT,
+                limits=limits or BrokerLimits(),
                 tls_port=0 if own_tls and not own_tls.required else None,
                 access=access or AccessSettings(), listeners=listeners or {}),
             session, TcpNetwork(), SystemClock(), random.Random(name),

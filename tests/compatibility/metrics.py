@@ -14,6 +14,7 @@ from magnetar import Client, InitialPosition
 from magnetar.runtime.network import Address
 from server.cluster_commands import initialize_metadata
 from server.security import Security
+from tests.broker.replication.clusters import clusters, eventually
 
 LOOPBACK = "127.0.0.1"
 
@@ -35,6 +36,7 @@ async def metrics(folder: Path) -> dict[str, list[str]]:
         consumer = await client.subscribe("t", "s", initial_position=InitialPosition.Earliest)
         await (await client.create_producer("t")).send(b"one")
         await consumer.acknowledge(await consumer.receive(10_000))
+        await _replicate(cluster, client, addresses[4])
         found: dict[str, list[str]] = {}
         async with aiohttp.ClientSession() as http:
             for address in addresses[1::2]:
@@ -43,3 +45,20 @@ async def metrics(folder: Path) -> dict[str, list[str]]:
                         for sample in family.samples:
                             found[sample.name] = sorted(sample.labels)
         return found
+
+
+async def _replicate(stack: AsyncExitStack, client: Client, address: Address) -> None:
+    """Metrics by peer exist only while a topic is sent and received."""
+    [peer] = await stack.enter_async_context(clusters("peer"))
+    await client.admin.clusters.create("peer", f"magnetar://{peer.node.address}")
+    await peer.client.admin.clusters.create("standalone", f"magnetar://{address}")
+    for one in (client, peer.client):
+        await one.admin.policies.set(
+            {"replication_clusters": "standalone,peer", "replicate_subscriptions": True},
+            namespace="public/default")
+
+    async def both_ways() -> bool:
+        stats = await client.admin.topics.stats("t")
+        return bool(stats.origins and stats.replication)
+
+    await eventually(both_ways)

@@ -3,7 +3,7 @@
     u32 crc32c      over the rest of the prefix
     u8  version 1, u8 flags, u16 bytes of the whole prefix
     u64 owner epoch, i64 append time in ms, i64 ordinal of the first message
-    i64 source watermark                                  when flag 1
+    i64 ordinal of the first message at its origin        when flag 1
     u64 ledger, i64 entry, u8 length and cluster name     when flag 2: where it came from
     i64 due time in ms, i64 number in the schedule        when flag 4: the last one fired with it
 """
@@ -56,7 +56,7 @@ class Prefix:
     append_time_ms: int
     first_ordinal: int
     watermark: int = -1
-    """How far the source (a replicator) is in the log with this entry; -1: no source."""
+    """The ordinal that the first message has at its `origin`; -1 without one."""
     origin: Origin | None = None
     mark: ScheduleMark | None = None
     """How far the schedule is in the log with this entry; None: the entry is a producer's own."""

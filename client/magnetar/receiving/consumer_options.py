@@ -51,6 +51,7 @@ class ConsumerOptions:
     on_active_changed: OnActiveChanged | None = None
     interceptors: tuple[ConsumerInterceptor, ...] = ()
     ack_grouping_time_ms: int = 50
+    replicated: bool = False
 
     def __post_init__(self) -> None:
         if not self.subscription_name:
@@ -104,6 +105,7 @@ class ConsumerOptions:
             filter=self.filter,
             tags=self.tags,
             hold_failed_keys=_HOLDS[self.hold_failed_keys],
+            replicate_subscription=self.replicated,
         )
         if (policy := self.dead_letter_policy) is not None:
             opening.max_deliveries = policy.max_deliveries

@@ -7,6 +7,7 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
+from magnetar.cluster_names import with_clusters
 from magnetar.errors import ProducerQueueFull
 from magnetar.interceptors import ProducerInterceptor, ProducerInterceptors
 from magnetar.outgoing_message import OutgoingMessage
@@ -40,8 +41,10 @@ class Intercepting(Sending):
         deliver_after: timedelta | float | None = None,
         tag: str | None = None,
         time_to_live: timedelta | float | None = None,
+        replication_clusters: Sequence[str] | None = None,
     ) -> Ticket:
         """See Producer."""
+        properties = with_clusters(properties, replication_clusters)
         message = self._changed(OutgoingMessage(
             content, properties, partition_key, ordering_key, sequence_id, tag, event_timestamp,
             deliver_at, deliver_after, time_to_live))
@@ -53,8 +56,10 @@ class Intercepting(Sending):
         partition_key: str | None = None, ordering_key: str | None = None,
         event_timestamp: int | None = None, deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
+        replication_clusters: Sequence[str] | None = None,
     ) -> Tickets:
         """See Producer."""
+        properties = with_clusters(properties, replication_clusters)
         tickets = []
         for content in contents:
             message = self._changed(OutgoingMessage(

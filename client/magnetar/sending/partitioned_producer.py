@@ -13,6 +13,7 @@ from itertools import accumulate
 from typing import Any, Final
 
 from magnetar.admin.schedule_values import ScheduleOutcome
+from magnetar.cluster_names import with_clusters
 from magnetar.concurrency.closable import Closable, where_it_lives
 from magnetar.concurrency.together import all_done
 from magnetar.concurrency.waiters import Waiters
@@ -170,11 +171,14 @@ class PartitionedProducer(Closable):
         deliver_after: timedelta | float | None = None,
         tag: str | None = None,
         time_to_live: timedelta | float | None = None,
+        replication_clusters: Sequence[str] | None = None,
     ) -> Ticket:
         """Queue one message and return at once; see `Producer.send`.
 
         `partition_key` decides the partition; without one the `sequence_id` does, if given.
         """
+        if replication_clusters is not None:
+            properties = with_clusters(properties, replication_clusters)
         if self._end is not None:
             raise self._end
         if self._room_bytes <= 0:
@@ -248,11 +252,13 @@ class PartitionedProducer(Closable):
         partition_key: str | None = None, ordering_key: str | None = None,
         event_timestamp: int | None = None, deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
+        replication_clusters: Sequence[str] | None = None,
     ) -> Tickets:
         """Queue messages, waiting for room if needed; await the result to get their ids.
 
         Without a router or a key they are split into runs, a partition after the other.
         """
+        properties = with_clusters(properties, replication_clusters)
         if self._end is not None:
             raise self._end
         if set(map(type, contents)) - {bytes}:

@@ -11,6 +11,7 @@ from typing import Any, NoReturn
 
 from magnetar import request_id
 from magnetar.admin.schedule_values import ScheduleOutcome
+from magnetar.cluster_names import with_clusters
 from magnetar.concurrency.closable import Closable, where_it_lives
 from magnetar.concurrency.waiters import Waiters
 from magnetar.enums import ProducerAccessMode
@@ -137,6 +138,7 @@ class Producer(KeptLink, Closable):
         deliver_after: timedelta | float | None = None,
         tag: str | None = None,
         time_to_live: timedelta | float | None = None,
+        replication_clusters: Sequence[str] | None = None,
     ) -> Ticket:
         """Queue one message and return immediately; await the ticket to wait until it is durable.
 
@@ -145,10 +147,14 @@ class Producer(KeptLink, Closable):
         `time_to_live` are a timedelta or seconds, counted by the broker. A message to be delivered
         later is kept by the topic's schedule until then, and its ticket gives a ScheduledId; one
         that waited for its `time_to_live`, from when the topic has it, goes to no consumer.
+        Of the clusters of a replicated topic, only the `replication_clusters` get the message;
+        `[]` keeps it in this one.
 
         Raises ProducerQueueFull (then `await ready()`), MessageTooLarge, InvalidArgument,
         AlreadyClosed, or the error that ended this producer.
         """
+        if replication_clusters is not None:
+            properties = with_clusters(properties, replication_clusters)
         if self._end is not None:
             raise self._end
         if type(content) is not bytes:
@@ -183,11 +189,13 @@ class Producer(KeptLink, Closable):
         partition_key: str | None = None, ordering_key: str | None = None,
         event_timestamp: int | None = None, deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
+        replication_clusters: Sequence[str] | None = None,
     ) -> Tickets:
         """Queue messages, waiting for room if needed; await the result to get their ids.
 
         The other arguments are those of `send`, and apply to each message.
         """
+        properties = with_clusters(properties, replication_clusters)
         self._connections.enter()
         if set(map(type, contents)) - {bytes}:
             contents = [as_bytes(content) for content in contents]

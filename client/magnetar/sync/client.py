@@ -164,6 +164,7 @@ class Client(Closable):
         filter: str = "",
         tags: str = "*",
         interceptors: Sequence[Interceptor] = (),
+        replicate_subscription_state_enabled: bool = False,
     ) -> Consumer:
         """See the asynchronous `subscribe`; `on_active_changed` runs in the SDK's thread."""
         tell: OnActiveChanged | None = None
@@ -179,6 +180,7 @@ class Client(Closable):
             redelivery_backoff=redelivery_backoff,
             unacked_messages_timeout_ms=unacked_messages_timeout_ms,
             ack_grouping_time_ms=ack_grouping_time_ms,
+            replicate_subscription_state_enabled=replicate_subscription_state_enabled,
             hold_failed_keys=hold_failed_keys, dead_letter_policy=dead_letter_policy,
             batch_receive_policy=batch_receive_policy, on_active_changed=tell, filter=filter,
             tags=tags, interceptors=interceptors)))

@@ -8,6 +8,7 @@ from datetime import timedelta
 from typing import TypeVar
 
 from magnetar.admin.schedule_values import ScheduleOutcome
+from magnetar.cluster_names import with_clusters
 from magnetar.errors import MagnetarError, ProducerQueueFull
 from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
@@ -90,8 +91,11 @@ class Producer(Closable):
         sequence_id: int | None = None, event_timestamp: int | None = None,
         deliver_at: int | None = None, deliver_after: timedelta | float | None = None,
         tag: str | None = None, time_to_live: timedelta | float | None = None,
+        replication_clusters: Sequence[str] | None = None,
     ) -> MessageId | ScheduledId:
         """Publish and wait until the message is durable; see the asynchronous `send`."""
+        properties = with_clusters(properties, replication_clusters)
+
         async def work() -> MessageId | ScheduledId:
             return await (await self._queued(lambda: self._producer.send(
                 content, properties, partition_key, ordering_key, sequence_id, event_timestamp,
@@ -107,8 +111,11 @@ class Producer(Closable):
         event_timestamp: int | None = None, deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None, tag: str | None = None,
         time_to_live: timedelta | float | None = None,
+        replication_clusters: Sequence[str] | None = None,
     ) -> None:
         """Queue one message; `callback(error, message_id)` runs in the SDK's thread."""
+        properties = with_clusters(properties, replication_clusters)
+
         async def finish(ticket: AsyncTicket) -> None:
             try:
                 message_id = await ticket
@@ -133,9 +140,11 @@ class Producer(Closable):
         partition_key: str | None = None, ordering_key: str | None = None,
         event_timestamp: int | None = None, deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
+        replication_clusters: Sequence[str] | None = None,
     ) -> Tickets:
         """Queue messages, waiting for room only; `flush` tells whether they are durable, and so
         does the answer's `result`, with their ids."""
+        properties = with_clusters(properties, replication_clusters)
         return Tickets(self._run(self._producer.send_many(
             contents, properties, tag, time_to_live, partition_key=partition_key,
             ordering_key=ordering_key, event_timestamp=event_timestamp,

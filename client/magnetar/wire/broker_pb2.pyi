@@ -650,6 +650,7 @@ class OpenConsumer(_message.Message):
     TELLS_BEGINNINGS_FIELD_NUMBER: _builtins.int
     RETURN_TOKEN_FIELD_NUMBER: _builtins.int
     IN_HAND_FIELD_NUMBER: _builtins.int
+    REPLICATE_SUBSCRIPTION_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     subscription: _builtins.str
     """empty: a reader, which keeps no cursor"""
@@ -679,6 +680,8 @@ class OpenConsumer(_message.Message):
     """This client says `begin` of suspects before it hands them out, and comes back after a cut."""
     return_token: _builtins.str
     """On a reconnect: what ConsumerOpened gave, and what the application has of what came before."""
+    replicate_subscription: _builtins.bool
+    """its acknowledgements go to the topic's other clusters"""
     @_builtins.property
     def start(self) -> Global___Position:
         """readers: overrides initial_position"""
@@ -707,10 +710,11 @@ class OpenConsumer(_message.Message):
         tells_beginnings: _builtins.bool = ...,
         return_token: _builtins.str = ...,
         in_hand: _abc.Iterable[Global___Position] | None = ...,
+        replicate_subscription: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "relay", b"relay", "return_token", b"return_token", "start", b"start", "start_inclusive", b"start_inclusive", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "start", b"start", "start_inclusive", b"start_inclusive", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1482,3 +1486,281 @@ class WatchTopicsReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___WatchTopicsReply: _TypeAlias = WatchTopicsReply  # noqa: Y015
+
+@_typing.final
+class OpenReplication(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    SENDER_FIELD_NUMBER: _builtins.int
+    RECEIVER_FIELD_NUMBER: _builtins.int
+    RING_FIELD_NUMBER: _builtins.int
+    RELAY_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    sender: _builtins.str
+    """the names of the two clusters"""
+    receiver: _builtins.str
+    ring: _builtins.bool
+    """the sender relies on the receiver to pass its messages on"""
+    relay: _builtins.bool
+    """as in OpenProducer"""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        sender: _builtins.str = ...,
+        receiver: _builtins.str = ...,
+        ring: _builtins.bool = ...,
+        relay: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["receiver", b"receiver", "relay", b"relay", "ring", b"ring", "sender", b"sender", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OpenReplication: _TypeAlias = OpenReplication  # noqa: Y015
+
+@_typing.final
+class Span(_message.Message):
+    """Messages by their origin ids: the ledger that first stored them, and their numbers there."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    LEDGER_ID_FIELD_NUMBER: _builtins.int
+    SCHEDULED_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    LENGTH_FIELD_NUMBER: _builtins.int
+    MASK_FIELD_NUMBER: _builtins.int
+    origin: _builtins.str
+    """CLUSTER/CREATION TIME of the topic"""
+    ledger_id: _builtins.int
+    scheduled: _builtins.bool
+    """the ledger is a schedule's"""
+    number: _builtins.int
+    """an ordinal; in a schedule, entry id * 2^20 + batch index"""
+    length: _builtins.int
+    mask: _builtins.bytes
+    """bitmap (as Delivery.skip) of the messages meant; empty: all"""
+    def __init__(
+        self,
+        *,
+        origin: _builtins.str = ...,
+        ledger_id: _builtins.int = ...,
+        scheduled: _builtins.bool = ...,
+        number: _builtins.int = ...,
+        length: _builtins.int = ...,
+        mask: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ledger_id", b"ledger_id", "length", b"length", "mask", b"mask", "number", b"number", "origin", b"origin", "scheduled", b"scheduled"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Span: _TypeAlias = Span  # noqa: Y015
+
+@_typing.final
+class Copy(_message.Message):
+    """Consecutive messages of one entry of an origin's log or schedule, or a move in its schedule."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    LEDGER_ID_FIELD_NUMBER: _builtins.int
+    ENTRY_ID_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    BATCH_FIELD_NUMBER: _builtins.int
+    MOVED_FIELD_NUMBER: _builtins.int
+    DELIVER_AT_MS_FIELD_NUMBER: _builtins.int
+    origin: _builtins.str
+    ledger_id: _builtins.int
+    entry_id: _builtins.int
+    number: _builtins.int
+    """of the first message, as in Span"""
+    batch: _builtins.bytes
+    """client part; with delivery times it goes to the schedule"""
+    deliver_at_ms: _builtins.int
+    @_builtins.property
+    def moved(self) -> Global___Span:
+        """instead of a batch: the delayed message that gets a new time"""
+
+    def __init__(
+        self,
+        *,
+        origin: _builtins.str = ...,
+        ledger_id: _builtins.int = ...,
+        entry_id: _builtins.int = ...,
+        number: _builtins.int = ...,
+        batch: _builtins.bytes = ...,
+        moved: Global___Span | None = ...,
+        deliver_at_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["moved", b"moved"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "deliver_at_ms", b"deliver_at_ms", "entry_id", b"entry_id", "ledger_id", b"ledger_id", "moved", b"moved", "number", b"number", "origin", b"origin"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Copy: _TypeAlias = Copy  # noqa: Y015
+
+@_typing.final
+class Failed(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MESSAGES_FIELD_NUMBER: _builtins.int
+    REDELIVERY_COUNT_FIELD_NUMBER: _builtins.int
+    redelivery_count: _builtins.int
+    @_builtins.property
+    def messages(self) -> Global___Span: ...
+    def __init__(
+        self,
+        *,
+        messages: Global___Span | None = ...,
+        redelivery_count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["messages", b"messages"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["messages", b"messages", "redelivery_count", b"redelivery_count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Failed: _TypeAlias = Failed  # noqa: Y015
+
+@_typing.final
+class SubscriptionUpdate(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    TYPE_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    REWOUND_FIELD_NUMBER: _builtins.int
+    BEFORE_START_FIELD_NUMBER: _builtins.int
+    ACKNOWLEDGED_FIELD_NUMBER: _builtins.int
+    FAILED_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    type: Global___SubscriptionType.ValueType
+    generation: _builtins.int
+    """grows with each seek and deletion; the higher one wins"""
+    deleted: _builtins.bool
+    @_builtins.property
+    def rewound(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]:
+        """to be delivered again, if the generation is new"""
+
+    @_builtins.property
+    def before_start(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]:
+        """stored before the subscription began"""
+
+    @_builtins.property
+    def acknowledged(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]: ...
+    @_builtins.property
+    def failed(self) -> _containers.RepeatedCompositeFieldContainer[Global___Failed]: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        type: Global___SubscriptionType.ValueType = ...,
+        generation: _builtins.int = ...,
+        deleted: _builtins.bool = ...,
+        rewound: _abc.Iterable[Global___Span] | None = ...,
+        before_start: _abc.Iterable[Global___Span] | None = ...,
+        acknowledged: _abc.Iterable[Global___Span] | None = ...,
+        failed: _abc.Iterable[Global___Failed] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "before_start", b"before_start", "deleted", b"deleted", "failed", b"failed", "generation", b"generation", "name", b"name", "rewound", b"rewound", "type", b"type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SubscriptionUpdate: _TypeAlias = SubscriptionUpdate  # noqa: Y015
+
+@_typing.final
+class ReplicateRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class CompleteUntilMsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    OPEN_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    COPIES_FIELD_NUMBER: _builtins.int
+    CANCELLED_FIELD_NUMBER: _builtins.int
+    COMPLETE_UNTIL_MS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def open(self) -> Global___OpenReplication: ...
+    @_builtins.property
+    def subscriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SubscriptionUpdate]: ...
+    @_builtins.property
+    def copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___Copy]: ...
+    @_builtins.property
+    def cancelled(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]:
+        """single delayed messages"""
+
+    @_builtins.property
+    def complete_until_ms(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """By cluster: with this frame, the receiver has what was published there up to this time."""
+
+    def __init__(
+        self,
+        *,
+        open: Global___OpenReplication | None = ...,
+        subscriptions: _abc.Iterable[Global___SubscriptionUpdate] | None = ...,
+        copies: _abc.Iterable[Global___Copy] | None = ...,
+        cancelled: _abc.Iterable[Global___Span] | None = ...,
+        complete_until_ms: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["open", b"open"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "complete_until_ms", b"complete_until_ms", "copies", b"copies", "open", b"open", "subscriptions", b"subscriptions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplicateRequest: _TypeAlias = ReplicateRequest  # noqa: Y015
+
+@_typing.final
+class ReplicateReply(_message.Message):
+    """The first reply accepts the stream."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    CONFIRMED_FRAMES_FIELD_NUMBER: _builtins.int
+    confirmed_frames: _builtins.int
+    """so many frames after the first are durable"""
+    @_builtins.property
+    def error(self) -> Global___Error:
+        """ends the stream"""
+
+    def __init__(
+        self,
+        *,
+        error: Global___Error | None = ...,
+        confirmed_frames: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_frames", b"confirmed_frames", "error", b"error"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplicateReply: _TypeAlias = ReplicateReply  # noqa: Y015

@@ -74,6 +74,11 @@ class BrokerStub:
                 request_serializer=magnetar_dot_wire_dot_broker__pb2.WatchTopicsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_broker__pb2.WatchTopicsReply.FromString,
                 _registered_method=True)
+        self.Replicate = channel.stream_stream(
+                '/magnetar.v1.Broker/Replicate',
+                request_serializer=magnetar_dot_wire_dot_broker__pb2.ReplicateRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_broker__pb2.ReplicateReply.FromString,
+                _registered_method=True)
 
 
 class BrokerServicer:
@@ -135,6 +140,13 @@ class BrokerServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Replicate(self, request_iterator, context):
+        """From a broker of another cluster, one stream a topic: the first frame opens it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BrokerServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -177,6 +189,11 @@ def add_BrokerServicer_to_server(servicer, server):
                     servicer.WatchTopics,
                     request_deserializer=magnetar_dot_wire_dot_broker__pb2.WatchTopicsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_broker__pb2.WatchTopicsReply.SerializeToString,
+            ),
+            'Replicate': grpc.stream_stream_rpc_method_handler(
+                    servicer.Replicate,
+                    request_deserializer=magnetar_dot_wire_dot_broker__pb2.ReplicateRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_broker__pb2.ReplicateReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -395,6 +412,33 @@ class Broker:
             '/magnetar.v1.Broker/WatchTopics',
             magnetar_dot_wire_dot_broker__pb2.WatchTopicsRequest.SerializeToString,
             magnetar_dot_wire_dot_broker__pb2.WatchTopicsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Replicate(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/magnetar.v1.Broker/Replicate',
+            magnetar_dot_wire_dot_broker__pb2.ReplicateRequest.SerializeToString,
+            magnetar_dot_wire_dot_broker__pb2.ReplicateReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -47,6 +47,8 @@ class BrokerStub:
     """Moves dead letters back to where they came from, and tells how far it is."""
     WatchTopics: _grpc.UnaryStreamMultiCallable[_broker_pb2.WatchTopicsRequest, _broker_pb2.WatchTopicsReply]
     """The topics of a namespace that match, now and again whenever that changes."""
+    Replicate: _grpc.StreamStreamMultiCallable[_broker_pb2.ReplicateRequest, _broker_pb2.ReplicateReply]
+    """From a broker of another cluster, one stream a topic: the first frame opens it."""
 
 @_typing.type_check_only
 class BrokerAsyncStub(BrokerStub):
@@ -67,6 +69,8 @@ class BrokerAsyncStub(BrokerStub):
     """Moves dead letters back to where they came from, and tells how far it is."""
     WatchTopics: _aio.UnaryStreamMultiCallable[_broker_pb2.WatchTopicsRequest, _broker_pb2.WatchTopicsReply]  # type: ignore[assignment]
     """The topics of a namespace that match, now and again whenever that changes."""
+    Replicate: _aio.StreamStreamMultiCallable[_broker_pb2.ReplicateRequest, _broker_pb2.ReplicateReply]  # type: ignore[assignment]
+    """From a broker of another cluster, one stream a topic: the first frame opens it."""
 
 class BrokerServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -132,5 +136,13 @@ class BrokerServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_broker_pb2.WatchTopicsReply], _abc.AsyncIterator[_broker_pb2.WatchTopicsReply]]:
         """The topics of a namespace that match, now and again whenever that changes."""
+
+    @_abc_1.abstractmethod
+    def Replicate(
+        self,
+        request_iterator: _MaybeAsyncIterator[_broker_pb2.ReplicateRequest],
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_broker_pb2.ReplicateReply], _abc.AsyncIterator[_broker_pb2.ReplicateReply]]:
+        """From a broker of another cluster, one stream a topic: the first frame opens it."""
 
 def add_BrokerServicer_to_server(servicer: BrokerServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -1,0 +1,91 @@
+"""Loads the replicated topics that have no owner.
+
+Only an owner sends a topic's backlog and tells peers how complete they are, and no client may ask
+for the topic again. A cluster without peers does nothing here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+
+from broker.ownership.topic_rounds import Visit
+from broker.replication.replica import Site
+from broker.replication.routes import routes_of
+from magnetar.errors import MagnetarError, NotOwner
+from magnetar.topic import TopicName
+from metadata.store import MetadataStore
+from metadata.tenants import NamespaceRepository, TenantRepository
+from tenants.resolver import PolicyResolver
+
+_log = logging.getLogger(__name__)
+
+
+class ReplicationRounds:
+    """`list_topics` gives the partitions of each topic in a namespace, and `is_candidate` whether
+    a topic is in this broker's share and not loaded here."""
+
+    def __init__(
+        self, store: MetadataStore, resolver: PolicyResolver, site: Site,
+        list_topics: Callable[[str, str], Awaitable[dict[str, int]]],
+        is_candidate: Callable[[str], bool], open_topic: Visit,
+    ) -> None:
+        self._tenants = TenantRepository(store)
+        self._namespaces = NamespaceRepository(store)
+        self._resolver = resolver
+        self._site = site
+        self._list_topics = list_topics
+        self._is_candidate = is_candidate
+        self._open_topic = open_topic
+        self._soon = asyncio.Event()
+
+    def look_soon(self) -> None:
+        """Start a round now, because brokers, peers or policies have changed."""
+        self._soon.set()
+
+    async def run(self) -> None:
+        """Run rounds until cancelled."""
+        while True:
+            self._soon.clear()
+            if not self._site.peers.names:
+                await self._soon.wait()
+                continue
+            try:
+                await self._walk()
+            except MagnetarError as error:
+                _log.info("looking for replicated topics was postponed: %s", error)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._site.limits.replication.round_interval_s):
+                    await self._soon.wait()
+
+    async def _walk(self) -> None:
+        waiting = iter([name async for name in self._topics() if self._is_candidate(name.full)])
+
+        async def work() -> None:
+            for name in waiting:
+                await self._visit(name)
+
+        async with asyncio.TaskGroup() as group:
+            for _ in range(self._site.limits.replication.round_visits_at_once):
+                group.create_task(work())
+
+    async def _topics(self) -> AsyncIterator[TopicName]:
+        for tenant in await self._tenants.list():
+            for namespace in await self._namespaces.list(tenant):
+                for full, partitions in (await self._list_topics(tenant, namespace)).items():
+                    name = TopicName.parse(full)
+                    for one in [*map(name.with_partition, range(partitions))] or [name]:
+                        yield one
+
+    async def _visit(self, name: TopicName) -> None:
+        try:
+            if routes_of(await self._resolver.resolve(name), self._site.peers.own_name):
+                await self._open_topic(name.full)
+        except NotOwner:
+            return
+        except Exception as error:
+            _log.info(
+                "%s was not loaded for replication; trying again in the next round: %s", name,
+                error, exc_info=not isinstance(error, MagnetarError))

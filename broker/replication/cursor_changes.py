@@ -1,0 +1,157 @@
+"""Finds what a peer has not been told about the replicated subscriptions.
+
+Nothing is queued: a subscription's cursor is compared with a copy of what was sent. A new link
+starts with an empty copy, since acknowledging twice does no harm.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+
+from broker.replication.replica import Replica
+from broker.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, Cursor, full_mask
+from broker.state.origin_map import Run
+from broker.state.replication_records import SubscriptionShared
+from broker.state.replication_state import Watermarks
+from broker.subscriptions.subscription import Subscription
+from magnetar.admin.topic_values import SubscriptionLag
+from magnetar.wire import broker_pb2 as pb
+
+OnConfirmed = Callable[[], None]
+
+
+@dataclass(slots=True)
+class _Told:
+    """What a peer knows of one generation of a subscription."""
+
+    generation: int
+    sent: Cursor | None = None
+    """On the present link; None until that has carried the subscription's name."""
+    confirmed: Cursor = field(default_factory=Cursor)
+    known: bool = False
+    failures: set[tuple[int, int, int]] = field(default_factory=set)
+    failures_version: int = -1
+
+    def confirm(self, floor: int, chunks: list[tuple[int, int]]) -> None:
+        self.known = True
+        self.confirmed.advance(floor)
+        self.confirmed.add_chunks(chunks)
+
+
+class CursorChanges:
+    """The changes for one peer."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._origins = replica.state.log
+        self._told: dict[str, _Told] = {}
+
+    def start_over(self) -> None:
+        """Call for each new link."""
+        self._told = {
+            name: _Told(told.generation, confirmed=told.confirmed, known=told.known)
+            for name, told in self._told.items()}
+
+    def _all(self) -> Iterator[tuple[SubscriptionShared, Subscription | None, _Told]]:
+        everyone = self._replica.state.shared
+        for name in self._told.keys() - everyone.keys():
+            del self._told[name]
+        for name, shared in everyone.items():
+            if name not in self._told or self._told[name].generation != shared.generation:
+                self._told[name] = _Told(shared.generation)
+            found = None if shared.deleted else self._replica.ledger.subscriptions.get(name)
+            yield shared, found, self._told[name]
+
+    def any_acknowledged(self, first: int, end: int) -> bool:
+        return any(
+            one.cursor.floor > first or one.cursor.mask(first, end - first)
+            for _, one, _ in self._all() if one is not None)
+
+    def confirmed_floors(self) -> list[int]:
+        return [told.confirmed.floor for _, one, told in self._all() if one is not None]
+
+    def lags(self) -> tuple[SubscriptionLag, ...]:
+        """A creation or a seek that has not crossed counts as one acknowledgement."""
+        return tuple(
+            SubscriptionLag(one.name, max(
+                _size(one.cursor) - _size(told.confirmed), 0 if told.known else 1))
+            for _, one, told in self._all() if one is not None)
+
+    def take(self, below: int) -> Iterator[tuple[pb.SubscriptionUpdate, OnConfirmed]]:
+        """The changes to messages below this ordinal. Each one yielded counts as sent."""
+        for shared, subscription, told in self._all():
+            update = pb.SubscriptionUpdate(
+                name=shared.name, generation=shared.generation, deleted=subscription is None)
+            is_new = told.sent is None
+            sent = told.sent = told.sent or Cursor()
+            if subscription is None:
+                if is_new:
+                    yield update, lambda: None
+                continue
+            update.type = pb.SubscriptionType.ValueType(subscription.kind)
+            cursor = subscription.cursor
+            if is_new and shared.generation:
+                update.rewound.extend(self._range(cursor.floor, self._origins.end))
+            before, floor = sent.floor, min(cursor.floor, below)
+            update.before_start.extend(self._range(before, min(shared.start, floor)))
+            skipped = Watermarks(shared.skipped)
+            for run in self._origins.between(max(before, shared.start), floor):
+                self._add(update, skipped, run)
+            chunks = [*_new_chunks(cursor, sent, below)]
+            for chunk, bits in chunks:
+                for run, mask in self._masked(chunk << CHUNK_BITS, bits):
+                    self._add(update, skipped, run, mask)
+            sent.advance(floor)
+            sent.add_chunks(chunks)
+            update.failed.extend(self._failures(subscription, told, below))
+            if is_new or floor > before or chunks or update.failed:
+                yield update, partial(told.confirm, floor, chunks)
+
+    def _add(
+        self, update: pb.SubscriptionUpdate, skipped: Watermarks, run: Run, mask: int = 0
+    ) -> None:
+        """Add the messages `mask` of a run, or all. What was skipped is passed on as skipped."""
+        count = skipped.passed(run.ledger, run.number, run.length)
+        if count:
+            update.before_start.append(self._replica.span_of(run._replace(length=count)))
+        if mask >> count if mask else count < run.length:
+            rest = run.within(run.first + count, run.end)
+            update.acknowledged.append(self._replica.span_of(rest, mask >> count))
+
+    def _range(self, first: int, end: int) -> Iterator[pb.Span]:
+        return map(self._replica.span_of, self._origins.between(first, end))
+
+    def _masked(self, first: int, mask: int) -> Iterator[tuple[Run, int]]:
+        for run in self._origins.between(first, first + mask.bit_length()):
+            if bits := mask >> (run.first - first) & full_mask(run.length):
+                yield run, bits
+
+    def _failures(self, subscription: Subscription, told: _Told, below: int) -> list[pb.Failed]:
+        """The last allowed failure stays here, or the peer would make a dead letter too."""
+        counts, most = subscription.counts, subscription.max_deliveries
+        if counts.version == told.failures_version:
+            return []
+        every = counts.snapshot()
+        if all(one.first_ordinal < below for one in every):
+            told.failures_version = counts.version
+        before, told.failures = told.failures, {
+            (one.first_ordinal, one.mask, min(one.count, most - 1) if most else one.count)
+            for one in every if one.first_ordinal < below}
+        return [
+            pb.Failed(messages=self._replica.span_of(run, bits), redelivery_count=count)
+            for first, mask, count in sorted(told.failures - before) if count
+            for run, bits in self._masked(first, mask)]
+
+
+def _new_chunks(cursor: Cursor, sent: Cursor, below: int) -> Iterator[tuple[int, int]]:
+    for chunk, bits in cursor.chunks():
+        first = chunk << CHUNK_BITS
+        length = min(below - first, CHUNK_ORDINALS)
+        if length > 0 and (new := bits & full_mask(length) & ~sent.mask(first, length)):
+            yield chunk, new
+
+
+def _size(cursor: Cursor) -> int:
+    return cursor.floor + cursor.acknowledged_above_floor

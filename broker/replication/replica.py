@@ -1,0 +1,149 @@
+"""One cluster's copy of a topic: what the parts of replication work on."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from random import Random
+from typing import Protocol
+
+from broker.conversation import SubscriptionKind
+from broker.log.topic_log import TopicLog
+from broker.meters import Meters
+from broker.on_done import OnDone, done
+from broker.peers.directory import PeerDirectory
+from broker.publishing.publish_gate import PublishGate
+from broker.replication.link import Dialer, NoDialer
+from broker.schedule.schedule import Schedule
+from broker.settings import BrokerLimits
+from broker.state.origin_map import HERE, OriginLedger, Run
+from broker.state.replication_records import Progress, ReplicationRecord
+from broker.state.replication_state import ReplicationState
+from broker.state.schedule_positions import SchedulePositions
+from broker.state.state_records import StateRecord
+from broker.subscriptions.subscription import Subscription
+from magnetar.errors import MagnetarError
+from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
+from magnetar.wire import broker_pb2 as pb
+from metadata.partitioned_topics import AnyTopicRecord
+from tenants.policies import TopicPolicies
+
+
+@dataclass(slots=True)
+class Site:
+    """What the replicated topics of a broker share."""
+
+    peers: PeerDirectory
+    limits: BrokerLimits
+    clock: Clock
+    random: Random
+    level: Callable[[], int]
+    topic_record: Callable[[TopicName], Awaitable[AnyTopicRecord]]
+    dialer: Dialer = field(default_factory=NoDialer)
+
+
+class ReplicatedTopic(Protocol):
+    """What replication needs of its topic."""
+
+    policies: TopicPolicies
+    log: TopicLog
+    schedule: Schedule
+    publish_gate: PublishGate
+    meters: Meters
+    closing: bool
+
+    @property
+    def name(self) -> str: ...
+
+    def refuse_if_closing(self) -> None: ...
+
+    def entry_stored(self, size_bytes: int) -> None: ...
+
+    def something_stored(self) -> None: ...
+
+    def peer_advanced(self) -> None: ...
+
+    def add_subscription(self, name: str, kind: SubscriptionKind, floor: int) -> Subscription: ...
+
+    async def delete_subscription(self, name: str) -> None: ...
+
+    def fail(self, error: MagnetarError) -> None: ...
+
+
+class StateLedger(Protocol):
+    """What replication needs of its topic's state."""
+
+    replication: ReplicationState
+    schedule: SchedulePositions
+
+    @property
+    def subscriptions(self) -> Mapping[str, Subscription]: ...
+
+    def write(self, record: StateRecord, on_done: OnDone) -> None: ...
+
+    def checkpoint(self, on_done: OnDone) -> None: ...
+
+
+class Replica:
+    def __init__(self, topic: ReplicatedTopic, ledger: StateLedger, site: Site) -> None:
+        self.topic = topic
+        self.log = topic.log
+        self.ledger = ledger
+        self.state = ledger.replication
+        self.site = site
+        self.limits = site.limits.replication
+        self.clock = site.clock
+
+    @property
+    def origin(self) -> str:
+        """What peers call `HERE`."""
+        return f"{self.site.peers.own_name}/{self.log.managed.record.created_ms}"
+
+    @property
+    def end(self) -> Progress:
+        """All that is stored."""
+        schedule = self.ledger.schedule
+        return Progress(self.log.end_ordinal, schedule.position, schedule.next_sequence)
+
+    async def first_ordinal(self) -> int:
+        """That of the oldest message that is kept."""
+        for info in self.log.managed.record.ledgers:
+            if self.log.managed.entries_of(info):
+                return await self.log.first_ordinal_of(info.ledger_id) or 0
+        return self.log.end_ordinal
+
+    def record(self, record: ReplicationRecord, on_done: OnDone = lambda _error: None) -> None:
+        """Change the state and write the change; a failure closes the topic."""
+        self.state.apply(record)
+        self.ledger.write(record, on_done)
+
+    async def record_durably(self, record: ReplicationRecord) -> None:
+        """Returns once this record and all before it are durable."""
+        await done(partial(self.record, record))
+
+    def span_of(self, run: Run, mask: int = 0) -> pb.Span:
+        """The messages `mask` of a run, or all, as peers name them."""
+        origin, ledger_id, scheduled = run.ledger
+        return pb.Span(
+            origin=origin or self.origin, ledger_id=ledger_id, scheduled=scheduled,
+            number=run.number, length=run.length,
+            mask=mask.to_bytes((mask.bit_length() + 7) // 8, "little"))
+
+    def ledger_of(self, span: pb.Span) -> OriginLedger:
+        origin = HERE if span.origin == self.origin else span.origin
+        return OriginLedger(origin, span.ledger_id, span.scheduled)
+
+
+async def until_first_ends(*work: Coroutine[object, object, None]) -> None:
+    """Run these together; when one returns or raises, cancel the others and do the same."""
+    tasks = [asyncio.ensure_future(one) for one in work]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        next(task for task in tasks if task.done()).result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,25 @@
+"""Which messages go to which peer. Each origin reaches a cluster by exactly one route (G2)."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from broker.state.origin_map import HERE, cluster_of
+from tenants.policies import ReplicationTopology, TopicPolicies
+
+
+class Route(NamedTuple):
+    peer: str
+    ring: bool = False
+
+    def carries(self, origin: str) -> bool:
+        return origin == HERE or (self.ring and cluster_of(origin) != self.peer)
+
+
+def routes_of(policies: TopicPolicies, own_name: str) -> list[Route]:
+    """A cluster that is not in the list sends to all that are, and gets nothing back."""
+    names = policies.clusters
+    is_ring = policies.replication_topology is ReplicationTopology.RING and len(names) > 2
+    if is_ring and own_name in names:
+        return [Route(names[(names.index(own_name) + 1) % len(names)], ring=True)]
+    return [Route(name) for name in names if name != own_name]

@@ -1,0 +1,57 @@
+"""Reaches peers over gRPC, with the SDK's lookup."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from broker.peers.links import PeerLinks
+from broker.replication.link import OutboundLink, TopicShape
+from magnetar.errors import InvalidArgument, ResourceExists, TopicNotFound
+from magnetar.links.connection import SERVICE
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.errors import to_exception
+
+REPLICATE: Final = SERVICE + "Replicate"
+OPEN_S: Final = 12.0
+"""Long enough to give up on a silent owner and have another broker take the topic."""
+
+
+class SdkDialer:
+    """See `Dialer`."""
+
+    def __init__(self, links: PeerLinks) -> None:
+        self._links = links
+
+    async def create_topic(self, peer: str, shape: TopicShape) -> None:
+        topics = self._links.admin(peer).topics
+        try:
+            found = await topics.get(shape.name)
+        except TopicNotFound:
+            with suppress(ResourceExists):
+                await topics.create(*shape)
+            found = await topics.get(shape.name)
+        if bool(found.partitions) != bool(shape.partitions):
+            raise InvalidArgument(
+                f"{shape.name} has {shape.partitions or 'no'} partitions here and"
+                f" {found.partitions or 'none'} in {peer}; delete one of the two topics")
+        if found.partitions < shape.partitions:
+            await topics.grow(shape.name, shape.partitions)
+
+    async def open(self, opening: pb.OpenReplication) -> OutboundLink:
+        def first_frame(relay: bool) -> bytes:
+            request = pb.ReplicateRequest(open=opening)
+            request.open.relay = relay
+            return request.SerializeToString()
+
+        connections = self._links.connections(opening.receiver)
+        return await connections.open_stream(
+            opening.topic, REPLICATE, first_frame, _opened,
+            connections.clock.monotonic_s() + OPEN_S, must_exist=True)
+
+
+def _opened(frame: bytes) -> bool:
+    reply = pb.ReplicateReply.FromString(frame)
+    if reply.HasField("error"):
+        raise to_exception(reply.error)
+    return True

@@ -1,0 +1,166 @@
+"""Turns entries of the log and records of the schedule into the copies for one peer.
+
+A batch is passed on whole unless some of its messages are not for the peer. Then each stretch of
+wanted messages becomes a copy of its own, so that one number gives the origin ids of all in it.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from broker.log.stored_entry import StoredEntry
+from broker.replication.replica import Replica
+from broker.replication.routes import Route
+from broker.schedule.records import BatchScheduled, Cancelled, Moved, ScheduleRecord, Target
+from broker.state.cursor import full_mask
+from broker.state.origin_map import HERE, Run, key_of, schedule_key, schedule_number
+from broker.state.replication_state import Copied, fired_keys
+from ledger.position import Position
+from magnetar import dead_letter
+from magnetar.cluster_names import CLUSTERS_PROPERTY
+from magnetar.entry import (
+    EntryHeader,
+    EntryView,
+    Flag,
+    Origin,
+    SchedulePlace,
+    parse_header,
+    parse_prefix,
+    select,
+    with_delivery_times,
+)
+from magnetar.errors import InvalidFrame
+from magnetar.runtime.network import Buffer
+from magnetar.wire import broker_pb2 as pb
+
+_CHOICE: Final = CLUSTERS_PROPERTY.encode()
+
+_log = logging.getLogger(__name__)
+
+
+class Selection:
+    """The `add` methods extend a frame, and return how many messages they added."""
+
+    def __init__(self, replica: Replica, route: Route) -> None:
+        self._replica = replica
+        self._state = replica.state
+        self._route = route
+
+    def may_want(self, run: Run) -> bool:
+        """False if the origin ids alone show that these messages of the log are not to be sent."""
+        origin, ledger_id, scheduled = run.ledger
+        if scheduled:
+            return origin == HERE and self._was_missed(schedule_key(ledger_id, run.number))
+        return self._route.carries(origin)
+
+    def _was_missed(self, key: int) -> bool:
+        missed = self._state.cursors[self._route.peer].missed
+        return any(first <= key < end for first, end in missed)
+
+    def add_entry(self, frame: pb.ReplicateRequest, entry: StoredEntry) -> int:
+        prefix, batch = parse_prefix(entry.body)
+        copied = (
+            Copied(Origin(HERE, entry.ledger_id, entry.entry_id), entry.first_ordinal)
+            if prefix.origin is None else Copied(prefix.origin, prefix.watermark))
+        if not self._route.carries(copied.origin.cluster_id):
+            return 0
+        mask = full_mask(entry.count)
+        # The peer fires delayed messages itself, except those that its schedule never got (G4).
+        for index, key in enumerate(fired_keys(prefix, batch)):
+            if not (self._was_missed(key) and self._is_own(entry.first_ordinal + index)):
+                mask ^= 1 << index
+        return self._add_batch(frame, copied, batch, mask)
+
+    def _is_own(self, ordinal: int) -> bool:
+        run = self._state.log.at(ordinal)
+        return run is None or run.ledger.origin == HERE
+
+    def add_record(self, frame: pb.ReplicateRequest, at: Position, record: ScheduleRecord) -> int:
+        copied = record.head.copied or Copied(
+            Origin(HERE, at.ledger_id, at.entry_id), schedule_number(at.entry_id))
+        if not self._route.carries(copied.origin.cluster_id):
+            return 0
+        match record:
+            case BatchScheduled():
+                return self._add_batch(frame, copied, *self._up_to_date(at, record.batch))
+            case Cancelled():
+                frame.cancelled.extend(self._spans(*record.targets))
+            case Moved():
+                latest = self._replica.topic.schedule.core.history.moved_to(record.target.place)
+                for span in self._spans(record.target):
+                    copy = self._add_copy(frame, copied)
+                    copy.moved.CopyFrom(span)
+                    copy.deliver_at_ms = (
+                        latest.due_ms if latest else EntryView(record.batch).deliver_at_ms(0))
+        return 0
+
+    def _up_to_date(self, at: Position, batch: Buffer) -> tuple[Buffer, int]:
+        """A delayed batch with its present times, and the messages that are not cancelled. After
+        an outage the peer would otherwise fire them before it gets the later records."""
+        history = self._replica.topic.schedule.core.history
+        times_ms = list(EntryView(batch, verify=False).delivery_times_ms())
+        mask = full_mask(len(times_ms))
+        if not history:
+            return batch, mask
+        for index in range(len(times_ms)):
+            place = SchedulePlace(at.ledger_id, at.entry_id, index)
+            if history.was_cancelled(place):
+                mask ^= 1 << index
+            elif mark := history.moved_to(place):
+                times_ms[index] = mark.due_ms
+        return with_delivery_times(batch, times_ms), mask
+
+    def _spans(self, *targets: Target) -> list[pb.Span]:
+        runs = (self._state.schedule.at(key_of(target.place)) for target in targets)
+        return [self._replica.span_of(run) for run in runs if run]
+
+    def _add_batch(
+        self, frame: pb.ReplicateRequest, copied: Copied, batch: Buffer, mask: int
+    ) -> int:
+        if not mask:
+            return 0
+        header = parse_header(batch)
+        try:
+            mask &= ~_withheld(batch, header, self._route.peer)
+            whole = mask == full_mask(header.count)
+            pieces = [(0, bytes(batch))] if whole else [*_cut(batch, mask)]
+        except InvalidFrame as error:  # as its producer made it: no consumer can read it either
+            _log.error(
+                "%s: a malformed batch of %r is not replicated: %s", self._replica.topic.name,
+                header.producer_name, error)
+            return 0
+        for index, piece in pieces:
+            self._add_copy(frame, copied, index).batch = piece
+        return mask.bit_count()
+
+    def _add_copy(self, frame: pb.ReplicateRequest, copied: Copied, index: int = 0) -> pb.Copy:
+        origin, number = copied
+        return frame.copies.add(
+            origin=origin.cluster_id or self._replica.origin, ledger_id=origin.ledger_id,
+            entry_id=origin.entry_id, number=number + index)
+
+
+def _withheld(batch: Buffer, header: EntryHeader, peer: str) -> int:
+    """The dead letters of a batch, and its messages that name only other clusters."""
+    if not header.properties_bytes:
+        return 0
+    start = header.columns_start + header.columns_bytes
+    by_broker = header.flags & Flag.PROVENANCE
+    if not by_broker and _CHOICE not in bytes(batch[start:start + header.properties_bytes]):
+        return 0
+    view, mask = EntryView(batch, verify=False), 0
+    for index in range(header.count):
+        properties = view.properties(index)
+        chosen = properties.get(CLUSTERS_PROPERTY, peer).replace(",", " ").split()
+        if peer not in chosen or (by_broker and dead_letter.TOPIC in properties):
+            mask |= 1 << index
+    return mask
+
+
+def _cut(batch: Buffer, mask: int) -> Iterator[tuple[int, bytes]]:
+    view = EntryView(batch, verify=False)
+    for ones in re.finditer("1+", f"{mask:b}"[::-1]):
+        yield ones.start(), select(view, range(*ones.span()))

@@ -1,0 +1,244 @@
+"""Sends a topic over one link, with many frames in flight, until the link fails."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from broker.log.log_reader import LogReader
+from broker.rates.rate import Limit, Rate
+from broker.replication.cursor_changes import CursorChanges, OnConfirmed
+from broker.replication.link import Link
+from broker.replication.replica import Replica, until_first_ends
+from broker.replication.routes import Route
+from broker.replication.selection import Selection
+from broker.schedule.records import Cancelled, decode_schedule_record
+from broker.state.origin_map import HERE
+from broker.state.replication_records import Progress
+from ledger.log_entry import LogEntry
+from magnetar.entry import parse_header
+from magnetar.errors import OperationTimeout
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.errors import to_exception
+
+FRAME_ENTRIES: Final = 512
+FRAMES_IN_FLIGHT: Final = 256
+WAITING_CLAIMS: Final = 256
+"""Beyond this many the newest is replaced, so the peer's time advances in larger steps."""
+BUSY_BEATS: Final = 8
+"""Heartbeats are this many times as frequent while messages flow."""
+SLOW_S: Final = 3.0
+"""A confirmation that takes longer is reported as the reason for waiting."""
+
+
+class _Claim(NamedTuple):
+    """A peer that has everything up to `end` is complete up to these times."""
+
+    end: Progress
+    complete_until_ms: Mapping[str, int]
+
+
+@dataclass(slots=True)
+class Flight:
+    """A frame, from when it is filled until it is confirmed."""
+
+    began_s: float
+    end: Progress
+    oldest_ms: int = 0
+    messages: int = 0
+    size_bytes: int = 0
+    on_confirmed: list[OnConfirmed] = field(default_factory=list)
+
+
+class Sender:
+    """Calls `confirmed` for each frame that the peer has stored, in order."""
+
+    def __init__(
+        self, replica: Replica, route: Route, changes: CursorChanges,
+        confirmed: Callable[[Flight], None],
+    ) -> None:
+        self._replica = replica
+        self._route = route
+        self._changes = changes
+        self._confirmed = confirmed
+        self._limits = replica.limits
+        self._clock = replica.clock
+        self._selection = Selection(replica, route)
+        self._work = asyncio.Event()
+        self.wake = self._work.set
+        self._reader = LogReader(
+            replica.log, replica.site.limits, replica.clock, self.wake,
+            lambda: self._cursor.ordinal)
+        self._records: deque[LogEntry] = deque()
+        self._sent = self._cursor._replace(ordinal=-1)
+        self._rate = Rate(self._limit(), self._clock.monotonic_s())
+        self._claims: deque[_Claim] = deque()
+        self._changes_due = self._frame_due = True
+        self.flights: deque[Flight] = deque()
+
+    @property
+    def _cursor(self) -> Progress:
+        return self._replica.state.cursors[self._route.peer].confirmed
+
+    @property
+    def waiting(self) -> str:
+        """Why it does not send faster; empty if nothing is in the way."""
+        waited_s = self._clock.monotonic_s() - self.flights[0].began_s if self.flights else 0
+        if waited_s > SLOW_S:
+            return f"{self._route.peer} has not confirmed what was sent {waited_s:.0f} s ago"
+        if self._throttled_s() and not self._has_sent(self._replica.end):
+            return f"replication is limited to {self._rate.limit}"
+        return self._reader.problem or ""
+
+    def subscriptions_changed(self) -> None:
+        self._changes_due = True
+        self.wake()
+
+    async def run(self, link: Link) -> None:
+        """Raises what ended the link."""
+        self._changes.start_over()
+        try:
+            await until_first_ends(self._listen(link), self._send(link), self._beat())
+        finally:
+            self._reader.close()
+
+    async def _listen(self, link: Link) -> None:
+        confirmed = 0
+        while True:
+            try:
+                async with asyncio.timeout(self._limits.heartbeat_s + self._limits.timeout_s):
+                    reply = pb.ReplicateReply.FromString(await link.read())
+            except TimeoutError:
+                raise OperationTimeout(
+                    f"nothing was confirmed for {self._limits.timeout_s:g} s (setting"
+                    " replication.timeout_s)") from None
+            if reply.HasField("error"):
+                raise to_exception(reply.error)
+            while confirmed < reply.confirmed_frames:
+                confirmed += 1
+                self._confirmed(self.flights.popleft())
+            self.wake()
+
+    async def _beat(self) -> None:
+        """Store the cursor, and tell the peer up to which time it is complete."""
+        replica, state = self._replica, self._replica.state
+        while True:
+            times = {**state.complete_until_ms, HERE: self._clock.wall_ms() - 1}
+            claim = _Claim(replica.end, {
+                cluster or replica.site.peers.own_name: time_ms
+                for cluster, time_ms in times.items() if self._route.carries(cluster)})
+            # The write also proves that no other broker had taken the topic by that time (G7).
+            await replica.record_durably(state.cursors[self._route.peer])
+            if len(self._claims) == WAITING_CLAIMS:
+                self._claims.pop()
+            self._claims.append(claim)
+            self._frame_due = True
+            self.subscriptions_changed()
+            for _ in range(BUSY_BEATS):
+                await self._clock.sleep(self._limits.heartbeat_s / BUSY_BEATS)
+                if replica.end != claim.end:
+                    break
+
+    async def _send(self, link: Link) -> None:
+        while True:
+            self._work.clear()
+            if self._has_room() and await self._send_frame(link):
+                await asyncio.sleep(0)
+                continue
+            wait_s = self._throttled_s()
+            timer = asyncio.get_running_loop().call_later(wait_s, self.wake) if wait_s else None
+            await self._work.wait()
+            if timer is not None:
+                timer.cancel()
+
+    def _has_room(self) -> bool:
+        return len(self.flights) < FRAMES_IN_FLIGHT and (
+            sum(flight.size_bytes for flight in self.flights) < self._limits.window_bytes)
+
+    def _has_sent(self, end: Progress) -> bool:
+        return self._sent.ordinal >= end.ordinal and self._sent.record >= end.record
+
+    async def _send_frame(self, link: Link) -> bool:
+        """Returns False if there was nothing to do."""
+        if self._rate.limit != (limit := self._limit()):
+            self._rate = Rate(limit, self._clock.monotonic_s())
+        if self._sent.ordinal < self._cursor.ordinal:  # at first, and after a quota dropped some
+            self._sent = self._sent._replace(ordinal=self._cursor.ordinal)
+            self._reader.seek(await self._replica.log.before_ordinal(self._sent.ordinal))
+        before = self._sent
+        frame, flight = pb.ReplicateRequest(), Flight(self._clock.monotonic_s(), before)
+        await self._add_records(frame, flight)
+        self._add_entries(frame, flight)
+        if self._changes_due or (
+            frame.copies and self._changes.any_acknowledged(before.ordinal, self._sent.ordinal)
+        ):
+            self._add_changes(frame, flight)
+        while self._claims and self._has_sent(self._claims[0].end):
+            frame.complete_until_ms.update(self._claims.popleft().complete_until_ms)
+        data = frame.SerializeToString()
+        flight.end, flight.size_bytes = self._sent, len(data) if frame.copies else 0
+        if data or self._frame_due:
+            self._frame_due = False
+            self.flights.append(flight)
+            await link.write(data)
+        elif self._sent == before:
+            return False
+        elif self.flights:  # only entries that are not for this peer were passed
+            self.flights[-1].end = self._sent
+        else:
+            self._confirmed(flight)
+        return True
+
+    async def _add_records(self, frame: pb.ReplicateRequest, flight: Flight) -> None:
+        end = self._replica.end
+        if not self._records and self._sent.record < end.record:
+            self._records.extend(await self._replica.log.managed.schedule.read_after(
+                self._sent.record, FRAME_ENTRIES, self._limits.frame_bytes))
+            if not self._records:  # confirmed to an earlier owner, which deleted them
+                self._sent = end._replace(ordinal=self._sent.ordinal)
+        while self._records and not self._throttled_s():
+            entry = self._records.popleft()
+            record = decode_schedule_record(entry.body)
+            added = self._selection.add_record(frame, entry.position, record)
+            self._count(flight, added, len(entry.body), record.head.append_time_ms)
+            numbered = 0 if isinstance(record, Cancelled) else parse_header(record.batch).count
+            self._sent = Progress(
+                self._sent.ordinal, entry.position, record.head.first_sequence + numbered)
+
+    def _add_entries(self, frame: pb.ReplicateRequest, flight: Flight) -> None:
+        ordinal, room_bytes = self._sent.ordinal, self._limits.frame_bytes
+        for _ in range(FRAME_ENTRIES):
+            if room_bytes <= 0 or self._throttled_s() or (entry := self._reader.next()) is None:
+                break
+            added = self._selection.add_entry(frame, entry)
+            self._count(flight, added, len(entry.body), entry.append_time_ms)
+            ordinal, room_bytes = entry.end_ordinal, room_bytes - len(entry.body)
+        self._sent = self._sent._replace(ordinal=max(ordinal, self._sent.ordinal))
+
+    def _add_changes(self, frame: pb.ReplicateRequest, flight: Flight) -> None:
+        room_bytes = self._limits.frame_bytes
+        for update, on_confirmed in self._changes.take(self._sent.ordinal):
+            frame.subscriptions.append(update)
+            flight.on_confirmed.append(on_confirmed)
+            room_bytes -= update.ByteSize()
+            if room_bytes <= 0:
+                break
+        self._changes_due = room_bytes <= 0
+
+    def _count(self, flight: Flight, messages: int, size_bytes: int, append_time_ms: int) -> None:
+        if messages:
+            flight.messages += messages
+            flight.oldest_ms = min(flight.oldest_ms or append_time_ms, append_time_ms)
+            if self._rate.limit:
+                self._rate.take(messages, size_bytes, self._clock.monotonic_s())
+
+    def _limit(self) -> Limit:
+        policies = self._replica.topic.policies
+        return Limit(
+            "replication_rate", policies.replication_rate_messages, policies.replication_rate_bytes)
+
+    def _throttled_s(self) -> float:
+        return self._rate.wait_s(1, self._clock.monotonic_s()) if self._rate.limit else 0.0

@@ -1,0 +1,233 @@
+"""Keeps track of which subscriptions are replicated, and applies what peers say about them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from broker.conversation import SubscriptionKind
+from broker.log.stored_entry import StoredEntry
+from broker.replication.replica import Replica
+from broker.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, OrdinalBitmap, full_mask
+from broker.state.origin_map import HERE, OriginLedger, Run, cluster_of
+from broker.state.replication_records import SubscriptionShared
+from broker.state.replication_state import Watermarks, held_records
+from broker.subscriptions.subscription import Subscription
+from magnetar.wire import broker_pb2 as pb
+from metadata.levels import REPLICATION
+
+REMEMBERED_DELETIONS: Final = 1_000
+READ_ENTRIES: Final = 256
+READ_BYTES: Final = 1 << 20
+
+
+class SharedSubscriptions:
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._state = replica.state
+        self._subscriptions = replica.ledger.subscriptions
+        self._applying = asyncio.Lock()
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._state.shared and not self._state.shared[name].deleted
+
+    # --- changes at this cluster
+
+    def share(self, subscription: Subscription) -> None:
+        """Replicate this subscription from now on, if all brokers can."""
+        name = subscription.name
+        if name in self or subscription.deleted or not subscription.durable:
+            return
+        is_recorded = subscription.created is None or subscription.created.done()
+        if is_recorded and self._replica.site.level() >= REPLICATION:
+            deleted = self._state.shared.get(name)
+            generation = deleted.generation + 1 if deleted else 0
+            self._replica.record(SubscriptionShared(name, generation, subscription.start))
+
+    def seeking(self, name: str, floor: int) -> None:
+        if name in self:
+            shared = self._next_generation(name)
+            self._replica.record(replace(shared, start=min(shared.start, floor), skipped=()))
+
+    def deleting(self, name: str) -> None:
+        if name in self:
+            self._replica.record(replace(self._next_generation(name), deleted=True))
+
+    def _next_generation(self, name: str) -> SubscriptionShared:
+        """Based on the clock, so that the later of two concurrent changes wins."""
+        shared = self._state.shared[name]
+        return replace(shared, generation=max(shared.generation + 1, self._replica.clock.wall_ms()))
+
+    # --- changes from peers
+
+    async def apply(self, update: pb.SubscriptionUpdate) -> None:
+        """Apply all but the delivery counts, without waiting until that is durable."""
+        async with self._applying:
+            oldest = 0 if update.name in self else await self._replica.first_ordinal()
+            found = self._subscriptions.get(update.name)
+            if found is not None and found.created is not None:
+                await asyncio.shield(found.created)
+            if self._is_outdated(update):
+                return
+            if update.deleted:
+                await self._delete(update)
+                return
+            subscription = self._subscriptions.get(update.name)
+            if subscription is None:
+                subscription = self._replica.topic.add_subscription(
+                    update.name, SubscriptionKind(update.type), oldest)
+                self._replica.record(
+                    SubscriptionShared(update.name, update.generation, oldest, adopted=True))
+            self.share(subscription)
+            if update.name in self:
+                await self._follow_seek(subscription, update)
+            if update.name in self and not self._is_outdated(update):
+                self._acknowledge(subscription, [*self._skipped(update), *update.acknowledged])
+
+    def _skipped(self, update: pb.SubscriptionUpdate) -> Sequence[pb.Span]:
+        """Where the peer's subscription began says nothing about one that began here (G6)."""
+        shared = self._state.shared[update.name]
+        if not shared.adopted:
+            return ()
+        skipped = tuple(Watermarks([*shared.skipped, *(
+            (self._replica.ledger_of(span), span.number + span.length)
+            for span in update.before_start if not span.scheduled)]))
+        if skipped != shared.skipped:
+            self._replica.record(replace(shared, skipped=skipped))
+        return update.before_start
+
+    def _is_outdated(self, update: pb.SubscriptionUpdate) -> bool:
+        """A cluster that sends to nobody overrides nobody: its peers would never learn of it."""
+        shared = self._state.shared.get(update.name)
+        sends = any(cursor.active for cursor in self._state.cursors.values())
+        return sends and shared is not None and update.generation < shared.generation
+
+    async def _delete(self, update: pb.SubscriptionUpdate) -> None:
+        name, subscription = update.name, self._subscriptions.get(update.name)
+        deleted = SubscriptionShared(name, update.generation, deleted=True)
+        if subscription is None:
+            if self._state.shared.get(name) != deleted:
+                self._replica.record(deleted)
+        elif name in self and subscription.consumers:  # it stays, and returns to the peer
+            self._replica.record(
+                replace(self._state.shared[name], generation=update.generation + 1))
+        elif name in self:
+            self._replica.record(deleted)
+            await self._replica.topic.delete_subscription(name)
+
+    async def _follow_seek(self, subscription: Subscription, update: pb.SubscriptionUpdate) -> None:
+        shared = self._state.shared[update.name]
+        if update.generation <= shared.generation:
+            return
+        highest = subscription.cursor.highest
+        wanted = min((run.first for run, _ in self._find(update.rewound)), default=highest)
+        if wanted < highest:
+            wanted = max(wanted, await self._replica.first_ordinal())
+            await subscription.rewind(wanted)
+        if self._state.shared.get(update.name) is shared:
+            self._replica.record(replace(
+                shared, generation=update.generation, start=min(shared.start, wanted), skipped=()))
+
+    def _find(self, spans: Iterable[pb.Span]) -> Iterator[tuple[Run, int]]:
+        """The messages that are in the log, as runs with a mask; -1 means all."""
+        for span in spans:
+            ledger, mask = self._replica.ledger_of(span), int.from_bytes(span.mask, "little")
+            for run in self._state.log.find(ledger, span.number, span.length):
+                bits = mask >> (run.number - span.number) & full_mask(run.length) if mask else -1
+                yield run, bits
+
+    def _acknowledge(self, subscription: Subscription, spans: Sequence[pb.Span]) -> None:
+        subscription.acknowledge_ordinals(
+            (run.first, run.end, mask) for run, mask in self._find(spans))
+        self._hold(subscription.name, spans)
+
+    # --- acknowledgements that arrive before their messages
+
+    def _hold(self, name: str, spans: Iterable[pb.Span]) -> None:
+        room = self._replica.limits.held_chunks - sum(
+            len(bits.chunks) for bits in self._state.held.values())
+        early: dict[OriginLedger, OrdinalBitmap] = {}
+        for span in spans:
+            ledger = self._replica.ledger_of(span)
+            if not self._may_come(ledger, span.number, span.length) or (
+                span.length >> CHUNK_BITS >= room
+            ):
+                continue
+            bits = early.setdefault(ledger, OrdinalBitmap())
+            room += len(bits.chunks)
+            if span.mask:
+                bits.add_mask(span.number, int.from_bytes(span.mask, "little"))
+            else:
+                bits.add_range(span.number, span.number + span.length)
+            for run in self._state.log.find(ledger, span.number, span.length):
+                bits.take(run.number, run.length)
+            room -= len(bits.chunks)
+        for ledger, bits in early.items():
+            for record in held_records(name, ledger, bits):
+                self._replica.record(record)
+
+    def _may_come(self, ledger: OriginLedger, number: int, length: int) -> bool:
+        """Whether any of these messages may still arrive or fire."""
+        if any(self._state.schedule.find(ledger, number, length)):
+            return True
+        is_own = cluster_of(ledger.origin) in (HERE, self._replica.site.peers.own_name)
+        return not is_own and self._state.watermarks.passed(ledger, number, length) < length
+
+    def release_held(self, first: int, end: int) -> None:
+        """Acknowledge those of the messages first..end-1 that were waited for."""
+        held = self._state.held
+        for name in dict.fromkeys(name for name, _ in held):
+            if (subscription := self._subscriptions.get(name)) is not None:
+                subscription.acknowledge_ordinals(
+                    (run.first, run.end, held[name, run.ledger].take(run.number, run.length))
+                    for run in self._state.log.between(first, end) if (name, run.ledger) in held)
+
+    def tidy(self) -> None:
+        """Forget old deletions, and acknowledgements whose messages will not come."""
+        state = self._state
+        for (name, ledger), held in list(state.held.items()):
+            held.chunks = {
+                chunk: bits for chunk, bits in held.chunks.items()
+                if self._may_come(ledger, chunk * CHUNK_ORDINALS, bits.bit_length())}
+            if not held.chunks:
+                del state.held[name, ledger]
+        deleted = sorted((one.generation, one.name) for one in state.shared.values() if one.deleted)
+        for _, name in deleted[:-REMEMBERED_DELETIONS]:
+            del state.shared[name]
+
+    # --- delivery counts
+
+    async def complete(self, update: pb.SubscriptionUpdate) -> None:
+        """Apply the delivery counts, once their messages are stored, and make all durable."""
+        subscription = self._subscriptions.get(update.name)
+        if subscription is None or update.name not in self:
+            return
+        failures = sorted(
+            (run.first, mask & full_mask(run.length), failed.redelivery_count)
+            for failed in update.failed for run, mask in self._find([failed.messages]))
+        entries: list[StoredEntry] = []
+        for first, failed_mask, count in failures:
+            mask = failed_mask & ~subscription.cursor.mask(first, failed_mask.bit_length())
+            mask &= ~subscription.counts.mask_delivered(first, count)
+            while mask and (entries := await self._entries_from(_lowest(first, mask), entries)):
+                if self._is_outdated(update):
+                    return
+                entry = entries[0]
+                shift = entry.first_ordinal - first
+                inside = (mask >> shift if shift > 0 else mask << -shift) & full_mask(entry.count)
+                subscription.counts.raise_to(entry.first_ordinal, inside, count)
+                mask &= ~full_mask(min(entry.end_ordinal - first, mask.bit_length()))
+        await subscription.flushed()
+
+    async def _entries_from(self, ordinal: int, read: list[StoredEntry]) -> list[StoredEntry]:
+        """Counts are kept by entry, and only the log knows where entries begin."""
+        if read and read[0].first_ordinal <= ordinal < read[-1].end_ordinal:
+            return [entry for entry in read if entry.end_ordinal > ordinal]
+        log = self._replica.log
+        return await log.read(await log.before_ordinal(ordinal), READ_ENTRIES, READ_BYTES)
+
+
+def _lowest(first: int, mask: int) -> int:
+    return first + (mask & -mask).bit_length() - 1

@@ -1,0 +1,236 @@
+"""Replication of one topic: a replicator for each route of its policy, and a receiver."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import replace
+from typing import Final
+
+from broker.log.stored_entry import StoredEntry
+from broker.replication.link import Link
+from broker.replication.receiver import Receiver
+from broker.replication.replica import Replica
+from broker.replication.replicator import Replicator
+from broker.replication.routes import Route, routes_of
+from broker.replication.shared_subscriptions import SharedSubscriptions
+from broker.state.origin_map import HERE, OriginLedger, Run, schedule_key, schedule_number
+from broker.state.replication_records import PeerCursor, Progress, Received
+from broker.subscriptions.subscription import Subscription
+from ledger.position import Position
+from magnetar.admin.topic_values import OriginStats, ReplicationStats
+from magnetar.entry import parse_prefix
+from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
+from magnetar.wire import broker_pb2 as pb
+from metadata.levels import REPLICATION
+from tenants.policies import ReplicationStart
+
+TRIMMED_RUNS: Final = 1_000
+"""Runs of deleted messages that are kept, since a peer may still have those messages."""
+
+_log = logging.getLogger(__name__)
+
+
+class TopicReplication:
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._topic = replica.topic
+        self._state = replica.state
+        self.subscriptions = SharedSubscriptions(replica)
+        self.receiver = Receiver(replica, self.subscriptions)
+        self._replicators: dict[Route, Replicator] = {}
+        self._starting: asyncio.Task[None] | None = None
+        self._collecting: asyncio.TimerHandle | None = None
+        self._problem = "replication is starting"
+        self._warned = False
+
+    @property
+    def routes(self) -> list[Route]:
+        if not self._replica.log.managed.persistent:
+            return []
+        return routes_of(self._topic.policies, self._replica.site.peers.own_name)
+
+    @property
+    def active(self) -> bool:
+        """Whether the topic sends or receives, and so stays loaded."""
+        return bool(self.routes or self.receiver.links)
+
+    # --- lifecycle
+
+    async def load(self) -> None:
+        """Call after the state and the schedule were loaded, before anything is appended."""
+        self._state.loaded()
+        if self._state.tracking:
+            self._replica.log.on_entry = self._entry_stored
+            self.subscriptions.release_held(0, self._state.log.end)
+        if self.routes or self._state.tracking:
+            await self._start()
+
+    def follow(self) -> None:
+        """Call after the policies have changed."""
+        if self._state.tracking:
+            self._follow_routes()
+        elif self.routes and (self._starting is None or self._starting.done()):
+            self._starting = asyncio.get_running_loop().create_task(self._start())
+
+    async def _start(self) -> None:
+        try:
+            await self._track()
+        except MagnetarError as error:
+            self._problem = str(error)
+        else:
+            self._follow_routes()
+
+    async def _track(self) -> None:
+        """Begin to record origin ids. All messages so far were published here."""
+        log, state, site = self._replica.log, self._state, self._replica.site
+        if state.tracking:
+            return
+        if site.level() < REPLICATION:
+            raise NotSupported(
+                f"a broker of {site.peers.own_name} runs a release without replication;"
+                " replication begins ten minutes after the last one was upgraded")
+        for info in log.managed.record.ledgers:
+            await log.first_ordinal_of(info.ledger_id)
+        self._topic.refuse_if_closing()
+        starts = [
+            (first, info.ledger_id) for info in log.managed.record.ledgers
+            if (first := log.index.first_ordinal_of(info.ledger_id)) is not None]
+        ends = [*(first for first, _ in starts), log.end_ordinal][1:]
+        for (first, ledger_id), end in zip(starts, ends, strict=True):
+            state.log.add(Run(first, end - first, OriginLedger(HERE, ledger_id), first))
+        state.tracking = True
+        log.on_entry = self._entry_stored
+        self._replica.ledger.checkpoint(lambda _error: None)
+
+    def _follow_routes(self) -> None:
+        if self._topic.closing:
+            return
+        routes = self.routes
+        for route in [route for route in self._replicators if route not in routes]:
+            self._replicators.pop(route).stop()
+        for cursor in list(self._state.cursors.values()):
+            if cursor.active and all(route.peer != cursor.cluster for route in routes):
+                self._replica.record(replace(cursor, active=False))
+        for route in routes:
+            if route not in self._replicators:
+                self._state.apply(self._cursor_for(route.peer))
+                self._replicators[route] = Replicator(self._replica, route)
+        for subscription in self._replica.ledger.subscriptions.values():
+            self.subscribed(subscription, asked=False)
+
+    def _cursor_for(self, peer: str) -> PeerCursor:
+        before = self._state.cursors.get(peer, PeerCursor(peer, Progress(), active=False))
+        if before.active:
+            return before
+        end = self._replica.end
+        missed = _key_after(before.confirmed.record), _key_after(end.record)
+        earliest = self._topic.policies.replication_start is ReplicationStart.EARLIEST
+        return PeerCursor(
+            peer, end._replace(ordinal=0) if earliest else end,
+            missed=(*before.missed, missed) if missed[0] < missed[1] else before.missed)
+
+    async def receive(self, opening: pb.OpenReplication, link: Link) -> None:
+        """Serve a peer's link; raises what ends it."""
+        await self._track()
+        self._follow_routes()
+        if opening.ring and not any(route.ring for route in self._replicators):
+            raise InvalidArgument(
+                f"{opening.receiver} would not pass the messages on; give {self._topic.name} the"
+                " same replication_clusters and replication_topology there")
+        await self._replica.record_durably(Received((), ((opening.sender, 0),)))
+        await self.receiver.serve(opening.sender, link)
+
+    def close(self) -> None:
+        for pending in (self._starting, self._collecting):
+            if pending is not None:
+                pending.cancel()
+        for replicator in self._replicators.values():
+            replicator.stop()
+        self.receiver.close()
+
+    # --- events of the topic
+
+    def _entry_stored(self, entry: StoredEntry) -> None:
+        prefix, batch = parse_prefix(entry.body)
+        self._state.entry_stored(entry.ledger_id, prefix, entry.count, batch)
+        if self._state.held:
+            self.subscriptions.release_held(entry.first_ordinal, entry.end_ordinal)
+
+    def something_stored(self) -> None:
+        if self._state.tracking:
+            self.receiver.wake()
+            for replicator in self._replicators.values():
+                replicator.something_stored()
+
+    def subscribed(self, subscription: Subscription, *, asked: bool) -> None:
+        if asked or (self._topic.policies.replicate_subscriptions and self._replicators):
+            self.subscriptions.share(subscription)
+            self.acknowledged(subscription)
+
+    def acknowledged(self, subscription: Subscription) -> None:
+        if self._replicators and not self._collecting and subscription.name in self.subscriptions:
+            self._collecting = asyncio.get_running_loop().call_later(
+                self._replica.limits.acknowledgement_delay_s, self._send_acknowledgements)
+
+    def _send_acknowledgements(self) -> None:
+        self._collecting = None
+        for replicator in self._replicators.values():
+            if replicator.sender is not None:
+                replicator.sender.subscriptions_changed()
+
+    # --- space
+
+    def floors(self) -> dict[str, int]:
+        """For each peer, the first ordinal that must be kept for it (G3)."""
+        started = {route: one.cursor.confirmed.ordinal for route, one in self._replicators.items()}
+        return {route.peer: started.get(route, 0) for route in self.routes}
+
+    def give_up_below(self, ordinal: int) -> None:
+        for replicator in self._replicators.values():
+            replicator.give_up_below(ordinal)
+
+    async def maintain(self) -> None:
+        self.follow()
+        if self._state.tracking:
+            for replicator in self._replicators.values():
+                replicator.traffic.sample(self._replica.clock.monotonic_s())
+            self._forget_origins(await self._replica.first_ordinal())
+            self.subscriptions.tidy()
+
+    def _forget_origins(self, first_kept: int) -> None:
+        state, schedule = self._state, self._topic.schedule
+        needed = min([first_kept, *(
+            floor for one in self._replicators.values()
+            for floor in one.changes.confirmed_floors())])
+        state.log.forget_oldest(state.log.runs_below(needed) - TRIMMED_RUNS)
+        if not (schedule.count or schedule.in_flight) and all(
+            record >= self._replica.end.record for record in state.unsent_records_after
+        ):
+            state.schedule.forget_oldest(len(state.schedule.runs))
+        most = self._replica.limits.origin_runs
+        for origins in (state.log, state.schedule):
+            if len(origins.runs) > most and not self._warned:
+                self._warned = True
+                _log.warning(
+                    "%s: limit of origin runs reached (%d; setting replication.origin_runs), so"
+                    " acknowledgements, cancellations and moves of its oldest messages stay in"
+                    " this cluster", self._topic.name, most)
+            origins.forget_oldest(len(origins.runs) - most)
+
+    # --- statistics
+
+    def peers(self) -> tuple[ReplicationStats, ...]:
+        log = self._replica.log
+        return tuple(
+            self._replicators[route].stats() if route in self._replicators else ReplicationStats(
+                route.peer, backlog_messages=log.end_ordinal,
+                backlog_bytes=log.managed.size_bytes, waiting=self._problem)
+            for route in self.routes)
+
+    def origins(self) -> tuple[OriginStats, ...]:
+        return tuple(OriginStats(*one) for one in sorted(self._state.complete_until_ms.items()))
+
+
+def _key_after(record: Position) -> int:
+    return schedule_key(max(record.ledger_id, 0), schedule_number(record.entry_id + 1))

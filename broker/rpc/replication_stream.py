@@ -1,0 +1,51 @@
+"""The stream on which a peer sends a topic."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+
+import grpc
+
+from broker.broker import Broker
+from broker.conversation import Principal
+from broker.rpc.stream_writer import Context
+from magnetar.errors import ConnectionFailed
+from magnetar.wire import broker_pb2 as pb
+
+
+class ReplicationStream:
+    def __init__(self, broker: Broker, principal: Principal, context: Context) -> None:
+        self._broker = broker
+        self._principal = principal
+        self._context = context
+
+    async def run(self, opening: pb.OpenReplication, frames: AsyncIterator[bytes]) -> None:
+        """Raises what ends the stream, which is then free for a last frame."""
+        link = _Link(frames, self._context)
+        try:
+            await self._broker.replicate(self._principal, opening, link)
+        finally:
+            if link.writing is not None:
+                await asyncio.gather(link.writing, return_exceptions=True)
+
+
+class _Link:
+    def __init__(self, frames: AsyncIterator[bytes], context: Context) -> None:
+        self._frames = frames
+        self._context = context
+        self.writing: asyncio.Future[None] | None = None
+
+    async def read(self) -> bytes:
+        frame = await anext(self._frames, None)
+        if frame is None:
+            raise ConnectionFailed("the peer closed the stream")
+        return frame
+
+    async def write(self, frame: bytes) -> None:
+        # gRPC allows one write at a time, and a cancelled one stays in progress.
+        self.writing = asyncio.ensure_future(self._context.write(frame))
+        try:
+            await asyncio.shield(self.writing)
+        except grpc.aio.BaseError as error:
+            raise ConnectionFailed("the peer closed the stream") from error

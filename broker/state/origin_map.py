@@ -1,0 +1,138 @@
+"""Translates between a topic's own numbers for messages and the ids that all clusters share.
+
+The *origin id* of a message is the ledger that first stored it, and its number there. Neighbours
+usually have consecutive ids, so the map holds runs: one per ledger while one cluster publishes.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterator
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from magnetar.entry import SchedulePlace
+
+HERE: Final = ""
+"""The origin of the messages that were published to this topic."""
+_INDEX_BITS: Final = 20
+_NUMBER_BITS: Final = 52
+_FIRST: Final = attrgetter("first")
+_NUMBER: Final = attrgetter("number")
+
+
+class OriginLedger(NamedTuple):
+    """`origin` is `CLUSTER/CREATION TIME` of a topic, so that a topic that is created again, even
+    in a rebuilt cluster, is a new origin. Messages of a log are numbered by their ordinals, those
+    of a schedule by `schedule_number`."""
+
+    origin: str
+    ledger_id: int
+    scheduled: bool = False
+
+
+class Run(NamedTuple):
+    """`length` messages, numbered from `first` here and from `number` in `ledger`."""
+
+    first: int
+    length: int
+    ledger: OriginLedger
+    number: int
+
+    @property
+    def end(self) -> int:
+        return self.first + self.length
+
+    def within(self, first: int, end: int) -> Run:
+        """The part in first..end-1; its length is not positive if there is none."""
+        first, end = max(first, self.first), min(end, self.end)
+        return Run(first, end - first, self.ledger, self.number + first - self.first)
+
+
+def cluster_of(origin: str) -> str:
+    return origin.partition("/")[0]
+
+
+def schedule_number(entry_id: int, batch_index: int = 0) -> int:
+    """A message's number within a ledger of a schedule."""
+    return entry_id << _INDEX_BITS | batch_index
+
+
+def schedule_key(ledger_id: int, number: int) -> int:
+    """A message's number within a whole schedule."""
+    return ledger_id << _NUMBER_BITS | number
+
+
+def key_of(place: SchedulePlace) -> int:
+    return schedule_key(place.ledger_id, schedule_number(place.entry_id, place.batch_index))
+
+
+def place_of(key: int) -> SchedulePlace:
+    ledger_id, number = divmod(key, 1 << _NUMBER_BITS)
+    return SchedulePlace(ledger_id, *divmod(number, 1 << _INDEX_BITS))
+
+
+class OriginMap:
+    """Every message must be added, in order: a run also spans the unused numbers between two."""
+
+    def __init__(self) -> None:
+        self.runs: list[Run] = []
+        self._by_ledger: dict[OriginLedger, list[Run]] = {}
+        self.end = 0
+
+    @property
+    def first(self) -> int:
+        """Nothing is known below this number."""
+        return self.runs[0].first if self.runs else self.end
+
+    def add(self, run: Run) -> None:
+        """Ignores what is known already."""
+        if run.first < self.end:
+            run = run.within(self.end, run.end)
+        if run.length <= 0:
+            return
+        self.end = run.end
+        same = self._by_ledger.setdefault(run.ledger, [])
+        last = self.runs[-1] if self.runs else None
+        if last and last.ledger == run.ledger and (
+            run.first - last.first == run.number - last.number
+        ):
+            longer = Run(last.first, run.end - last.first, last.ledger, last.number)
+            self.runs[-1] = same[bisect_left(same, last.number, key=_NUMBER)] = longer
+        else:
+            self.runs.append(run)
+            insort(same, run, key=_NUMBER)
+
+    def between(self, first: int, end: int) -> Iterator[Run]:
+        """The origin ids of the local messages first..end-1."""
+        runs = self.runs
+        start = max(bisect_right(runs, first, key=_FIRST) - 1, 0)
+        for at in range(start, bisect_left(runs, end, key=_FIRST)):
+            if (part := runs[at].within(first, end)).length > 0:
+                yield part
+
+    def at(self, number: int) -> Run | None:
+        return next(self.between(number, number + 1), None)
+
+    def find(self, ledger: OriginLedger, number: int, length: int) -> Iterator[Run]:
+        """The local messages with these origin ids."""
+        runs = self._by_ledger.get(ledger, [])
+        start = max(bisect_right(runs, number, key=_NUMBER) - 1, 0)
+        for at in range(start, bisect_left(runs, number + length, key=_NUMBER)):
+            first = runs[at].first + number - runs[at].number
+            if (part := runs[at].within(first, first + length)).length > 0:
+                yield part
+
+    def runs_below(self, number: int) -> int:
+        """How many runs end at or before this number."""
+        return bisect_right(self.runs, number, key=attrgetter("end"))
+
+    def forget_oldest(self, count: int) -> None:
+        if count <= 0:
+            return
+        ledgers = dict.fromkeys(run.ledger for run in self.runs[:count])
+        del self.runs[:count]
+        first = self.first
+        for ledger in ledgers:
+            if kept := [run for run in self._by_ledger.pop(ledger) if run.first >= first]:
+                self._by_ledger[ledger] = kept

@@ -1,0 +1,185 @@
+"""The state records of replication, which are written only while all brokers read them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from broker.state.origin_map import OriginLedger, Run
+from broker.state.record_fields import Reader, Writer
+from ledger.position import BEFORE_FIRST, Position
+from magnetar.ids import EntryId, LedgerId
+
+
+@dataclass(frozen=True, slots=True)
+class RunsAdded:
+    """More of the origin map of the log, or of the schedule."""
+
+    scheduled: bool
+    runs: tuple[Run, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Received:
+    """The origin id after the last copy from each origin's log and schedule, and for each cluster
+    the time up to which its messages are here."""
+
+    watermarks: tuple[tuple[OriginLedger, int], ...]
+    complete_until_ms: tuple[tuple[str, int], ...]
+
+
+class Progress(NamedTuple):
+    """A point in a topic: the next ordinal of its log, the last record of its schedule, and the
+    number of the next delayed message."""
+
+    ordinal: int = 0
+    record: Position = BEFORE_FIRST
+    sequence: int = 0
+
+    def furthest(self, other: Progress) -> Progress:
+        return Progress(
+            max(self.ordinal, other.ordinal), max(self.record, other.record),
+            max(self.sequence, other.sequence))
+
+
+@dataclass(frozen=True, slots=True)
+class PeerCursor:
+    """What a peer has confirmed. It is kept, but not `active`, when the peer leaves the policy."""
+
+    cluster: str
+    confirmed: Progress
+    active: bool = True
+    met: bool = False
+    """Whether the topic has existed at the peer."""
+    dropped_messages: int = 0
+    missed: tuple[tuple[int, int], ...] = ()
+    """Ranges of schedule keys from times when the peer was not in the policy."""
+
+
+@dataclass(frozen=True, slots=True)
+class SubscriptionShared:
+    """Marks a subscription as replicated."""
+
+    name: str
+    generation: int = 0
+    """Grows with each seek and deletion, which override the acknowledgements before them."""
+    start: int = 0
+    """The ordinal at which it began; nobody consumed the messages before."""
+    adopted: bool = False
+    """Whether it was created because a peer has it."""
+    deleted: bool = False
+    skipped: tuple[tuple[OriginLedger, int], ...] = ()
+    """If adopted: the origin ids at which the peer's subscription began."""
+
+
+@dataclass(frozen=True, slots=True)
+class AcknowledgementsHeld:
+    """A peer's acknowledgements of messages that are not in the log yet, as a cursor's chunks."""
+
+    name: str
+    ledger: OriginLedger
+    chunks: tuple[tuple[int, int], ...]
+
+
+ReplicationRecord = RunsAdded | Received | PeerCursor | SubscriptionShared | AcknowledgementsHeld
+
+
+class _Kind(IntEnum):
+    RUNS_ADDED = 48
+    RECEIVED = 49
+    PEER_CURSOR = 50
+    SUBSCRIPTION_SHARED = 51
+    ACKNOWLEDGEMENTS_HELD = 52
+
+
+def write_replication(record: ReplicationRecord) -> Writer:
+    """Schedule keys are too long for `number`, and are stored as bitmaps."""
+    match record:
+        case RunsAdded():
+            out = Writer(_Kind.RUNS_ADDED)
+            _write_numbers(out, record.scheduled, len(record.runs))
+            for run in record.runs:
+                out.bitmap(run.first)
+                out.number(run.length)
+                _write_ledger(out, run.ledger)
+                out.number(run.number)
+        case Received():
+            out = Writer(_Kind.RECEIVED)
+            _write_ids(out, record.watermarks)
+            out.number(len(record.complete_until_ms))
+            for cluster, time_ms in record.complete_until_ms:
+                out.text(cluster)
+                out.number(time_ms)
+        case PeerCursor():
+            out = Writer(_Kind.PEER_CURSOR)
+            out.text(record.cluster)
+            ordinal, last, sequence = record.confirmed
+            _write_numbers(
+                out, ordinal, last.ledger_id + 1, last.entry_id + 1, sequence, record.active,
+                record.met, record.dropped_messages, len(record.missed))
+            for first, end in record.missed:
+                out.bitmap(first)
+                out.bitmap(end)
+        case SubscriptionShared():
+            out = Writer(_Kind.SUBSCRIPTION_SHARED)
+            out.text(record.name)
+            _write_numbers(out, record.generation, record.start, record.adopted, record.deleted)
+            _write_ids(out, record.skipped)
+        case AcknowledgementsHeld():
+            out = Writer(_Kind.ACKNOWLEDGEMENTS_HELD)
+            out.text(record.name)
+            _write_ledger(out, record.ledger)
+            out.bitmaps(record.chunks)
+    return out
+
+
+def _write_numbers(out: Writer, *numbers: int) -> None:
+    for number in numbers:
+        out.number(number)
+
+
+def _write_ledger(out: Writer, ledger: OriginLedger) -> None:
+    out.text(ledger.origin)
+    _write_numbers(out, ledger.ledger_id, ledger.scheduled)
+
+
+def _read_ledger(data: Reader) -> OriginLedger:
+    return OriginLedger(data.text(), data.number(), bool(data.number()))
+
+
+def _write_ids(out: Writer, ids: tuple[tuple[OriginLedger, int], ...]) -> None:
+    out.number(len(ids))
+    for ledger, number in ids:
+        _write_ledger(out, ledger)
+        out.number(number)
+
+
+def _read_ids(data: Reader) -> tuple[tuple[OriginLedger, int], ...]:
+    return tuple((_read_ledger(data), data.number()) for _ in range(data.number()))
+
+
+def _read_cursor(data: Reader) -> PeerCursor:
+    cluster = data.text()
+    ordinal, ledger_id, entry_id, sequence, active, met, dropped = (data.number() for _ in range(7))
+    last = Position(LedgerId(ledger_id - 1), EntryId(entry_id - 1))
+    return PeerCursor(
+        cluster, Progress(ordinal, last, sequence), bool(active), bool(met), dropped,
+        tuple((data.bitmap(), data.bitmap()) for _ in range(data.number())))
+
+
+REPLICATION_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] = {
+    _Kind.RUNS_ADDED: lambda data: RunsAdded(bool(data.number()), tuple(
+        Run(data.bitmap(), data.number(), _read_ledger(data), data.number())
+        for _ in range(data.number()))),
+    _Kind.RECEIVED: lambda data: Received(
+        _read_ids(data), tuple((data.text(), data.number()) for _ in range(data.number()))),
+    _Kind.PEER_CURSOR: _read_cursor,
+    _Kind.SUBSCRIPTION_SHARED: lambda data: SubscriptionShared(
+        data.text(), data.number(), data.number(), bool(data.number()), bool(data.number()),
+        _read_ids(data)),
+    _Kind.ACKNOWLEDGEMENTS_HELD: lambda data: AcknowledgementsHeld(
+        data.text(), _read_ledger(data),
+        tuple((data.number(), data.bitmap()) for _ in range(data.number()))),
+}

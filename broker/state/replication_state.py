@@ -1,0 +1,194 @@
+"""Replication's part of a topic's state, without I/O.
+
+Origin maps and watermarks follow from the entries of log and schedule. Like deduplication, they are
+written with each checkpoint, and a new owner replays what was stored after it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from broker.state.cursor import OrdinalBitmap
+from broker.state.origin_map import (
+    HERE,
+    OriginLedger,
+    OriginMap,
+    Run,
+    key_of,
+    schedule_key,
+    schedule_number,
+)
+from broker.state.replication_records import (
+    AcknowledgementsHeld,
+    PeerCursor,
+    Received,
+    ReplicationRecord,
+    RunsAdded,
+    SubscriptionShared,
+)
+from ledger.position import Position
+from magnetar.entry import EntryView, Origin, Prefix
+from magnetar.runtime.network import Buffer
+
+RUNS_A_RECORD: Final = 2_000
+CHUNKS_A_RECORD: Final = 256
+
+
+class Copied(NamedTuple):
+    """The entry that a copy comes from, and the number there of the copy's first message."""
+
+    origin: Origin
+    number: int
+
+
+class Watermarks:
+    """For the log and the schedule of each origin, the origin id after the last copy."""
+
+    def __init__(self, ends: Iterable[tuple[OriginLedger, int]] = ()) -> None:
+        self._ends: dict[tuple[str, bool], tuple[OriginLedger, int]] = {}
+        for ledger, end in ends:
+            self.advance(ledger, end)
+
+    def __iter__(self) -> Iterator[tuple[OriginLedger, int]]:
+        return iter(self._ends.values())
+
+    def advance(self, ledger: OriginLedger, end: int) -> None:
+        key = ledger.origin, ledger.scheduled
+        self._ends[key] = max(self._ends.get(key, (ledger, 0)), (ledger, end))
+
+    def passed(self, ledger: OriginLedger, number: int, length: int) -> int:
+        """How many of these messages are below the watermark. The ledger decides first, because
+        an origin with restored metadata uses ordinals again, but never ledger ids (R1)."""
+        last, end = self._ends.get((ledger.origin, ledger.scheduled), (ledger, 0))
+        if ledger != last:
+            return length if ledger < last else 0
+        return min(max(end - number, 0), length)
+
+
+class ReplicationState:
+    def __init__(self) -> None:
+        self.tracking = False
+        """Whether origin ids are recorded. It is set for good by the first peer or copy."""
+        self.log = OriginMap()
+        self.schedule = OriginMap()
+        self.watermarks = Watermarks()
+        self.complete_until_ms: dict[str, int] = {}
+        self.cursors: dict[str, PeerCursor] = {}
+        self.shared: dict[str, SubscriptionShared] = {}
+        self.held: dict[tuple[str, OriginLedger], OrdinalBitmap] = {}
+        self._written = 0, 0
+        """The ends of the two maps in the state ledger."""
+        self._replayed: list[tuple[int, Prefix, int, Sequence[int]]] = []
+
+    # --- what is stored
+
+    def entry_stored(self, ledger_id: int, prefix: Prefix, count: int, batch: Buffer) -> None:
+        self._add(ledger_id, prefix, count, fired_keys(prefix, batch))
+
+    def entry_replayed(self, ledger_id: int, prefix: Prefix, count: int, batch: Buffer) -> None:
+        """Takes effect in `loaded`, since fired messages get their ids from the schedule's map."""
+        if self.tracking:
+            self._replayed.append((ledger_id, prefix, count, fired_keys(prefix, batch)))
+
+    def loaded(self) -> None:
+        for entry in self._replayed:
+            self._add(*entry)
+        self._replayed.clear()
+
+    def _add(self, ledger_id: int, prefix: Prefix, count: int, fired: Sequence[int]) -> None:
+        first = prefix.first_ordinal
+        if prefix.origin is not None:
+            ledger = OriginLedger(prefix.origin.cluster_id, prefix.origin.ledger_id)
+            self.log.add(Run(first, count, ledger, prefix.watermark))
+            self.watermarks.advance(ledger, prefix.watermark + count)
+            return
+        own = OriginLedger(HERE, ledger_id)
+        if not fired:
+            self.log.add(Run(first, count, own, first))
+        for ordinal, key in enumerate(fired, first):
+            known = self.schedule.at(key)
+            self.log.add(known._replace(first=ordinal) if known else Run(ordinal, 1, own, ordinal))
+
+    def record_stored(self, position: Position, new_messages: int, copied: Copied | None) -> None:
+        """Note a record of the schedule. A move has no new messages, but takes one number."""
+        if not self.tracking:
+            return
+        ledger = OriginLedger(HERE, position.ledger_id, scheduled=True)
+        number = schedule_number(position.entry_id)
+        key = schedule_key(position.ledger_id, number)
+        if copied is not None:
+            origin, number = copied
+            ledger = OriginLedger(origin.cluster_id, origin.ledger_id, scheduled=True)
+            self.watermarks.advance(ledger, number + max(new_messages, 1))
+        self.schedule.add(Run(key, new_messages, ledger, number))
+
+    @property
+    def unsent_records_after(self) -> list[Position]:
+        """For each peer, the schedule's last record that it has."""
+        return [one.confirmed.record for one in self.cursors.values() if one.active]
+
+    # --- records
+
+    def apply(self, record: ReplicationRecord) -> None:
+        match record:
+            case RunsAdded():
+                for run in record.runs:
+                    (self.schedule if record.scheduled else self.log).add(run)
+                self._written = self.log.end, self.schedule.end
+            case Received():
+                self.tracking = True
+                for ledger, end in record.watermarks:
+                    self.watermarks.advance(ledger, end)
+                times = self.complete_until_ms
+                for cluster, time_ms in record.complete_until_ms:
+                    times[cluster] = max(times.get(cluster, 0), time_ms)
+            case PeerCursor():
+                self.cursors[record.cluster] = record
+            case SubscriptionShared():
+                name = record.name
+                if self.shared.get(name, record).generation != record.generation:
+                    self.held = {key: bits for key, bits in self.held.items() if key[0] != name}
+                self.shared[name] = record
+            case AcknowledgementsHeld():
+                held = self.held.setdefault((record.name, record.ledger), OrdinalBitmap()).chunks
+                for chunk, bits in record.chunks:
+                    held[chunk] = held.get(chunk, 0) | bits
+
+    def changes(self) -> list[ReplicationRecord]:
+        """The records to write before the next checkpoint."""
+        written, self._written = self._written, (self.log.end, self.schedule.end)
+        return [*self._origins(*written)]
+
+    def snapshot(self) -> list[ReplicationRecord]:
+        records = [*self._origins(0, 0), *self.shared.values()]
+        for (name, ledger), bits in self.held.items():
+            records += held_records(name, ledger, bits)
+        return records
+
+    def _origins(self, ordinal: int, key: int) -> Iterator[ReplicationRecord]:
+        if not self.tracking:
+            return
+        for origins, first in ((self.schedule, key), (self.log, ordinal)):
+            runs = tuple(origins.between(first, origins.end))
+            for at in range(0, len(runs), RUNS_A_RECORD):
+                yield RunsAdded(origins is self.schedule, runs[at:at + RUNS_A_RECORD])
+        yield Received(tuple(self.watermarks), tuple(self.complete_until_ms.items()))
+        yield from self.cursors.values()
+
+
+def fired_keys(prefix: Prefix, batch: Buffer) -> list[int]:
+    """The schedule key of each message, if this topic's schedule fired the entry."""
+    if prefix.mark is None:
+        return []
+    view = EntryView(batch, verify=False)
+    places = (view.origin(index).scheduled for index in range(view.count))
+    return [key_of(place) for place in places if place is not None]
+
+
+def held_records(
+    name: str, ledger: OriginLedger, bits: OrdinalBitmap
+) -> Iterator[AcknowledgementsHeld]:
+    chunks = tuple(bits.above(0))
+    for at in range(0, len(chunks), CHUNKS_A_RECORD):
+        yield AcknowledgementsHeld(name, ledger, chunks[at:at + CHUNKS_A_RECORD])

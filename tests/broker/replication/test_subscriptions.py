@@ -1,0 +1,150 @@
+"""Subscriptions that continue in another cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from broker.http.topic_metrics import TopicSnapshot
+from magnetar import Consumer, ConsumerType, DeadLetterPolicy, InitialPosition, Message
+from tests.broker.replication.clusters import TOPIC, WAIT_MS, Cluster, clusters, eventually
+
+
+async def subscribe(cluster: Cluster, **options: Any) -> Consumer:
+    return await cluster.client.subscribe(
+        TOPIC, "s", consumer_type=ConsumerType.Shared, replicate_subscription_state_enabled=True,
+        **options)
+
+
+async def receive(consumer: Consumer, count: int) -> dict[str, Message]:
+    messages = [await consumer.receive(WAIT_MS) for _ in range(count)]
+    return {message.data.decode(): message for message in messages}
+
+
+async def test_holes_and_delivery_counts_cross_both_ways_also_in_cut_batches() -> None:
+    async with clusters("east", "west") as (east, west):
+        consumer = await subscribe(east)
+        await east.client.admin.subscriptions.create(TOPIC, "local")
+        await west.publish("x", "y")
+        await west.drained()
+        producer = await east.client.create_producer(TOPIC)
+        await asyncio.gather(*(
+            producer.send(text.encode(), replication_clusters=[] if text == "b" else None)
+            for text in "abcde"))
+        got = await receive(consumer, 7)
+
+        consumer.negative_acknowledge(got["d"], 0)
+        await receive(consumer, 1)
+        await consumer.acknowledge_many([got["y"], got["c"]])
+        await east.drained()
+        (await west.topic()).abandon()
+
+        assert await west.client.admin.subscriptions.list(TOPIC) == ("s",)
+        assert await west.backlog() == list("xade")
+        successor = await subscribe(west)
+        got = await receive(successor, 4)
+        assert [one.redelivery_count for one in got.values()] == [0, 0, 1, 0]
+        await successor.acknowledge_many([got["x"], got["d"]])
+        await west.drained()
+        assert await east.backlog() == list("abe")
+        stats = await east.client.admin.subscriptions.stats(TOPIC, "s")
+        assert (stats.replicated, stats.unacknowledged_messages) == (True, 3)
+
+
+async def test_an_acknowledgement_waits_for_its_message_over_a_takeover() -> None:
+    async with clusters("a", "b", "c") as (a, b, c):
+        consumer = await subscribe(b)
+        await a.drained()
+        await a.cut_off(c)
+        await a.publish("one", "two")
+        await consumer.acknowledge((await receive(consumer, 2))["two"])
+        await b.drained()
+        await b.cut_off(c)
+
+        await (await c.topic()).state.compact()
+        (await c.topic()).abandon()
+        assert (await c.topic()).state.replication.held
+        await a.reconnect(c)
+        await a.drained()
+
+        assert await c.backlog() == ["one"]
+        await (await c.topic()).maintain()
+        assert not (await c.topic()).state.replication.held
+
+
+async def test_where_a_subscription_begins_counts_only_for_a_cluster_without_it() -> None:
+    async with clusters("a", "b", "c") as (a, b, c):
+        await b.client.subscribe(TOPIC, "s")
+        await a.publish("old")
+
+        await subscribe(a)
+        await a.publish("new")
+        await a.drained()
+        await c.drained()
+
+        assert await b.backlog() == ["old", "new"]
+        assert await c.backlog() == ["new"]
+
+
+async def test_a_seek_and_a_deletion_cross_and_are_not_undone_by_the_peer() -> None:
+    async with clusters("east", "west", retention_minutes=-1) as (east, west):
+        async with await subscribe(east) as consumer:
+            await east.publish("a", "b")
+            await consumer.acknowledge_many((await receive(consumer, 2)).values())
+        await east.drained()
+        await east.cut_off(west)
+
+        await east.client.admin.subscriptions.seek(TOPIC, "s", InitialPosition.Earliest)
+        await west.client.admin.topics.unload(TOPIC)
+        await west.drained()
+        await east.reconnect(west)
+        await east.drained()
+        assert await east.backlog() == await west.backlog() == ["a", "b"]
+
+        async def is_deleted() -> bool:
+            return not await west.client.admin.subscriptions.list(TOPIC)
+
+        await east.client.admin.subscriptions.delete(TOPIC, "s")
+        await eventually(is_deleted)
+        await west.drained()
+        assert not await east.client.admin.subscriptions.list(TOPIC)
+
+
+async def test_a_dead_letter_stays_where_it_failed_and_is_acknowledged_everywhere() -> None:
+    async with clusters("east", "west") as (east, west):
+        dead = f"{TOPIC}-s-dead"
+        consumer = await subscribe(east, dead_letter_policy=DeadLetterPolicy(1))
+        await east.publish("poison")
+        await east.drained()
+
+        async def is_settled() -> bool:
+            return not await west.backlog()
+
+        consumer.negative_acknowledge(await consumer.receive(WAIT_MS), 0)
+        await eventually(is_settled)
+        await east.drained(dead)
+
+        assert (await east.texts(dead), await west.texts(dead)) == (["poison"], [])
+
+
+async def test_acknowledgements_are_counted_and_cross_after_their_messages_are_deleted() -> None:
+    async with clusters(
+        "east", "west", replicate_subscriptions=True, max_ledger_entries=1
+    ) as (east, west):
+        consumer = await east.client.subscribe(TOPIC, "s")
+        for text in "abc":
+            await east.publish(text)
+        await east.drained()
+        await east.cut_off(west)
+        await consumer.acknowledge_many((await receive(consumer, 2)).values())
+        topic = await east.topic()
+        await topic.maintain()
+
+        assert await east.texts() == ["c"]
+        metrics = TopicSnapshot([topic], 10).values
+        assert [*metrics["replication_pending_acknowledgements"].values()] == [2]
+        assert [*metrics["replication_disconnected_topics"].values()] == [1]
+        topic.abandon()
+        await east.reconnect(west)
+        await east.drained()
+        assert await west.backlog() == ["c"]
