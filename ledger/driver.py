@@ -180,6 +180,7 @@ class LedgerStore:
             wanted_write_quorum=quorums.write_quorum,
             created_ms=self.clock.wall_ms(),
             properties=properties,
+            creator_session=f"{self._records.repository.store.session_id:x}",
         )
 
     async def adopt(self, ledger_id: LedgerId, quorums: Quorums) -> ReadHandle:

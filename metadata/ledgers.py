@@ -70,6 +70,8 @@ class LedgerMetadata:
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
     close_requested: bool = False
     """Repair asks the writer to continue in a new ledger (R18)."""
+    creator_session: str = ""
+    """The only session that may add it to a topic (R21), in hexadecimal; empty in release 0.1.0."""
 
     @property
     def bookies(self) -> frozenset[BookieId]:
@@ -136,6 +138,7 @@ def encode_ledger(metadata: LedgerMetadata) -> bytes:
             "created_ms": metadata.created_ms,
             "properties": dict(metadata.properties),
             **({"close_requested": True} if metadata.close_requested else {}),
+            **({"session": metadata.creator_session} if metadata.creator_session else {}),
         },
         metadata.unknown_fields,
     )
@@ -170,6 +173,7 @@ def decode_ledger(value: bytes) -> LedgerMetadata:
         created_ms=reader.number("created_ms"),
         properties=reader.properties(),
         close_requested=reader.flag("close_requested"),
+        creator_session=reader.text("session", ""),
         unknown_fields=reader.rest(),
     )
     try:

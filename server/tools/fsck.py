@@ -5,6 +5,7 @@ The cluster changes meanwhile, so a finding counts only if a second look confirm
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -22,12 +23,12 @@ from magnetar.errors import (
     NotFound,
 )
 from magnetar.ids import LedgerId
-from metadata.store import MetadataStore
-from metadata.tenants import NamespaceRepository, TenantRepository
+from metadata import paths
+from metadata.store import MetadataStore, child_names
 from metadata.topics import TopicRecord, TopicRepository
+from server.tools.orphans import Orphans
 
-ORPHAN_AFTER_MS: Final = 600_000
-"""A ledger is created before its topic lists it."""
+_READ_AT_ONCE: Final = 64
 _GAPS: Final = {**dict.fromkeys(NEGATIVES, "lacks"), Status.DAMAGED: "has a damaged copy of"}
 
 
@@ -48,27 +49,30 @@ class Report:
     copies: int = 0
     intact_copies: int = 0
     repaired_ledgers: int = 0
+    deleted_orphans: int = 0
     findings: list[Finding] = field(default_factory=list)
 
 
-async def fsck(parts: RepairParts, *, repair: bool = False) -> Report:
-    """Check the whole cluster; `repair` only adds copies. Raises MetadataError."""
-    old_ms = parts.clock.wall_ms() - ORPHAN_AFTER_MS
+async def fsck(parts: RepairParts, *, repair: bool = False, discard: bool = False) -> Report:
+    """Check the whole cluster. `repair` adds copies and deletes empty orphans; with `discard`, all
+    orphans. Raises MetadataError."""
+    orphans = Orphans(parts, repair=repair, discard=discard)
     ledger_ids = [ledger_id async for ledger_id in parts.records.list()]
+    await orphans.note_creators()
     owners: dict[LedgerId, str] = {}
     findings: list[Finding] = []
     listed = set(ledger_ids)
-    async for topic in _topics(parts.store):
+    async for topic in all_topics(parts.store):
         for ledger_id in topic.every_ledger:
             if (first := owners.setdefault(ledger_id, topic.name)) != topic.name:
                 findings.append(Finding(ledger_id, f"it also belongs to {first}", topic.name))
             if ledger_id not in listed and await _is_missing(parts, topic.name, ledger_id):
                 findings.append(Finding(ledger_id, "its record does not exist", topic.name))
     for ledger_id in sorted(listed - owners.keys()):
-        with suppress(LedgerNotFound, InvalidFrame):
-            if (await parts.records.get(ledger_id))[0].created_ms < old_ms:
-                findings.append(Finding(ledger_id, "no topic uses it; it only takes space"))
+        if why := await orphans.settle(ledger_id):
+            findings.append(Finding(ledger_id, f"no topic uses it; {why}"))
     report = await count_copies(parts, ledger_ids, repair=repair)
+    report.deleted_orphans = orphans.deleted
     report.findings = findings + [
         Finding(one.ledger_id, one.problem, owners.get(one.ledger_id, ""))
         for one in report.findings]
@@ -130,11 +134,14 @@ async def _repair(parts: RepairParts, ledger_id: LedgerId) -> None:
         await parts.repairer.repair(ledger_id)
 
 
-async def _topics(store: MetadataStore) -> AsyncIterator[TopicRecord]:
-    for tenant in await TenantRepository(store).list():
-        for namespace in await NamespaceRepository(store).list(tenant):
-            for name in await TopicRepository(store).list(tenant, namespace):
-                if (record := await _topic(store, name)) is not None:
+async def all_topics(store: MetadataStore) -> AsyncIterator[TopicRecord]:
+    """Every topic that has a record, even if its namespace has none."""
+    for tenant in await child_names(store, paths.TOPICS):
+        for namespace in await child_names(store, f"{paths.TOPICS}/{tenant}"):
+            names = await TopicRepository(store).list(*map(paths.decode_name, (tenant, namespace)))
+            for start in range(0, len(names), _READ_AT_ONCE):
+                reads = (_topic(store, name) for name in names[start : start + _READ_AT_ONCE])
+                for record in filter(None, await asyncio.gather(*reads)):
                     yield record
 
 

@@ -53,7 +53,7 @@ async def test_fsck_finds_ledgers_with_two_topics_no_topic_or_no_record(world, p
 
     assert {one.ledger_id: one.problem for one in (await fsck(parts)).findings} == {
         shared.ledger_id: f"it also belongs to {TOPIC}",
-        orphan.ledger_id: "no topic uses it; it only takes space",
+        orphan.ledger_id: "no topic uses it; --repair deletes it if it is empty",
         77: "its record does not exist",
     }
 

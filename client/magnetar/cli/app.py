@@ -16,8 +16,9 @@ from magnetar import __version__, errors
 from magnetar.cli import completion, contexts, credentials
 from magnetar.cli.admin import group as admin
 from magnetar.cli.messaging import consume, dlq, perf, produce, pull, read, request
-from magnetar.cli.operating import config, token, users
+from magnetar.cli.operating import config, ledger_tools, token, users
 from magnetar.cli.operating.cluster_tools import add_cluster_tools
+from magnetar.cli.operating.offline_tools import add_offline_tools
 from magnetar.cli.operating.servers import add_servers
 from magnetar.cli.parsing.bash_words import whole_words
 from magnetar.cli.parsing.settings_file import use_file
@@ -38,7 +39,9 @@ class Commands(TyperGroup):
     """Says where the commands for administration are, which in other systems come first."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """As any group does."""
+        """As any group does, also for a name of two words."""
+        if (joined := " ".join(map(spelt_here, args[:2]))) in self.commands:
+            args = [joined, *args[2:]]
         name = spelt_here(args[0])
         if ctx.resilient_parsing:  # completion, which does not run `settings` by itself
             try:
@@ -120,6 +123,8 @@ app.add_typer(token.app, name="token")
 app.add_typer(users.app, name="users")
 add_servers(app)
 add_cluster_tools(app)
+add_offline_tools(app)
+app.add_typer(ledger_tools.app, name="ledger")
 add_plugins(app)
 
 

@@ -22,9 +22,10 @@ if TYPE_CHECKING:
     from server.tools.fsck import Report
 
 T = TypeVar("T")
+with_credentials = with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS)
 
 
-def _run(context: typer.Context, tool: Callable[[Cluster], Awaitable[T]]) -> T:
+def run_tool(context: typer.Context, tool: Callable[[Cluster], Awaitable[T]]) -> T:
     import asyncio
 
     from server.tools.connection import connected
@@ -43,7 +44,7 @@ def health(
     open_rooms()
     from server.tools.health import health
 
-    found = _run(context, health)
+    found = run_tool(context, health)
     if output.structured:
         dump(output, found)
     else:
@@ -59,7 +60,13 @@ def health(
 def fsck(
     context: typer.Context, metadata: MetadataUrl,
     repair: Annotated[
-        bool, typer.Option("--repair", help="Replace missing and damaged entries from good copies.")
+        bool, typer.Option(
+            "--repair", help="Replace missing and damaged entries, and delete empty orphans.")
+    ] = False,
+    discard_orphans: Annotated[
+        bool, typer.Option(
+            "--discard-orphans", allow_from_autoenv=False,
+            help="Repair, and delete ledgers of no topic even if they have entries.")
     ] = False,
     output: OutputFormat = Format.TABLE,
 ) -> None:
@@ -67,8 +74,9 @@ def fsck(
     open_rooms()
     from server.tools.fsck import fsck
 
-    report = _run(context, lambda cluster: fsck(cluster, repair=repair))
-    dump(output, report) if output.structured else _print_report(report)
+    report = run_tool(context, lambda cluster: fsck(
+        cluster, repair=repair or discard_orphans, discard=discard_orphans))
+    dump(output, report) if output.structured else print_report(report)
     raise typer.Exit(1 if report.findings else 0)
 
 
@@ -85,11 +93,11 @@ def decommission(
 
     name = BookieId(bookie)
     if cancel:
-        _run(context, lambda cluster: tool.cancel(cluster, name))
+        run_tool(context, lambda cluster: tool.cancel(cluster, name))
         typer.echo(f"{name} stays in the cluster", err=True)
         return
-    outcome = _run(context, lambda cluster: tool.decommission(cluster, name, _print_progress))
-    dump(output, outcome) if output.structured else _print_report(outcome.report)
+    outcome = run_tool(context, lambda cluster: tool.decommission(cluster, name, _print_progress))
+    dump(output, outcome) if output.structured else print_report(outcome.report)
     if outcome.report.findings:
         typer.echo(f"keep the disk of {name} until `magnetar fsck` finds no problem", err=True)
         raise typer.Exit(1)
@@ -105,9 +113,11 @@ def _print_progress(progress: Progress) -> None:
     typer.echo(text, err=True)
 
 
-def _print_report(report: Report) -> None:
+def print_report(report: Report) -> None:
     if report.findings:
         table(plain(report.findings), "")
+    if report.deleted_orphans:
+        typer.echo(f"deleted {counted(report.deleted_orphans, 'ledger')} that no topic used")
     repaired = f" ({report.repaired_ledgers} repaired)" if report.repaired_ledgers else ""
     typer.echo(
         f"{counted(report.ledgers, 'ledger')}{repaired}, {report.intact_copies} of {report.copies}"
@@ -116,6 +126,5 @@ def _print_report(report: Report) -> None:
 
 def add_cluster_tools(app: typer.Typer) -> None:
     """Give the command line these commands."""
-    with_credentials = with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS)
     for group, tool in ((app, fsck), (cluster_commands, health), (cluster_commands, decommission)):
         group.command()(with_credentials(with_json_switch(tool)))

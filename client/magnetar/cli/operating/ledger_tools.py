@@ -1,0 +1,88 @@
+"""`magnetar ledger`: one ledger, straight from the metadata and the bookies."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.operating.cluster_tools import print_report, run_tool, with_credentials
+from magnetar.cli.operating.servers import MetadataUrl
+from magnetar.cli.printing import dump, plain, readable, record, table, when
+from magnetar.cli.rooms import open_rooms
+from magnetar.ids import LedgerId
+
+if TYPE_CHECKING:
+    from server.tools.connection import Cluster
+
+Ledger = Annotated[int, typer.Argument(min=0, help="Its id: the first number of a message id.")]
+
+app = typer.Typer(help="Inspect, verify and read a ledger without a broker.", no_args_is_help=True)
+
+
+@app.command()
+@with_credentials
+@with_json_switch
+def inspect(
+    context: typer.Context, ledger: Ledger, metadata: MetadataUrl,
+    output: OutputFormat = Format.TABLE,
+) -> None:
+    """Show a ledger's topic, state and length, and which bookies have its fragments."""
+    open_rooms()
+    from server.tools import ledgers
+
+    found = run_tool(context, lambda cluster: ledgers.inspect(cluster, LedgerId(ledger)))
+    if output.structured:
+        dump(output, found)
+        return
+    known = {name: value for name, value in plain(found).items() if value is not None}
+    fragments, created_ms = known.pop("fragments"), known.pop("created_ms")
+    record({**known, "created": when(created_ms)})
+    typer.echo()
+    table(fragments, "")
+
+
+@app.command()
+@with_credentials
+@with_json_switch
+def verify(
+    context: typer.Context, ledger: Ledger, metadata: MetadataUrl,
+    repair: Annotated[
+        bool, typer.Option("--repair", help="Replace missing and damaged entries.")] = False,
+    output: OutputFormat = Format.TABLE,
+) -> None:
+    """Read and check every copy of a ledger. The exit status is 1 if a problem remains."""
+    open_rooms()
+    from server.tools import ledgers
+
+    report = run_tool(
+        context, lambda cluster: ledgers.verify(cluster, LedgerId(ledger), repair=repair))
+    dump(output, report) if output.structured else print_report(report)
+    raise typer.Exit(1 if report.findings else 0)
+
+
+@app.command()
+@with_credentials
+def read(
+    context: typer.Context, ledger: Ledger, metadata: MetadataUrl,
+    first: Annotated[int, typer.Option(min=0, help="First entry.")] = 0,
+    last: Annotated[int | None, typer.Option(min=0, help="Last entry.")] = None,
+) -> None:
+    """Print a line of JSON for each message, or for each entry that holds something else.
+
+    An open ledger is read as far as its bookies know it to be confirmed."""
+    if last is not None and last < first:
+        raise typer.BadParameter(f"--last {last} is before --first {first}")
+    open_rooms()
+    from server.tools import ledgers
+
+    async def print_entries(cluster: Cluster) -> None:
+        async for entry in ledgers.read(cluster, LedgerId(ledger), first, last):
+            for line in plain(ledgers.messages_in(entry)) or [
+                {"entry_id": entry.entry_id, **readable("body", bytes(entry.body))}
+            ]:
+                typer.echo(json.dumps(line))
+
+    run_tool(context, print_entries)

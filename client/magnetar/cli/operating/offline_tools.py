@@ -1,0 +1,100 @@
+"""`magnetar bookie scan` and `magnetar metadata export|import`, for stopped servers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.operating.cluster_tools import with_credentials
+from magnetar.cli.operating.servers import MetadataUrl
+from magnetar.cli.printing import counted, dump, plain, size, table
+from magnetar.cli.rooms import open_rooms
+
+
+@with_json_switch
+def scan(
+    data: Annotated[Path, typer.Option(help="Folder of a bookie or a standalone server.")],
+    ledgers: Annotated[bool, typer.Option("--ledgers", help="List the ledgers too.")] = False,
+    output: OutputFormat = Format.TABLE,
+) -> None:
+    """Check a stopped bookie's log files. The exit status is 1 if one is damaged."""
+    open_rooms()
+    import asyncio
+
+    from server.tools.log_scan import scan_folder
+
+    report = asyncio.run(scan_folder(data))
+    if output.structured:
+        dump(output, report)
+    else:
+        for rows in filter(None, (ledgers and report.ledgers, report.damaged)):
+            table(plain(rows), "")
+        for flaw in report.torn:
+            typer.echo(f"{flaw.file} has an unfinished write at {flaw.offset}, as after a crash")
+        typer.echo(
+            f"{counted(report.files, 'file')}, {size(report.size_bytes)},"
+            f" {counted(len(report.ledgers), 'ledger')},"
+            f" {counted(len(report.damaged), 'damaged place')}")
+    raise typer.Exit(1 if report.damaged else 0)
+
+
+@with_credentials
+def export(
+    context: typer.Context,
+    file: Annotated[Path, typer.Argument(help="A new file. It will contain the cluster's keys.")],
+    data: Annotated[
+        Path | None, typer.Option(
+            help="Folder of a stopped standalone or metadata server, instead of --metadata.")
+    ] = None,
+    metadata: MetadataUrl = "",
+) -> None:
+    """Save a stopped cluster's metadata to a file."""
+    open_rooms()
+    import asyncio
+
+    from server.tools.export_file import Nodes, write_export
+    from server.tools.metadata_transfer import export_nodes, session
+
+    async def run() -> Nodes:
+        async with session(context.params) as store:
+            return await export_nodes(store)
+
+    write_export(file, nodes := asyncio.run(run()))
+    typer.echo(f"exported {counted(len(nodes), 'node')} to {file}")
+
+
+@with_credentials
+def import_(
+    context: typer.Context,
+    file: Annotated[Path, typer.Argument(help="Written by `magnetar metadata export`.")],
+    metadata: MetadataUrl,
+    copies: Annotated[
+        int, typer.Option(min=1, help="Have the bookies raise stored messages to this many copies.")
+    ] = 1,
+) -> None:
+    """Load exported metadata into an empty store. Run it again if it was interrupted."""
+    open_rooms()
+    import asyncio
+
+    from server.tools.export_file import read_export
+    from server.tools.metadata_transfer import import_nodes, session, with_copies
+
+    nodes = with_copies(read_export(file), copies)
+
+    async def run() -> None:
+        async with session(context.params) as store:
+            await import_nodes(store, nodes)
+
+    asyncio.run(run())
+    typer.echo(f"imported {counted(len(nodes), 'node')}; start the bookies, then the brokers")
+
+
+def add_offline_tools(app: typer.Typer) -> None:
+    """`bookie` and `metadata` alone run servers, so these are commands with names of two words."""
+    tools = {"bookie scan": scan, "metadata export": export, "metadata import": import_}
+    for name, tool in tools.items():
+        prefix = f"MAGNETAR_{name.upper().replace(' ', '_')}"
+        app.command(name, context_settings={"auto_envvar_prefix": prefix})(tool)

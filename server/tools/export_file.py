@@ -1,0 +1,54 @@
+"""The file of `magnetar metadata export`: a JSON object with the value of each node.
+
+The checksum covers the content rather than its layout, so the file may be reformatted.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+from magnetar.errors import InvalidArgument, NotSupported
+
+Nodes = dict[str, bytes]
+_FORMAT_KEY: Final = "magnetar_metadata"
+_FORMAT: Final = 1
+_ANY_BYTES: Final = "surrogateescape"
+
+
+def write_export(file: Path, nodes: Nodes) -> None:
+    """Create the file for its owner alone, since it has keys. Raises InvalidArgument."""
+    texts = {path: value.decode(errors=_ANY_BYTES) for path, value in sorted(nodes.items())}
+    document = {_FORMAT_KEY: _FORMAT, "sha256": _checksum(texts), "nodes": texts}
+    try:
+        with open(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as opened:
+            print(json.dumps(document, indent=1), file=opened, flush=True)
+            os.fsync(opened.fileno())
+    except OSError as error:
+        raise InvalidArgument(f"cannot create {file}: {error.strerror}") from error
+
+
+def read_export(file: Path) -> Nodes:
+    """Raises InvalidArgument, and NotSupported for a newer format."""
+    try:
+        document = json.loads(file.read_bytes())
+    except OSError as error:
+        raise InvalidArgument(f"cannot read {file}: {error.strerror}") from error
+    except ValueError as error:
+        raise InvalidArgument(f"{file} is incomplete or not an export: {error}") from error
+    if not isinstance(document, dict) or _FORMAT_KEY not in document:
+        raise InvalidArgument(f"{file} was not written by `magnetar metadata export`")
+    if document[_FORMAT_KEY] != _FORMAT:
+        raise NotSupported(
+            f"{file} has format {document[_FORMAT_KEY]!r}, and this release reads {_FORMAT}; import"
+            " it with the release that wrote it")
+    if document.get("sha256") != _checksum(document.get("nodes")):
+        raise InvalidArgument(f"{file} was changed or damaged after the export; export it again")
+    return {path: text.encode(errors=_ANY_BYTES) for path, text in document["nodes"].items()}
+
+
+def _checksum(texts: object) -> str:
+    return sha256(json.dumps(texts, sort_keys=True).encode()).hexdigest()

@@ -1,0 +1,128 @@
+"""Checks the log files of a stopped bookie, without its index or the metadata."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from bookie.ledger_state import LedgerState
+from bookie.log_files import LogFiles, file_name, is_run
+from bookie.record import LOG_START, FileId, LogPosition, RecordKind, parse_files
+from bookie.scan import Damage, FoundCommit, FoundRecord, scan_file
+from magnetar.errors import InvalidArgument
+from magnetar.ids import LedgerId
+from magnetar.runtime.file_disk import FileDisk
+
+
+@dataclass(slots=True)
+class ScannedLedger:
+    """An entry that the log has twice counts twice."""
+
+    ledger_id: LedgerId
+    entries: int = 0
+    last_entry: int = -1
+    size_bytes: int = 0
+    fenced: bool = False
+    deleted: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Flaw:
+    """A place that cannot be read."""
+
+    file: str
+    offset: int
+    problem: str
+
+
+@dataclass(slots=True)
+class ScanReport:
+    """`torn` are writes that are not known to have finished, as a crash leaves them."""
+
+    files: int
+    size_bytes: int
+    ledgers: list[ScannedLedger]
+    damaged: list[Flaw] = field(default_factory=list)
+    torn: list[Flaw] = field(default_factory=list)
+
+
+async def scan_folder(data: Path) -> ScanReport:
+    """`data` is the folder of a bookie or a standalone server, or its `log`. Raises
+    InvalidArgument, and DiskFailure while the bookie runs."""
+    places = (data / "log", data / "bookie/log", data)
+    try:
+        if (folder := next((one for one in places if any(one.glob("log-*"))), None)) is None:
+            raise InvalidArgument(f"{data} has no log files; give the --data folder of a bookie")
+        with closing(FileDisk(folder)) as disk, closing(LogFiles(disk)) as files:
+            await files.open_present()
+            return _Scan(files).run()
+    except OSError as error:
+        raise InvalidArgument(
+            f"cannot open {error.filename}: {error.strerror}; run this as the bookie's user"
+        ) from error
+
+
+class _Scan:
+    def __init__(self, files: LogFiles) -> None:
+        self._files = files
+        self._ledgers: dict[LedgerId, ScannedLedger] = {}
+        self._problems: dict[LogPosition, str] = {}
+        self._listed = files.ids()
+        self._synced: dict[FileId, int] = {}
+
+    def run(self) -> ScanReport:
+        files = self._files
+        for file_id in files.ids():
+            for found in scan_file(files[file_id], file_id):
+                if isinstance(found, Damage):
+                    size_bytes = found.end - found.start.offset
+                    self._problems[found.start] = f"{size_bytes} bytes cannot be identified"
+                else:
+                    self._commit(found)
+        for file_id in self._listed:
+            if file_id not in files:
+                self._problems[LogPosition(file_id, 0)] = "the file is missing"
+            elif (end := files[file_id].size_bytes) < self._synced.get(file_id, 0):
+                self._problems[LogPosition(file_id, end)] = "the end of the file is missing"
+        ledgers = [ledger for _, ledger in sorted(self._ledgers.items())]
+        report = ScanReport(len(files.ids()), files.total_bytes(), ledgers)
+        mark = max(self._synced.items(), default=LOG_START)
+        for place, problem in sorted(self._problems.items()):
+            finished = place.file_id in self._listed if is_run(place.file_id) else place < mark
+            flaws = report.damaged if finished else report.torn
+            flaws.append(Flaw(file_name(place.file_id), place.offset, problem))
+        return report
+
+    def _commit(self, commit: FoundCommit) -> None:
+        if not is_run(commit.file_id):
+            self._synced[commit.header.mark.file_id] = commit.header.mark.offset
+        if commit.damaged_at is not None:
+            place = LogPosition(commit.file_id, commit.damaged_at)
+            self._problems[place] = f"{commit.header.end - place.offset} bytes cannot be identified"
+        for record in commit.records:
+            if record.body_holds:
+                self._record(record)
+                continue
+            header = record.header
+            what = "a state record"
+            if header.kind == RecordKind.ADD:
+                what = f"entry {header.entry_id} of ledger {header.ledger_id}"
+            self._problems[LogPosition(commit.file_id, record.offset)] = f"{what} is damaged"
+
+    def _record(self, record: FoundRecord) -> None:
+        header = record.header
+        if header.kind == RecordKind.FILES:
+            self._listed = parse_files(record.body)
+        elif header.kind == RecordKind.ADD:
+            ledger = self._ledger(header.ledger_id)
+            ledger.entries += 1
+            ledger.size_bytes += header.length
+            ledger.last_entry = max(ledger.last_entry, header.entry_id)
+        elif header.kind == RecordKind.LEDGER_STATE:
+            ledger, state = self._ledger(header.ledger_id), LedgerState.decode(record.body)
+            ledger.fenced |= state.fenced
+            ledger.deleted |= state.deleted
+
+    def _ledger(self, ledger_id: LedgerId) -> ScannedLedger:
+        return self._ledgers.setdefault(ledger_id, ScannedLedger(ledger_id))

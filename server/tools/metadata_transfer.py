@@ -1,0 +1,116 @@
+"""Moves the metadata of a stopped cluster to another store, with all ids unchanged."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import replace
+from itertools import groupby
+from pathlib import Path
+from typing import Any, Final
+
+from magnetar.errors import AlreadyExists, InvalidArgument, ResourceInUse
+from metadata import paths
+from metadata.cas import create_settled
+from metadata.cluster import read_cluster
+from metadata.embedded import EmbeddedStore
+from metadata.ledgers import decode_ledger, encode_ledger
+from metadata.store import MetadataStore, child_names
+from server.security import Security
+from server.tools.export_file import Nodes
+
+_AT_ONCE: Final = 64
+
+
+def session(options: Mapping[str, Any]) -> AbstractAsyncContextManager[MetadataStore]:
+    """The store that a command's options name: a folder, or else a server."""
+    if options.get("data"):
+        return _in_folder(Path(options["data"]))
+    if not options["metadata"]:
+        raise InvalidArgument("name the metadata with --data FOLDER or --metadata URL")
+    security = Security.of(options)
+    return security.session(options["metadata"], security.load_tls())
+
+
+@asynccontextmanager
+async def _in_folder(data: Path) -> AsyncIterator[MetadataStore]:
+    folder = next((one for one in (data / "metadata", data) if any(one.glob("CURRENT"))), None)
+    if folder is None:
+        raise InvalidArgument(
+            f"{data} has no metadata; give the --data folder of `magnetar standalone` or"
+            " `magnetar metadata`")
+    store = EmbeddedStore.open(folder)
+    try:
+        yield store.open_session()
+    finally:
+        await store.close()
+
+
+async def export_nodes(store: MetadataStore) -> Nodes:
+    """Raises NotFound without a cluster, and ResourceInUse unless it is stopped, because the nodes
+    are not read at one moment."""
+    await read_cluster(store)
+    await _require_stopped(store)
+    nodes = await _read_all(store)
+    await _require_stopped(store)
+    return nodes
+
+
+async def import_nodes(store: MetadataStore, nodes: Nodes) -> None:
+    """Fill an empty store, or finish an interrupted import. Raises AlreadyExists, before it writes
+    anything, if the store has other content."""
+    present = await _read_all(store)
+    if other := [path for path, value in present.items() if nodes.get(path) != value]:
+        raise AlreadyExists(
+            f"the target already has other content, such as {min(other)}; import into an unused"
+            " chroot (zk://HOST/NAME), without `magnetar cluster init`")
+
+    async def create(path: str) -> None:
+        await create_settled(store, path, nodes[path])
+
+    def stage(path: str) -> tuple[bool, int]:
+        """Parents first. No server starts without the cluster's record, so that comes last."""
+        return path == paths.CLUSTER, path.count("/")
+
+    for _, some in groupby(sorted(nodes.keys() - present.keys(), key=stage), stage):
+        await _for_each(create, list(some))
+
+
+def with_copies(nodes: Nodes, copies: int) -> Nodes:
+    """Have repair raise the ledgers to this many copies. It cannot widen striped ones (R18)."""
+    changed = dict(nodes)
+    for path, value in nodes.items():
+        if value and path.startswith(f"{paths.LEDGERS}/"):
+            ledger = decode_ledger(value)
+            if ledger.ensemble_size == ledger.write_quorum and ledger.wanted_write_quorum < copies:
+                changed[path] = encode_ledger(
+                    replace(ledger, wanted_ensemble_size=copies, wanted_write_quorum=copies))
+    return changed
+
+
+async def _require_stopped(store: MetadataStore) -> None:
+    running = [*await child_names(store, paths.BROKERS), *await child_names(store, paths.BOOKIES)]
+    if running:
+        raise ResourceInUse(
+            f"still registered: {', '.join(map(paths.decode_name, running))}; stop all brokers and"
+            " bookies, and let the metadata service run until their sessions have ended")
+
+
+async def _read_all(store: MetadataStore) -> Nodes:
+    nodes: Nodes = {}
+    found = [f"/{name}" for name in await store.children("/") if f"/{name}" != paths.ZOOKEEPER_OWN]
+
+    async def read(path: str) -> None:
+        nodes[path] = (await store.get(path)).value
+        found.extend([f"{path}/{name}" for name in await store.children(path)])
+
+    while level := found.copy():
+        found.clear()
+        await _for_each(read, level)
+    return nodes
+
+
+async def _for_each(visit: Callable[[str], Awaitable[None]], some: list[str]) -> None:
+    for start in range(0, len(some), _AT_ONCE):
+        await asyncio.gather(*map(visit, some[start : start + _AT_ONCE]))

@@ -1,0 +1,63 @@
+"""Finds and deletes ledgers that no topic lists, and that none can list any more (R21)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ledger.repair.assembly import RepairParts
+from magnetar.errors import InvalidFrame, LedgerError, LedgerNotFound
+from magnetar.ids import LedgerId
+from metadata import paths
+from metadata.brokers import decode_broker
+from metadata.ledgers import ADOPTED_PROPERTIES
+from metadata.levels import FIRST_LEVEL
+from metadata.registration import Registrations, session_of
+
+ORPHAN_AFTER_MS: Final = 600_000
+"""A ledger is created before its topic lists it, so a younger one is not reported."""
+
+
+class Orphans:
+    """Call `note_creators` after listing the ledgers, and before reading the topics."""
+
+    def __init__(self, parts: RepairParts, *, repair: bool, discard: bool) -> None:
+        """`repair` deletes empty orphans, and with `discard` also those that have entries."""
+        self._parts = parts
+        self._repair = repair
+        self._discard = discard
+        self._old_ms = parts.clock.wall_ms() - ORPHAN_AFTER_MS
+        self._broker_by_session: dict[str, str] = {}
+        self.deleted = 0
+
+    async def note_creators(self) -> None:
+        """Remember which sessions may still list ledgers."""
+        for value in (await Registrations(self._parts.store).values(paths.BROKERS)).values():
+            broker = decode_broker(value)
+            session = "" if broker.level == FIRST_LEVEL else session_of(value)
+            self._broker_by_session[session] = broker.broker_id
+
+    async def settle(self, ledger_id: LedgerId) -> str | None:
+        """For a ledger that no topic listed: why it remains; None if it is gone or too young."""
+        try:
+            return await self._settle(ledger_id)
+        except LedgerNotFound:
+            return None
+        except (LedgerError, InvalidFrame) as error:
+            return str(error)
+
+    async def _settle(self, ledger_id: LedgerId) -> str | None:
+        metadata, _ = await self._parts.records.get(ledger_id)
+        if metadata.created_ms >= self._old_ms:
+            return None
+        if metadata.properties == ADOPTED_PROPERTIES:
+            return "finish its adoption with `magnetar admin ledgers adopt` or `drop`"
+        if broker := self._broker_by_session.get(metadata.creator_session):
+            return f"it can be deleted once broker {broker} has restarted"
+        if not self._repair:
+            return "--repair deletes it if it is empty"
+        # Only recovery finds the true end, also on bookies that restored metadata forgot (R8).
+        if not self._discard and (await self._parts.ledgers.recover(ledger_id)).last_entry >= 0:
+            return "see its entries with `magnetar ledger read`; --discard-orphans deletes them"
+        await self._parts.ledgers.delete(ledger_id)
+        self.deleted += 1
+        return None
