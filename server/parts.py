@@ -9,7 +9,7 @@ import random
 import secrets
 import socket
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -135,32 +135,31 @@ async def _running_bookie(
     guard: PortGuard = UNGUARDED,
 ) -> AsyncIterator[BookieNode]:
     data = _folder(settings.data)
-    disk = FileDisk(_folder(data / "log"))
-    index = RocksIndex(_folder(data / "index"))
-    own = with_settings(
-        BookieSettings(
-            bookie_id=BookieId(settings.bookie_id) or await _bookie_id(data, disk, store),
-            listen=settings.listen,
-            advertised=settings.advertised,
-            admin_listen=settings.admin_listen,
-            rack=settings.rack,
-            accept_loss=settings.accept_loss,
-            only_copy=settings.only_copy,
-            runs_repair=not settings.only_copy,
-        ),
-        settings.settings, settings.prefix,
-    )
-    node = BookieNode(
-        own, store, network, disk, index, clock, random.SystemRandom(),
-        on_fatal=end_process, admin=lambda node: BookieHttp(node, guard),
-    )
-    try:
-        await node.start()
-        yield node
-    finally:
-        await node.stop()
-        node.storage.index.close()
-        disk.close()
+    with closing(FileDisk(_folder(data / "log"))) as disk:
+        own = with_settings(
+            BookieSettings(
+                bookie_id=BookieId(settings.bookie_id) or await _bookie_id(data, disk, store),
+                listen=settings.listen,
+                advertised=settings.advertised,
+                admin_listen=settings.admin_listen,
+                rack=settings.rack,
+                accept_loss=settings.accept_loss,
+                only_copy=settings.only_copy,
+                runs_repair=not settings.only_copy,
+            ),
+            settings.settings, settings.prefix,
+        )
+        index = RocksIndex(_folder(data / "index"))
+        node = BookieNode(
+            own, store, network, disk, index, clock, random.SystemRandom(),
+            on_fatal=end_process, admin=lambda node: BookieHttp(node, guard),
+        )
+        try:
+            await node.start()
+            yield node
+        finally:
+            await node.stop()
+            node.storage.index.close()
 
 
 @asynccontextmanager
