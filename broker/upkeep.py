@@ -142,7 +142,9 @@ class Upkeep:
         self._policies_stale = True
         while self._policies_stale:
             self._policies_stale = False
-            for topic in self._registry.all():
+            for number, topic in enumerate(self._registry.all(), 1):
+                if number % MAINTAINED_AT_ONCE == 0:
+                    await asyncio.sleep(0)  # cached policies are resolved without yielding
                 try:
                     policies = await self._resolver.resolve(TopicName.parse(topic.name))
                 except MagnetarError as error:

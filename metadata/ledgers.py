@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
@@ -201,10 +202,26 @@ class LedgerRepository:
 
     def __init__(self, store: MetadataStore) -> None:
         self.store = store
+        self._allocating = asyncio.Lock()
+        self._callers: dict[object, LedgerId | None] = {}
 
     async def allocate(self) -> LedgerId:
-        """A new ledger id, higher than all before (R1). An id whose allocation got no answer is
-        skipped, which is safe."""
+        """A new ledger id, higher than all from before this call (R1). Concurrent callers share one
+        write, since n of them would otherwise conflict n * n / 2 times."""
+        self._callers[me := object()] = None
+        try:
+            async with self._allocating:
+                while (mine := self._callers[me]) is None:
+                    waiting = [one for one, given in self._callers.items() if given is None]
+                    for number, one in enumerate(waiting, await self._reserve(len(waiting))):
+                        if one in self._callers:
+                            self._callers[one] = LedgerId(number)
+                return mine
+        finally:
+            del self._callers[me]
+
+    async def _reserve(self, count: int) -> LedgerId:
+        """The first of so many new ids. Those whose write got no answer are skipped."""
         for _ in range(MAX_ALLOCATION_ATTEMPTS):
             try:
                 record = await self.store.get(paths.NEXT_LEDGER)
@@ -214,7 +231,7 @@ class LedgerRepository:
             taken = _decode_next(record.value)
             try:
                 await self.store.put(
-                    paths.NEXT_LEDGER, _encode_next(taken + 1), record.version
+                    paths.NEXT_LEDGER, _encode_next(taken + count), record.version
                 )
             except (BadVersion, ConnectionLoss):
                 continue

@@ -25,6 +25,9 @@ class _Kept(Generic[Value]):
     value: Value | None = None
     changes: int = 0
     """How often the watch called back."""
+    reported: bool = False
+    """Whether changes are reported. One during the first read only repeats that read: ZooKeeper
+    calls back every new watch, and a report has the broker visit all its topics."""
 
 
 class KeptRecords(Generic[Value]):
@@ -66,9 +69,13 @@ class KeptRecords(Generic[Value]):
         self._kept.move_to_end(name)
         if kept.value is not None:
             return kept.value
-        seen = kept.changes
+        seen, silent = kept.changes, not kept.reported
         try:
             value = await read()
+            kept.reported = True
+            if silent and kept.changes != seen:
+                seen = kept.changes
+                value = await read()
         except BaseException:
             if self._kept.get(name) is kept:  # else it is gone, or another stands in its place
                 self._drop(name)
@@ -86,7 +93,7 @@ class KeptRecords(Generic[Value]):
             # The watch stays: setting it anew may call back without a change, hence for ever.
             kept.changes += 1
             kept.value = None
-            if self._kept.get(name) is kept:
+            if kept.reported and self._kept.get(name) is kept:
                 for callback in [*self._callbacks.values()]:
                     callback()
 

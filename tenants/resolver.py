@@ -8,6 +8,7 @@ fails: policies are never guessed.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from functools import lru_cache
 from typing import Any, Final
 
 from magnetar.errors import NotFound
@@ -18,9 +19,11 @@ from tenants.errors import NamespaceNotFound, PolicyError
 from tenants.kept_records import KeptRecords, Watch
 from tenants.policies import Level, PolicyValue, TopicPolicies, checked_from_store
 
-MAX_KEPT_LEVELS: Final = 50_000
+MAX_KEPT_LEVELS: Final = 200_000
 """Number of levels kept. Above it, the one used longest ago is removed and read again when
 needed."""
+_SHARED_POLICIES: Final = 1_024
+"""Most topics have the same policies, which are slow to validate, so they share one value."""
 
 Read = Callable[[], Awaitable[Mapping[str, Any]]]
 
@@ -43,6 +46,8 @@ class PolicyResolver:
         self._policies = PolicyRepository(store)
         self._defaults = defaults if defaults is not None else TopicPolicies()
         self._kept: KeptRecords[dict[str, PolicyValue]] = KeptRecords(max_kept_levels)
+        self._overlay: Callable[..., TopicPolicies] = lru_cache(_SHARED_POLICIES)(
+            lambda **changes: self._defaults.overlay(changes))
 
     async def resolve(self, topic: TopicName) -> TopicPolicies:
         """Partitions have the policies of their topic. Raises NamespaceNotFound, PolicyError for
@@ -55,9 +60,14 @@ class PolicyResolver:
             **(await self._topic_level(topic.base.full) if topic.persistent else {}),
         }
         try:
-            return self._defaults.overlay(changes)
+            return self._overlay(**changes)
         except PolicyError as error:
             raise _of_level(error, f"topic {topic.full}") from None
+
+    async def max_topics(self, tenant: str, namespace: str) -> int:
+        """`max_topics_per_namespace`, without a watch on any topic; raises as `resolve`."""
+        changes = await self.stored_for_namespace(tenant, namespace)
+        return int(changes.get("max_topics_per_namespace", self._defaults.max_topics_per_namespace))
 
     async def of_cluster(self) -> TopicPolicies:
         """The policies where no namespace or topic sets others; raises as `resolve`."""

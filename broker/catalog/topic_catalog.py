@@ -103,7 +103,7 @@ class TopicCatalog:
             )
         if partitions:
             check_partitions(partitions)
-        check_partitions_keep_order(name, await self._resolver.resolve(name), partitions)
+            check_partitions_keep_order(name, await self._resolver.resolve(name), partitions)
         try:
             await self._create(name, partitions, properties or {})
         except AlreadyExists:
@@ -134,7 +134,7 @@ class TopicCatalog:
 
         A broker does one at a time; brokers do not wait for each other.
         """
-        most = (await self._resolver.resolve(name)).max_topics_per_namespace
+        most = await self._resolver.max_topics(name.tenant, name.namespace)
         if most <= 0:
             yield
             return

@@ -127,7 +127,7 @@ async def test_a_change_during_the_read_is_not_kept_out(
 ) -> None:
     resolver = PolicyResolver(session)
     changed = asyncio.Event()
-    resolver.on_change(changed.set)
+    NamespaceRepository(session).watch(TOPIC.tenant, TOPIC.namespace, changed.set)
     original = NamespaceRepository.get
     meanwhile = iter([{"retention_minutes": 5}])
 

@@ -1,0 +1,21 @@
+"""Ledger ids for many callers at once."""
+
+import asyncio
+
+from metadata import paths
+from metadata.embedded import EmbeddedStore
+from metadata.ledgers import LedgerRepository
+from tests.metadata.paused_store import PausedStore
+
+
+async def test_waiting_callers_share_one_write_even_if_the_first_is_cancelled():
+    store = PausedStore(EmbeddedStore.open(None).open_session())
+    ledgers, pause = LedgerRepository(store), store.pause("put", paths.NEXT_LEDGER)
+    first, *others = [asyncio.create_task(ledgers.allocate()) for _ in range(101)]
+    await pause.reached.wait()
+
+    first.cancel()
+
+    assert await asyncio.gather(*others) == list(range(100))
+    assert (await store.get(paths.NEXT_LEDGER)).version == 1
+    assert await ledgers.allocate() == 100

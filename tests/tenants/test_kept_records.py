@@ -1,0 +1,18 @@
+"""Reading one more record must not look like a change of all the others."""
+
+from tenants.kept_records import KeptRecords
+
+
+async def test_a_callback_during_the_first_read_repeats_it_and_is_not_reported():
+    kept, watches, reports, values = KeptRecords(10), [], [], ["new", "old"]
+    kept.on_change(lambda: reports.append("changed"))
+
+    async def read():
+        if len(values) == 2:
+            watches[0]()
+        return values.pop()
+
+    assert [await kept.get("a", read, watches.append) for _ in range(2)] == ["new", "new"]
+    assert not reports
+    watches[0]()
+    assert reports == ["changed"]
