@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import re
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
 from demo.cluster import ROOT
+from magnetar.admin.admin import Admin
 from magnetar.errors import MagnetarError
 from tests.chaos.cluster import Node, Role
 from tests.chaos.faults.clock import WRONG_CLOCK, restart_with_own_clock, set_clock
@@ -76,8 +78,18 @@ async def clock_jumps(site: Site) -> None:
     with site.fault(WRONG_CLOCK, owner) as fault:
         for offset_s in (*site.random.sample([JUMP_S, -JUMP_S], 2), 0):
             await set_clock(owner, offset_s)
-            await site.workload.progress(Kind.CONFIRMED)
+            await site.workload.progress()
         fault.proof = f"its HTTP responses were dated {JUMP_S} s ahead and behind"
+        await site.observe("late messages are moved", partial(_bring_forward, int(time.time())))
+
+
+async def _bring_forward(now_s: int, admin: Admin) -> bool:
+    """A delay counts from the broker's clock, so what the fast clock accepted is due much later."""
+    found = await admin.schedule.list("delayed", from_ms=1000 * (now_s + JUMP_S // 2))
+    late = [one for one in found.messages if one.publish_timestamp < 1000 * (now_s + 1)]
+    for one in late:
+        await admin.schedule.move("delayed", one.scheduled_id, 1000 * (now_s + 3))
+    return not found.next_page
 
 
 async def decommission(site: Site) -> None:

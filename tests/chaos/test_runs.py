@@ -1,0 +1,48 @@
+"""Whole runs of the chaos suite, through its command."""
+
+import subprocess
+import sys
+from xml.etree import ElementTree
+
+import pytest
+
+from demo.cluster import ROOT
+from tests.zookeeper_server import missing_for_zookeeper
+
+pytestmark = [
+    pytest.mark.skipif(bool(missing_for_zookeeper()), reason="needs ZooKeeper"),
+    pytest.mark.timeout(600)]
+
+
+def chaos(folder, *options):
+    return subprocess.run(
+        [sys.executable, "-m", "tests.chaos", f"--folder={folder}", *options], cwd=ROOT, text=True,
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+
+
+def test_a_short_round_kills_an_owner_two_bookies_and_everything(tmp_path):
+    done = chaos(tmp_path, "--form=loopback", "--scenario=1,3,4")
+
+    assert done.returncode == 0, done.stdout
+    [folder] = tmp_path.iterdir()
+    assert "3 scenarios with 4 faults" in (folder / "report.html").read_text()
+    assert all(line.get("points") for line in ElementTree.parse(folder / "chart.svg").findall(
+        "{*}polyline"))
+
+
+@pytest.mark.slow
+def test_a_run_in_which_one_message_is_dropped_fails(tmp_path):
+    done = chaos(tmp_path, "--form=loopback", "--scenario=drop")
+
+    assert done.returncode == 1
+    assert "lost: delayed: dropped 0\nunseen: delayed: dropped 0 by site-1\nFAILED" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(3_600)
+def test_all_scenarios_pass_as_processes(tmp_path):
+    done = chaos(tmp_path, "--form=processes")
+
+    if done.stdout.startswith("cannot create namespaces"):
+        pytest.skip(done.stdout)
+    assert done.returncode == 0, done.stdout
