@@ -244,6 +244,8 @@ class Topic:
         self._opening.add(marker)
         try:
             if request.subscription:
+                if not self.state.subscriptions.shown(request.subscription):
+                    self.check_room_for_consumer()  # or it would keep a backlog for nobody
                 subscription = await self._subscription(request)
             else:
                 subscription = await self._reader(request)

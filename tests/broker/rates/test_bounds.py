@@ -44,6 +44,8 @@ async def test_readers_count_as_consumers_and_a_refused_one_leaves_nothing(
 
     with pytest.raises(ConsumerBusy, match="max_consumers_per_topic"):
         await limited.client.create_reader("orders", MessageId.earliest)
+    with pytest.raises(ConsumerBusy, match="max_consumers_per_topic"):
+        await limited.client.subscribe("orders", "refused")
 
     assert len((await limited.node.topic()).subscriptions()) == 1
     await first.close()
