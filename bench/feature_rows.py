@@ -24,6 +24,7 @@ from bench.scheduled_killed import scheduled_killed
 from bench.scheduled_rows import overdue, scheduled
 from bench.secured import secured
 from bench.soak import soak
+from bench.two_sites import replication, site_outage
 from demo.cluster import ProcessCluster, tree_environment
 from demo.processes import Child, start
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
@@ -271,6 +272,8 @@ def slow_consumers(cluster: ProcessCluster, _quick: bool) -> Figures:
 MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "secured": secured,
     "secured-clients": partial(secured, plain_storage=True),
+    "replication": replication,
+    "site-outage": site_outage,
     "backlog": backlog,
     "holes": holes,
     "filters": filters,

@@ -112,6 +112,15 @@ ROWS: Final = (
         Kind.FEATURE, (Target("secured_ratio", least=0.8),), runs=1,
     ),
     Row(
+        "replication", "a million messages of 1 KB over a link of 50 ms, compared with one site",
+        Kind.FEATURE, (Target("replication_ratio", least=0.6),),
+    ),
+    Row(
+        "site-outage", "the other site is cut off for 2 minutes, at 30 % of the load", Kind.FEATURE,
+        (Target("p99_ratio", most=1.2), Target("memory_ratio", most=1.1),
+         Target("catch_up_ratio", least=2), Target("errors", most=0)), runs=1,
+    ),
+    Row(
         "catch-up", "catch-up reads of 1 KB while publishing 10,000/s", Kind.CATCH_UP,
         (Target("read_per_s", least=60_000),),
     ),
