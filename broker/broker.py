@@ -54,9 +54,10 @@ from broker.conversation import (
 )
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.forwarding.byte_budget import ByteBudget
-from broker.forwarding.lane import ForwardCounters, LaneOffice
+from broker.forwarding.lane import ForwardCounters, LaneOffice, is_forwarding
 from broker.forwarding.port import Forwarder, NoForwarder
 from broker.forwarding.redrive import Redrive
+from broker.lag_report import report_lag
 from broker.log.tail_cache import TailCache
 from broker.log.topic_log import TopicLog
 from broker.meters import MeterRegistry
@@ -104,6 +105,7 @@ from metadata.brokers import BrokerDirectory
 from metadata.levels import SteadyLevel
 from metadata.partitioned_topics import AnyTopicRecord, PartitionedTopicRecord
 from metadata.patience import while_answering, withdrawn
+from metadata.replication_lag import LagReports
 from metadata.store import Cancel, MetadataStore, SessionState
 from metadata.topics import Owner, TopicRecord, TopicRepository
 from tenants.policies import TopicPolicies
@@ -253,6 +255,9 @@ class Broker:
         loop = asyncio.get_running_loop()
         self._tasks = [
             loop.create_task(self.peers.run(), name="peers"),
+            loop.create_task(report_lag(
+                LagReports(self._store), self.settings.broker_id, self.registry, self.clock,
+            ), name="lag report"),
             loop.create_task(self.cut_off.run(), name="cut-off watch"),
             loop.create_task(replication_rounds.run(), name="rounds over replicated topics"),
             loop.create_task(self.rounds.run(), name="rounds over unused topics"),
@@ -445,7 +450,7 @@ class Broker:
         do all requests that follow."""
         name = await self._admitted(principal, PRODUCE, topic)
         opened = await self._open(name)
-        if opened.standby:
+        if opened.standby and not is_forwarding(producer_name):  # dead letters stay at their site
             raise NotOwner(f"{name.full}: {opened.standby}")
         session = await opened.publishing.open_producer(
             producer_name, producer_epoch, reply, ended, access

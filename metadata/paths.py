@@ -23,6 +23,7 @@
     /bookies/reported/BOOKIE                    below which id it has listed its unclaimed ledgers
     /bookies/leaving/BOOKIE                     a bookie that is being decommissioned
     /brokers/BROKER             (ephemeral)     a live broker
+    /replication/BROKER         (ephemeral)     how far its peers lag
 
 Names that people choose are percent-encoded. BB is a hash of the topic's name (256 buckets),
 and a ledger's id is cut in three, so that no list of children comes near the 1 MB of a packet.
@@ -56,6 +57,7 @@ BOOKIE_COOKIES: Final = "/bookies/cookies"
 BOOKIE_MARKS: Final = "/bookies/marks"
 LEAVING_BOOKIES: Final = "/bookies/leaving"
 BROKERS: Final = "/brokers"
+REPLICATION_LAG: Final = "/replication"
 
 PERSISTENT: Final = "persistent://"
 _SAFE: Final = "~:@!$&'()*+,;="
@@ -216,3 +218,7 @@ def leaving_bookie(bookie_id: BookieId) -> str:
 def broker(broker_id: BrokerId) -> str:
     return f"{BROKERS}/{encode_name(broker_id)}"
 
+
+
+def replication_lag(broker_id: BrokerId) -> str:
+    return f"{REPLICATION_LAG}/{encode_name(broker_id)}"

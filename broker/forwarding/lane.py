@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import re
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -487,6 +488,11 @@ def producer_name(topic: str, subscription: str) -> str:
     if len(name.encode()) <= MAX_PRODUCER_NAME_BYTES:
         return name
     return f"from {blake2b(name.encode(), digest_size=16).hexdigest()}"
+
+
+def is_forwarding(producer: str) -> bool:
+    """Whether this is a `producer_name`."""
+    return bool(re.match(r"from ((non-)?persistent://|[0-9a-f]{32}$)", producer))
 
 
 def _key_of(view: EntryView, index: int) -> str | None:

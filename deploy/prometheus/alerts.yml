@@ -103,3 +103,26 @@ groups:
         annotations:
           summary: "A rate limit slows down clients of {{ $labels.namespace }}"
           page: docs/policies.md#rates
+
+      - alert: MagnetarPeerDisconnected
+        expr: sum by (peer) (magnetar_replication_disconnected_topics) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} topics cannot replicate to {{ $labels.peer }}"
+          page: docs/operating/troubleshooting.md#replication-lags
+
+      - alert: MagnetarReplicationLags
+        expr: max by (namespace, peer) (magnetar_replication_backlog_seconds) > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.peer }} lacks the last {{ $value }} s of {{ $labels.namespace }}"
+          page: docs/operating/troubleshooting.md#replication-lags
+
+      - alert: MagnetarReplicationDropsMessages
+        expr: delta(magnetar_replication_dropped_messages[10m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Messages of {{ $labels.namespace }} were removed before {{ $labels.peer }} got them"
+          page: docs/operating/troubleshooting.md#replication-lags

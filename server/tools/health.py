@@ -14,8 +14,10 @@ from ledger.repair.roster import Roster
 from magnetar.ids import BookieId
 from metadata.brokers import BrokerRepository
 from metadata.ledgers import LedgerMetadata
+from metadata.replication_lag import LagReports, PeerLag
 from metadata.unclaimed_ledgers import UnclaimedLedgers
 
+LAGGING_S: Final = 60
 _FEWER_COPIES: Final = "its messages have one copy fewer"
 
 
@@ -36,6 +38,7 @@ class Health:
     bookies: int
     ledgers: int
     problems: list[Problem]
+    peers: list[PeerLag]
 
 
 async def health(parts: RepairParts) -> Health:
@@ -64,7 +67,14 @@ async def health(parts: RepairParts) -> Health:
     problems = [problem for applies, problem in possible if applies]
     for bookie in await parts.bookies.known():
         problems += _problems_of(bookie, roster)
-    return Health(brokers, len(roster.running), ledgers.total(), problems)
+    peers = await LagReports(parts.store).read()
+    problems += [
+        Problem(
+            f"replication to {one.peer} {'waits: ' + one.waiting if one.waiting else 'is slow'}",
+            f"{one.messages:,} messages exist at this site only, and their space is not freed",
+            f"check the link, the replication rates, and `magnetar cluster health` of {one.peer}")
+        for one in peers if one.waiting or one.age_s >= LAGGING_S]
+    return Health(brokers, len(roster.running), ledgers.total(), problems, peers)
 
 
 def _condition(ledger: LedgerMetadata, roster: Roster) -> str:

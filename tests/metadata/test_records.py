@@ -28,6 +28,7 @@ from metadata.partitioned_topics import (
     encode_partitioned_topic,
 )
 from metadata.peers import Peer, PeersRecord, decode_peers, encode_peers
+from metadata.replication_lag import PeerLag, decode_lags, encode_lags
 from metadata.revoked_tokens import (
     RevokedTokensRecord,
     decode_revoked_tokens,
@@ -172,6 +173,14 @@ def test_records_of_every_release_are_read_and_written_alike(name: str) -> None:
 )
 def test_nodes_that_say_all_by_being_there_keep_their_value(name: str, written: bytes) -> None:
     assert (GOLDEN / f"{name}.v1.json").read_bytes().rstrip(b"\n") == written
+
+
+def test_a_lag_report_keeps_its_bytes() -> None:
+    """Only its own broker writes it, so it keeps no unknown fields."""
+    stored = (GOLDEN / "replication_lag.v1.json").read_bytes().rstrip(b"\n")
+    lags = [PeerLag("west", 1, 2, 3, 4, "why")]
+
+    assert (decode_lags(stored), encode_lags(lags)) == (lags, stored)
 
 
 def test_a_partitioned_topic_is_never_taken_for_a_log() -> None:

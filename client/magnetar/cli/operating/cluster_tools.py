@@ -52,6 +52,10 @@ def health(
         typer.echo(
             f"{verdict}: {counted(found.brokers, 'broker')}, {counted(found.bookies, 'bookie')},"
             f" {counted(found.ledgers, 'ledger')}")
+        for lag in found.peers:
+            typer.echo(
+                f"{lag.peer} lags by {counted(lag.messages, 'message')} ({lag.size_bytes:,} bytes,"
+                f" {lag.age_s:,} s) and {counted(lag.acknowledgements, 'acknowledgement')}")
         for one in found.problems:
             typer.echo(f"\n{one.problem}\n  risk: {one.risk}\n  do:   {one.action}")
     raise typer.Exit(1 if found.problems else 0)

@@ -1,0 +1,79 @@
+"""What each running broker reports about its peers, for tools that read only the metadata."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from typing import Any
+
+from magnetar.errors import NotFound
+from magnetar.ids import BrokerId
+from metadata import paths
+from metadata.records import RecordReader, encode_record
+from metadata.store import MetadataStore, child_names
+
+
+@dataclass(frozen=True, slots=True)
+class PeerLag:
+    """Summed over topics; `age_s` and `waiting` are those of the worst one."""
+
+    peer: str
+    messages: int
+    size_bytes: int
+    acknowledgements: int
+    age_s: int
+    waiting: str
+
+
+def by_peer(lags: Sequence[PeerLag]) -> list[PeerLag]:
+    summed = []
+    for peer in sorted({one.peer for one in lags}):
+        parts = sorted((one for one in lags if one.peer == peer), key=lambda one: -one.age_s)
+        summed.append(PeerLag(
+            peer, sum(one.messages for one in parts), sum(one.size_bytes for one in parts),
+            sum(one.acknowledgements for one in parts), parts[0].age_s,
+            next((one.waiting for one in parts if one.waiting), "")))
+    return summed
+
+
+def encode_lags(lags: Sequence[PeerLag]) -> bytes:
+    return encode_record({"peers": [asdict(one) for one in lags]})
+
+
+def decode_lags(value: bytes) -> list[PeerLag]:
+    """Raises InvalidFrame, NotSupported."""
+    return [*map(_lag, RecordReader("replication lag", value).items("peers"))]
+
+
+def _lag(fields: Any) -> PeerLag:
+    reader = RecordReader.nested("lag of a peer", fields)
+    return PeerLag(
+        reader.text("peer"), reader.number("messages"), reader.number("size_bytes"),
+        reader.number("acknowledgements"), reader.number("age_s"), reader.text("waiting"))
+
+
+class LagReports:
+    """A report ends with its broker's session."""
+
+    def __init__(self, store: MetadataStore) -> None:
+        self._store = store
+
+    async def write(self, broker_id: BrokerId, lags: Sequence[PeerLag]) -> None:
+        path, value = paths.replication_lag(broker_id), encode_lags(lags)
+        try:
+            stored = await self._store.get(path)
+        except NotFound:
+            await self._store.create(path, value, ephemeral=True)
+        else:
+            if stored.value != value:
+                await self._store.put(path, value, stored.version)
+
+    async def read(self) -> list[PeerLag]:
+        """Summed over all brokers."""
+        found: list[PeerLag] = []
+        for name in await child_names(self._store, paths.REPLICATION_LAG):
+            with suppress(NotFound):
+                path = paths.replication_lag(BrokerId(paths.decode_name(name)))
+                found += decode_lags((await self._store.get(path)).value)
+        return by_peer(found)
