@@ -8,15 +8,18 @@ from pathlib import Path
 
 import pytest
 
+from demo.ports import free_port
 from tests.documented_programs import REPOSITORY, run, url
 
 COOKBOOK = REPOSITORY / "docs" / "cookbook"
 PAGES = sorted(page for page in COOKBOOK.glob("*.md") if page.name != "README.md")
+TWO_SITES = COOKBOOK / "two_sites.md"
+"""It starts its own clusters."""
 
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.S | re.M)
 PROGRAMS = [
     pytest.param(text, id=f"{page.stem}-{number}")
-    for page in PAGES
+    for page in PAGES if page != TWO_SITES
     for number, text in enumerate(BLOCK.findall(page.read_text()))
 ]
 
@@ -24,7 +27,7 @@ SHELL = re.compile(r"^```sh\n(.*?)^```", re.S | re.M)
 SESSIONS = [
     pytest.param("".join(blocks), id=page.stem)
     for page in PAGES
-    if (blocks := SHELL.findall(page.read_text()))
+    if page != TWO_SITES and (blocks := SHELL.findall(page.read_text()))
 ]
 
 SESSION_LIMIT_S = 480
@@ -84,3 +87,21 @@ def test_shell_session_runs(session: str, times: int, url: str) -> None:
     magnetar = f'magnetar() {{ "{sys.executable}" -m magnetar "$@"; }}'
 
     run("bash", "-euc", f"{magnetar}\n" + f"{session}\n" * times, url=url, limit_s=SESSION_LIMIT_S)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(SESSION_LIMIT_S + 30)
+def test_two_sites_fail_over_and_back(tmp_path: Path) -> None:
+    ports = {"7650": str(free_port()), "7651": str(free_port())}
+    page = re.sub("|".join(ports), lambda found: ports[found[0]], TWO_SITES.read_text())
+    page = BLOCK.sub(r"```sh\npython - <<'END'\n\1END\n```", page)
+    start = (
+        f"cd {tmp_path}; PATH={Path(sys.executable).parent}:$PATH\n"
+        "trap 'kill $(jobs -pr) 2>/dev/null || true' EXIT\n")
+
+    printed = run(
+        "bash", "-euc", start + "".join(SHELL.findall(page)), limit_s=SESSION_LIMIT_S,
+        url=f"magnetar://127.0.0.1:{ports['7650']}")
+
+    assert re.findall(r"^\d$", printed, re.M) == [*"12345"], printed
+    assert re.search(r"it has all messages of east up to \d{4}-", printed), printed

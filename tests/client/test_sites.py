@@ -9,7 +9,7 @@ from magnetar.errors import InvalidArgument, NotSupported, SiteChanged
 from magnetar.links import sites as sites_module
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.site_choice import SiteChoice
-from tests.broker.peers.sites import eventually, sites
+from tests.broker.peers.sites import eventually, sites, stored
 
 EARLIEST = {"initial_position": InitialPosition.Earliest}
 
@@ -28,12 +28,6 @@ def client_of(east, west, **options) -> Client:
 async def publish(site, *payloads: bytes, name: str = ""):
     async with await site.client.create_producer("t", name) as producer:
         return [await producer.send(payload) for payload in payloads]
-
-
-async def stored(site) -> list[bytes]:
-    async with await site.client.create_reader("t", InitialPosition.Earliest) as reader:
-        count = (await site.admin.topics.stats("t")).messages
-        return [(await reader.read_next(10_000)).data for _ in range(count)]
 
 
 async def backlog(site) -> int:
@@ -90,7 +84,7 @@ async def test_messages_are_not_taken_for_duplicates_of_an_earlier_producer(both
         await east.node.abort()
         await in_flight
         await producer.send(b"4")
-    assert await stored(west) == [b"0", b"1", b"2", b"3", b"4"]
+    assert await stored(west.client, "t") == [b"0", b"1", b"2", b"3", b"4"]
 
 
 @pytest.mark.parametrize("pulls", [False, True])
@@ -131,4 +125,4 @@ async def test_a_provider_moves_open_streams_and_a_reader_says_why_it_ends(both)
             await producer.cancel(await producer.send(b"later", deliver_after=600))
         with pytest.raises(InvalidArgument, match="site_provider must return 0 to 1"):
             await client.create_producer("some/other/namespace")
-    assert (await stored(east), await stored(west)) == ([b"east"], [b"west"])
+    assert [await stored(site.client, "t") for site in both] == [[b"east"], [b"west"]]

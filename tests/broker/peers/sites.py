@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import time
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import permutations
 from unittest.mock import patch
 
-from magnetar import Client
-from magnetar.errors import ResourceNotFound
+from magnetar import Client, InitialPosition
+from magnetar.errors import ResourceNotFound, TopicNotFound
 from tests.broker.machine import machine
 
 
@@ -39,11 +40,18 @@ async def sites(*names: str, joined: bool = True):
         yield found
 
 
+async def stored(client: Client, topic: str) -> list[bytes]:
+    async with await client.create_reader(topic, InitialPosition.Earliest) as reader:
+        count = (await client.admin.topics.stats(topic)).messages
+        return [(await reader.read_next(30_000)).data for _ in range(count)]
+
+
 async def eventually(look, expected=None) -> None:
     """Wait until `look()` gives `expected`, or without that anything true."""
-    for _ in range(3_000):
+    deadline_s = time.monotonic() + 90
+    while time.monotonic() < deadline_s:
         found = None
-        with suppress(ResourceNotFound):
+        with suppress(ResourceNotFound, TopicNotFound):
             found = await one if inspect.isawaitable(one := look()) else one
         if found if expected is None else found == expected:
             return

@@ -1,0 +1,90 @@
+"""A namespace moves between sites while clients use it."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from broker.conversation import ITSELF
+from magnetar import Client, DeadLetterPolicy, InitialPosition
+from magnetar.errors import InvalidArgument, NotOwner
+from tests.broker.peers.sites import eventually, sites, stored
+
+NAMESPACE = "public/default"
+
+
+async def replicate(site, clusters: str = "east,west", **more) -> None:
+    await site.admin.policies.set({
+        "replication_clusters": clusters, "replicate_subscriptions": True,
+        "active_cluster": "east", **more}, namespace=NAMESPACE)
+
+
+async def fail_over(asked, target: str) -> None:
+    async def waiting():
+        return (await asked.admin.clusters.failover(NAMESPACE, target)).waiting
+
+    await eventually(waiting, "")
+
+
+async def test_planned_failovers_under_load_lose_repeat_and_reorder_nothing():
+    async with (
+        sites("east", "west") as (east, west),
+        Client(f"{east.url};{west.url}", site_switch_seconds=0) as client,
+    ):
+        await replicate(east)
+        producer, tickets = await client.create_producer("t", "app"), []
+
+        async def publish():
+            for number in range(100_000):
+                tickets.append(producer.send(b"%d" % number))
+                await asyncio.sleep(0.002)
+
+        publishing = asyncio.create_task(publish())
+        for target in (west, east):
+            await fail_over(east, target.name)
+            await tickets[-1]
+            assert (await target.admin.topics.stats("t")).producers
+        publishing.cancel()
+        await producer.flush()
+        await fail_over(west, "west")
+
+        sent = [b"%d" % number for number in range(len(tickets))]
+        assert await stored(east.client, "t") == await stored(west.client, "t") == sent
+
+
+async def test_in_a_ring_the_target_waits_for_what_is_two_sites_away():
+    async with sites("east", "north", "west") as (east, _, west):
+        await east.admin.topics.create("t", partitions=2)
+        producer = await east.client.create_producer("t", batching_enabled=False)
+        await asyncio.gather(*(producer.send(b"x") for _ in range(50)))
+        await producer.close()
+        await replicate(east, "east,north,west", replication_topology="ring")
+        await fail_over(east, "west")
+        assert (await west.admin.topics.stats("t")).messages == 50
+
+
+async def test_a_standby_refuses_producers_but_writes_its_dead_letters():
+    async with sites("east", "west") as (east, west):
+        await replicate(east)
+        await (await east.client.create_producer("t")).send(b"poison")
+        await fail_over(east, "east")
+        with pytest.raises(NotOwner, match="west is on standby; publish to east"):
+            await west.node.broker.open_producer(ITSELF, "t", "", 0, print, print)
+        earliest = {"initial_position": InitialPosition.Earliest}
+        dead = await west.client.subscribe("dead", "s", **earliest)
+        consumer = await west.client.subscribe(
+            "t", "s", dead_letter_policy=DeadLetterPolicy(2, "dead"), **earliest)
+        for _ in range(2):
+            consumer.negative_acknowledge(await consumer.receive(20_000), 0)
+        assert (await dead.receive(20_000)).data == b"poison"
+
+
+async def test_a_planned_failover_that_cannot_end_stops_nobody():
+    async with sites("east", "west") as (east, west):
+        await replicate(east)
+        await west.admin.clusters.delete("east")
+        await west.node.broker.peers.refresh()
+        with pytest.raises(InvalidArgument, match=r"needs cluster west: .* no peer east"):
+            await east.admin.clusters.failover(NAMESPACE, "west")
+        await (await east.client.create_producer("t")).send(b"still taken")
