@@ -72,6 +72,15 @@ class CursorChanges:
     def confirmed_floors(self) -> list[int]:
         return [told.confirmed.floor for _, one, told in self._all() if one is not None]
 
+    @property
+    def problem(self) -> str:
+        """Why some acknowledgements cannot cross; empty if all can."""
+        return next((
+            f"the backlog of subscription {one.name!r} is beyond the limit of origin runs"
+            f" ({self._replica.limits.origin_runs:,}; setting replication.origin_runs), so its"
+            " oldest messages must be acknowledged in each cluster"
+            for _, one, _ in self._all() if one and one.cursor.floor < self._origins.first), "")
+
     def lags(self) -> tuple[SubscriptionLag, ...]:
         """A creation or a seek that has not crossed counts as one acknowledgement."""
         return tuple(

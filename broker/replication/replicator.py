@@ -168,12 +168,12 @@ class Replicator:
         first, logged = self.cursor.confirmed.ordinal, self._logged_messages()
         messages, lags = logged + self._delayed_messages(), self.changes.lags()
         age_ms = clock.wall_ms() - self._oldest_ms if messages and self._oldest_ms else 0
+        waiting = sender.waiting if sender else self._problem or f"connecting to {self._peer}"
         return ReplicationStats(
             self._peer, connected=sender is not None, backlog_messages=messages,
             backlog_bytes=log.index.bytes_from(first) * logged // max(log.end_ordinal - first, 1),
             backlog_seconds=max(age_ms, 0) / 1000,
             pending_acknowledgements=sum(one.pending_acknowledgements for one in lags),
-            subscriptions=lags,
-            waiting=sender.waiting if sender else self._problem or f"connecting to {self._peer}",
+            subscriptions=lags, waiting=waiting or self.changes.problem,
             outgoing=self.traffic.read(clock.monotonic_s()),
             dropped_messages=self.cursor.dropped_messages)

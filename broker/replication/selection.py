@@ -37,6 +37,7 @@ from magnetar.runtime.network import Buffer
 from magnetar.wire import broker_pb2 as pb
 
 _CHOICE: Final = CLUSTERS_PROPERTY.encode()
+_NEVER_MS: Final = 1 << 47
 
 _log = logging.getLogger(__name__)
 
@@ -85,7 +86,7 @@ class Selection:
             return 0
         match record:
             case BatchScheduled():
-                return self._add_batch(frame, copied, *self._up_to_date(at, record.batch))
+                return self._add_batch(frame, copied, *self._up_to_date(at, record))
             case Cancelled():
                 frame.cancelled.extend(self._spans(*record.targets))
             case Moved():
@@ -97,17 +98,19 @@ class Selection:
                         latest.due_ms if latest else EntryView(record.batch).deliver_at_ms(0))
         return 0
 
-    def _up_to_date(self, at: Position, batch: Buffer) -> tuple[Buffer, int]:
+    def _up_to_date(self, at: Position, record: BatchScheduled) -> tuple[Buffer, int]:
         """A delayed batch with its present times, and the messages that are not cancelled. After
         an outage the peer would otherwise fire them before it gets the later records."""
-        history = self._replica.topic.schedule.core.history
+        history, batch = self._replica.topic.schedule.core.history, record.batch
         times_ms = list(EntryView(batch, verify=False).delivery_times_ms())
         mask = full_mask(len(times_ms))
         if not history:
             return batch, mask
         for index in range(len(times_ms)):
             place = SchedulePlace(at.ledger_id, at.entry_id, index)
-            if history.was_cancelled(place):
+            if history.was_cancelled(place) and record.head.copied:
+                times_ms[index] = _NEVER_MS  # in a ring, the peer must pass the cancellation on
+            elif history.was_cancelled(place):
                 mask ^= 1 << index
             elif mark := history.moved_to(place):
                 times_ms[index] = mark.due_ms

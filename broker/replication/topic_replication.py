@@ -209,13 +209,13 @@ class TopicReplication:
         ):
             state.schedule.forget_oldest(len(state.schedule.runs))
         most = self._replica.limits.origin_runs
+        if len(state.schedule.runs) > most and not self._warned:
+            self._warned = True
+            _log.warning(
+                "%s: limit of origin runs reached (%d; setting replication.origin_runs), so"
+                " cancellations and moves of its oldest delayed messages stay in this cluster",
+                self._topic.name, most)
         for origins in (state.log, state.schedule):
-            if len(origins.runs) > most and not self._warned:
-                self._warned = True
-                _log.warning(
-                    "%s: limit of origin runs reached (%d; setting replication.origin_runs), so"
-                    " acknowledgements, cancellations and moves of its oldest messages stay in"
-                    " this cluster", self._topic.name, most)
             origins.forget_oldest(len(origins.runs) - most)
 
     # --- statistics

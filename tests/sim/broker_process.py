@@ -14,7 +14,7 @@ from broker.ownership.ownership import ProbeResult
 from broker.publishing.producer_session import ProducerSession
 from broker.schedule.interface import ScheduleAnswer
 from broker.schedule.schedule import Schedule
-from broker.settings import BlockLimits, BrokerLimits, BrokerSettings
+from broker.settings import BlockLimits, BrokerLimits, BrokerSettings, ReplicationLimits
 from magnetar.entry import SchedulePlace
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.ids import BrokerId
@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 BROKER_PORT = 6650
 LANE_LIMITS = LaneLimits(
     parcel_bytes=1_500, parcel_messages=2, kept_bytes=2_000, retry_first_s=0.1, retry_most_s=0.5)
+REPLICATION = ReplicationLimits(
+    window_bytes=3_000, frame_bytes=600, heartbeat_s=0.8, timeout_s=1.5, retry_most_s=0.2,
+    round_interval_s=0.5)
 LISTED_AT_ONCE = 7
 BLOCKS = BlockLimits(message_bytes=400, messages=4, tombs=2, names=3)
 
@@ -90,7 +93,7 @@ class BrokerProcess(LedgerUser):
             schedule_entries_in_flight=2, schedule_memory_bytes=config.schedule_memory_bytes,
             schedule_ledger_bytes=2_000, schedule_runs=config.schedule_runs,
             schedule_runs_merged=2, schedule_garbage_bytes=300, schedule_blocks=BLOCKS,
-            topic_page_ledgers=config.page_ledgers,
+            topic_page_ledgers=config.page_ledgers, replication=REPLICATION,
         )
         broker = Broker(
             self.store, ledgers, PolicyResolver(self.store, defaults=self.world.policies),

@@ -22,10 +22,12 @@ from tests.sim.history import Place
 from tests.sim.keyed_consumer import KeyedConsumer
 from tests.sim.keyed_watch import KeyedWatch
 from tests.sim.log_owner import TOPIC, LedgerUser
+from tests.sim.loop import SimLoop
 from tests.sim.mortal_worker import Losses, MortalWorker
 from tests.sim.processes import Process
 from tests.sim.schedule_operator import Operator
 from tests.sim.schedule_watch import ScheduleWatch
+from tests.sim.trace import Trace
 from tests.sim.world import World
 
 SUBSCRIPTION = "s"
@@ -94,8 +96,10 @@ class ClusterWorld(World):
 
     topic = TOPIC
 
-    def __init__(self, config: Config, keep_trace: bool = False) -> None:
-        super().__init__(config, keep_trace)
+    def __init__(
+        self, config: Config, keep_trace: bool = False, shared: tuple[SimLoop, Trace] | None = None
+    ) -> None:
+        super().__init__(config, keep_trace, shared)
         quorums = config.quorums
         self.policies = TopicPolicies(
             ensemble_size=quorums.ensemble_size, write_quorum=quorums.write_quorum,

@@ -91,7 +91,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--seeds", type=int, default=200)
     parser.add_argument("--seed", type=int, default=1, help="the first seed")
     parser.add_argument("--jobs", type=int, default=2)
-    parser.add_argument("--workload", choices=("log", "cluster"))
+    parser.add_argument("--workload", choices=("log", "cluster", "sites"))
     parser.add_argument("--trace", action="store_true", help="print every event")
     parser.add_argument("--stop-at-first", action="store_true")
     parser.add_argument("--digest", action="store_true", help="print each seed's trace hash")

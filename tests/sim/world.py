@@ -51,11 +51,14 @@ class Outcome:
 class World:
     """Everything of one seed. Subclasses add the brokers, the clients and the final checks."""
 
-    def __init__(self, config: Config, keep_trace: bool = False) -> None:
+    def __init__(
+        self, config: Config, keep_trace: bool = False, shared: tuple[SimLoop, Trace] | None = None
+    ) -> None:
+        """Clusters in one run have a `shared` loop and trace."""
         self.config = config
         seed = config.seed
-        self.loop = SimLoop(random.Random(f"{seed}/loop"), step_limit=1_500_000)
-        self.trace = Trace(self.loop, keep_trace)
+        loop = SimLoop(random.Random(f"{seed}/loop"), step_limit=1_500_000)
+        self.loop, self.trace = shared or (loop, Trace(loop, keep_trace))
         self.fabric = Fabric(
             self.loop, random.Random(f"{seed}/network"), self.trace, config.links
         )

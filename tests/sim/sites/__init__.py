@@ -1,0 +1,1 @@
+"""Two or three whole clusters in one run, which replicate a topic. Start reading at `world`."""

@@ -1,0 +1,98 @@
+"""A simulated broker that is also on the network between the clusters."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from broker.conversation import ITSELF
+from broker.replication.link import TopicShape
+from magnetar.errors import ConnectionFailed, MagnetarError
+from magnetar.runtime.network import Address
+from magnetar.wire import broker_pb2 as pb
+from tests.sim.broker_process import BROKER_PORT, BrokerProcess
+from tests.sim.network import Side, SimNetwork
+from tests.sim.sites.application import Application
+
+if TYPE_CHECKING:
+    from tests.sim.sites.world import Site
+
+
+class WideLink:
+    """Implements `broker.replication.link.OutboundLink`."""
+
+    side: Side
+
+    def __init__(self) -> None:
+        self._inbox: asyncio.Queue[bytes | None] = asyncio.Queue()
+        self.callbacks = self._inbox.put_nowait, lambda: self._inbox.put_nowait(None)
+
+    async def read(self) -> bytes:
+        frame = await self._inbox.get()
+        if frame is None:
+            raise ConnectionFailed("the link was lost")
+        return frame[1:]
+
+    async def write(self, frame: bytes) -> None:
+        self.side.send_object(b"\0" + frame)  # the fabric looks at a frame's first byte
+
+    def close(self) -> None:
+        self.side.close()
+
+
+class SiteBroker(BrokerProcess):
+    """Its own `Dialer`. It calls any broker of the peer, so former owners get links too."""
+
+    world: Site
+
+    def begin(self) -> None:
+        super().begin()
+        assert self.host is not None
+        between = self.world.sites.between
+        self._port = between.boot(f"{self.world.name}-{self.name}")
+        self._port.lane, self._port.context = self.host.lane, self.host.context
+        self._wide = SimNetwork(between, self._port)
+        self._random = self.chance()
+
+    def ended(self, power_cut: bool) -> None:
+        self.world.sites.between.kill(self._port, power_cut)
+
+    async def main(self) -> None:
+        await super().main()
+        assert self.broker is not None
+        self.broker.site.dialer = self
+        await self._wide.listen(Address(self._port.name, BROKER_PORT), self._accept_peer)
+        await Application(self.world, self.broker, self._random).run()
+
+    async def create_topic(self, peer: str, shape: TopicShape) -> None:
+        """The peer's application creates it."""
+
+    async def open(self, opening: pb.OpenReplication) -> WideLink:
+        link = WideLink()
+        address = Address(f"{opening.receiver}-b{self._random.randrange(2)}", BROKER_PORT)
+        link.side = await self._wide.connect(address, *link.callbacks, 0.5)
+        try:
+            await link.write(opening.SerializeToString())
+            async with asyncio.timeout(2):
+                await link.read()
+        except TimeoutError:
+            link.close()
+            raise ConnectionFailed("no answer") from None
+        return link
+
+    def _accept_peer(self, side: Side):  # type: ignore[no-untyped-def]
+        link = WideLink()
+        link.side = side
+        self.world.loop.spawn(self._port.lane, self._serve_peer(link))
+        return link.callbacks
+
+    async def _serve_peer(self, link: WideLink) -> None:
+        assert self.broker is not None
+        try:
+            opening = pb.OpenReplication.FromString(await link.read())
+            await self.broker.replicate(ITSELF, opening, link)
+        except MagnetarError as error:
+            self.world.trace.note("link ends", f"{self._port.name} {error!r}")
+        except Exception as error:
+            self.world.violations.append(f"a receiver failed: {error!r}")
+        link.close()

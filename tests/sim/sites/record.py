@@ -1,0 +1,128 @@
+"""What each message is meant to do, what each cluster saw, and whether the two agree (I21)."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import takewhile
+
+from broker.state.cursor import Cursor
+
+FAR_MS = 3_600_000
+"""A message with this delay is cancelled or moved."""
+TARGET = 310
+
+
+@dataclass(slots=True)
+class Sent:
+    number: int
+    origin: str
+    choice: list[str] | None
+    clusters: list[str]
+    """Those that must get it, including the origin."""
+    delay_ms: int
+    canceller: str
+    consumer: str
+    """The cluster that acknowledges it; empty: none does."""
+    acknowledged_ms: int = 0
+
+
+class Record:
+    def __init__(self, chance: random.Random) -> None:
+        self._chance = chance
+        self.names, self.ring = chance.choice(
+            (("ab", False), ("ab", False), ("abc", False), ("abc", True)))
+        self.trims = chance.random() < 0.5
+        self._delayed_share = chance.choice((0.0, 0.3))
+        self._choosing_share = chance.choice((0.0, 0.3))
+        story = chance.choice(("seek", "late")) if self.names == "ab" and not self.trims else ""
+        self.seeker = "a" * (story == "seek")
+        """Rewinds the shared subscription half way."""
+        self.latecomer = "b" * (story == "late")
+        """Subscribes half way, at the latest message, and only then is the subscription shared."""
+        self.sent: list[Sent] = []
+        self.logs: dict[str, dict[int, Sent]] = {name: {} for name in self.names}
+        self.claims: dict[tuple[str, str, int], int] = {}
+        """The end of a cluster's log when it first called itself complete for (origin, time)."""
+        self._violations: list[str] = []
+
+    @property
+    def acknowledged(self) -> int:
+        return sum(one.acknowledged_ms > 0 for one in self.sent)
+
+    @property
+    def is_half_way(self) -> bool:
+        return len(self.sent) > TARGET // 2
+
+    def may_subscribe(self, cluster: str) -> bool:
+        return cluster != self.latecomer or self.is_half_way
+
+    def new_batch(self, origin: str) -> list[Sent]:
+        delayed = self._chance.random() < self._delayed_share
+        return [self._new(origin, delayed) for _ in range(self._chance.randrange(1, 7))]
+
+    def _new(self, origin: str, delayed: bool) -> Sent:
+        chance, choice = self._chance, None
+        before, _, after = self.names.partition(origin)
+        others = list(after + before)
+        if chance.random() < self._choosing_share:
+            choice = chance.sample(others, chance.randrange(len(others) + 1))
+            others = list((takewhile if self.ring else filter)(choice.__contains__, others))
+        clusters = [origin, *others]
+        # In a ring, nothing about a message passes a cluster that does not have it.
+        heard = [origin] if self.ring and choice is not None else clusters
+        delay_ms = chance.choice((1, 200, 900, FAR_MS)) if delayed else 0
+        consumers = [one for one in heard if one != self.latecomer] + [""] * (not self.trims)
+        self.sent.append(Sent(
+            len(self.sent), origin, choice, clusters, delay_ms,
+            chance.choice(["", *heard]) if delay_ms == FAR_MS else "", chance.choice(consumers)))
+        return self.sent[-1]
+
+    def seek_begins(self) -> None:
+        """Half of what the seeker has is never acknowledged again."""
+        for message in self.logs[self.seeker].values():
+            if message.number % 2:
+                message.consumer = ""
+
+    def producer_opened(self, cluster: str, last_sequence_id: int) -> None:
+        if last_sequence_id >= 0 and self.sent[last_sequence_id].origin != cluster:
+            self._violations.append(f"G1 {cluster} takes copy {last_sequence_id} for its own")
+
+    def seen(self, cluster: str, ordinal: int, number: int) -> Sent:
+        message = self.sent[number]
+        if self.logs[cluster].setdefault(ordinal, message) is not message:
+            self._violations.append(f"I3 {cluster} has two messages with ordinal {ordinal}")
+        return message
+
+    def judge(self, cursors: dict[str, Cursor]) -> Iterator[str]:
+        """For clusters at rest, with their cursors of the shared subscription."""
+        yield from self._violations
+        stored = {one.number for log in self.logs.values() for one in log.values()}
+        for name, log in self.logs.items():
+            times = Counter(one.number for one in log.values())
+            for one in self.sent:
+                exists = (one.acknowledged_ms > 0 or one.number in stored) and not one.canceller
+                if times[one.number] != (exists and name in one.clusters):
+                    yield f"I21 {name} has {times[one.number]} of {one}"
+            for origin in self.names:
+                numbers = [
+                    one.number for _, one in sorted(log.items())
+                    if one.origin == origin and not one.delay_ms]
+                if numbers != sorted(numbers):
+                    yield f"I21 {name} has the messages of {origin} out of order"
+            for ordinal, one in log.items():
+                acknowledged = cursors[name].mask(ordinal, 1)
+                if one.consumer and not acknowledged:
+                    yield f"I31 {name} would deliver again {one}"
+                if acknowledged and not one.consumer and name != self.latecomer:
+                    yield f"I31 {name} skips {one}"
+        yield from self._overstated()
+
+    def _overstated(self) -> Iterator[str]:
+        for (name, origin, time_ms), end in self.claims.items():
+            for ordinal, one in self.logs[name].items():
+                is_covered = one.origin == origin and 0 < one.acknowledged_ms <= time_ms
+                if ordinal >= end and is_covered and not one.delay_ms:
+                    yield f"I32 {name} called itself complete until {time_ms} without {one}"

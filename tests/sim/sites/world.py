@@ -1,0 +1,163 @@
+"""Each cluster has its own metadata, bookies, brokers and faults; the links between them fail in
+either direction, and whole clusters lose power."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from dataclasses import replace
+from itertools import islice, product
+
+from broker.topic.topic import Topic
+from metadata.peers import Peer, PeerRepository, PeersRecord
+from tests.sim.cluster_world import ClusterWorld
+from tests.sim.config import draw
+from tests.sim.log_owner import TOPIC
+from tests.sim.loop import SimLoop, SimulationError
+from tests.sim.network import Fabric, LinkTimes
+from tests.sim.sites.application import SHARED, WITNESS
+from tests.sim.sites.broker import SiteBroker
+from tests.sim.sites.record import TARGET, Record
+from tests.sim.trace import Trace
+from tests.sim.world import LIVENESS_LIMIT_S, Outcome
+
+FAULT_PHASE_S = 5.5
+
+
+class Site(ClusterWorld):
+    def __init__(self, sites: SitesWorld, name: str, seed: int) -> None:
+        record = sites.record
+        config = replace(draw(seed, "cluster"), delayed_share=0.0, keep_log=not record.trims)
+        super().__init__(config, shared=(sites.loop, sites.trace))
+        self.sites = sites
+        self.name = name
+        self.policies = replace(
+            self.policies, replication_clusters=",".join(record.names),
+            replication_topology="ring" if record.ring else "mesh")
+        self.broker_processes = [SiteBroker(self, f"b{n}") for n in range(2)]
+        self.brokers, self.clients = [*self.broker_processes], []
+
+    async def prepare(self) -> None:
+        peers = {name: Peer() for name in self.sites.record.names if name != self.name}
+        await PeerRepository(await self.initialize()).put(PeersRecord(self.name, True, peers), None)
+
+    def start(self) -> None:
+        for process in self.bookies + self.brokers:
+            process.start()
+
+    @property
+    def served(self) -> Topic | None:
+        owner = self.owner_process()
+        is_up = isinstance(owner, SiteBroker) and owner.running and owner.broker
+        return owner.broker.registry.get(TOPIC) if is_up else None
+
+    def is_at_rest(self) -> bool:
+        topic = self.served
+        if topic is None or topic.schedule.count or topic.publishing.pending_bytes:
+            return False
+        shared = topic.state.subscriptions.get(SHARED)
+        return bool(
+            shared and shared.consumers and shared.dispatcher.delivered_everything
+            and not topic.state.subscriptions[WITNESS].backlog_messages
+            and all(
+                one.connected and not one.backlog_messages and not one.pending_acknowledgements
+                for one in topic.replication.peers()))
+
+
+class SitesWorld:
+    def __init__(self, seed: int, keep_trace: bool = False) -> None:
+        self._seed = seed
+        self._chance = random.Random(f"{seed}/sites")
+        self.loop = SimLoop(random.Random(f"{seed}/loop"), step_limit=3_000_000)
+        self.trace = Trace(self.loop, keep_trace)
+        self.between = Fabric(
+            self.loop, random.Random(f"{seed}/between"), self.trace,
+            LinkTimes(delay_max_s=self._chance.choice((0.002, 0.05))))
+        self.record = Record(random.Random(f"{seed}/messages"))
+        self._sites = [Site(self, name, seed * 3 + n) for n, name in enumerate(self.record.names)]
+        self._faults: Counter[str] = Counter()
+        self.publishing = False
+
+    def run(self) -> Outcome:
+        try:
+            violations = self.loop.run_until_complete(self._phases())
+        except SimulationError as error:
+            violations = [f"I22 {error}", *(
+                f"{site.name}: {site.served and site.served.replication.peers()}"
+                for site in self._sites)]
+        rare: Counter[str] = Counter()
+        for site in self._sites:
+            violations += site._all_violations()
+            self._faults += site.injector.counts
+            rare += site.rare.collect()
+        return Outcome(
+            self._seed, "sites", violations, self.record.acknowledged, self._faults, rare,
+            self.trace.digest, self.loop.time(), self.loop.steps, self.trace.lines or [])
+
+    def stop_everything(self) -> None:
+        for site in self._sites:
+            site.stop_everything()
+
+    async def _phases(self) -> list[str]:
+        sites, record = self._sites, self.record
+        for site in sites:
+            await site.prepare()
+            site.start()
+        await self._until("all clusters serve", lambda: all(one.subscribed for one in sites))
+        self.publishing = True
+        self._note_claims()
+        for site in sites:
+            site.injector.schedule(site.config.faults)
+        await asyncio.gather(asyncio.sleep(FAULT_PHASE_S), *(self._fault() for _ in range(5)))
+        for site in sites:
+            site.heal()
+        await self._until(
+            "enough is published", lambda: record.acknowledged >= TARGET and not record.seeker)
+        self.publishing = False
+        for _ in range(2):  # the consumers answer what they were sent
+            await asyncio.sleep(0.5)
+            await self._until("replication comes to rest", lambda: all(map(Site.is_at_rest, sites)))
+        cursors = {one.name: one.served.state.subscriptions[SHARED].cursor for one in sites}
+        rested_ms = sites[0].brokers[0].clock.wall_ms()
+        await self._until("idle clusters know that they are complete", lambda: all(
+            one.served and [
+                origin.complete_until_ms >= rested_ms for origin in one.served.replication.origins()
+            ] == [True] * (len(sites) - 1) for one in sites))
+        return [*islice(record.judge(cursors), 20)]
+
+    async def _until(self, what: str, holds: object) -> None:
+        await self._sites[0].within(what, LIVENESS_LIMIT_S, holds)
+
+    def _note_claims(self) -> None:
+        for site in self._sites:
+            if topic := site.served:
+                for one in topic.replication.origins():
+                    self.record.claims.setdefault(
+                        (site.name, one.cluster, one.complete_until_ms), topic.log.end_ordinal)
+        self.loop.after(0.01, self._note_claims)
+
+    async def _fault(self) -> None:
+        chance = self._chance
+        await asyncio.sleep(chance.uniform(0.2, FAULT_PHASE_S - 1))
+        kind = chance.choice(("part_sites",) * 3 + ("break_site_links",) * 2 + ("cut_site",))
+        site, other = chance.sample(self._sites, 2)
+        self._faults[kind] += 1
+        self.trace.note("fault", f"{kind} {site.name} {other.name}")
+        if kind == "part_sites":
+            pairs = [(f"{site.name}-b{m}", f"{other.name}-b{n}") for m, n in product("01", "01")]
+            for pair in pairs:
+                self.between.block(*pair)
+            await asyncio.sleep(chance.uniform(0.1, 2.5))
+            for pair in pairs:
+                self.between.unblock(*pair)
+        elif kind == "break_site_links":
+            for link in self.between.live_links():
+                self.between.kill_link(link, chance.choice((0.0, 0.5)))
+        else:
+            running = [one for one in site.bookies + site.brokers if one.running]
+            for process in running:
+                process.stop(power_cut=True)
+            await asyncio.sleep(chance.uniform(0.1, 1.0))
+            for process in running:
+                process.start()
