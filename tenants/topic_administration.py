@@ -107,6 +107,9 @@ class SubscriptionOperations(Protocol):
         """Acknowledge this many next messages of each partition without consuming them; returns how
         many."""
 
+    async def replicate(self, topic: str, subscription: str) -> None:
+        """Share its acknowledgements with the topic's other clusters from now on."""
+
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
         """Acknowledge all current messages without consuming them; returns how many."""
 

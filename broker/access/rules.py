@@ -83,6 +83,7 @@ RULES: Final[Mapping[str, Need]] = {
     "subscriptions.delete": Need.CONSUME,
     "subscriptions.seek": Need.CONSUME,
     "subscriptions.skip": Need.CONSUME,
+    "subscriptions.replicate": Need.CONSUME,
     "subscriptions.clear_backlog": Need.CONSUME,
     "subscriptions.expire": Need.CONSUME,
     "subscriptions.peek": Need.CONSUME,

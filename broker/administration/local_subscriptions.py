@@ -21,6 +21,7 @@ from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
     NotOwner,
+    NotSupported,
     ResourceInUse,
     SubscriptionNotFound,
 )
@@ -121,6 +122,16 @@ class LocalSubscriptions:
     ) -> int:
         owner, chosen = await self._choose(topic, subscription, member)
         return await _sum_over(chosen, lambda one: skip_messages(owner.log, one, messages))
+
+    async def replicate(self, topic: str, subscription: str) -> None:
+        owner, chosen = await self._choose(topic, subscription, "")
+        for one in chosen:
+            owner.replication.subscribed(one, asked=True)
+            if one.name not in owner.replication.subscriptions:
+                raise NotSupported(
+                    f"subscription {subscription!r} cannot be replicated: it must be durable, and"
+                    " all brokers must run a release with replication")
+        await owner.durable_epoch()
 
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
         owner, chosen = await self._choose(topic, subscription, member)

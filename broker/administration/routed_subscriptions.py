@@ -71,6 +71,10 @@ class RoutedSubscriptions:
             ),
         ))
 
+    async def replicate(self, topic: str, subscription: str) -> None:
+        await self._routing.where_subscribed(
+            topic, lambda owner, name: owner.subscriptions.replicate(name, subscription))
+
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
         return sum(await self._routing.where_subscribed(
             topic,

@@ -58,6 +58,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "DeleteSubscription": "subscriptions.delete",
     "SeekSubscription": "subscriptions.seek",
     "SkipMessages": "subscriptions.skip",
+    "ReplicateSubscription": "subscriptions.replicate",
     "ClearBacklog": "subscriptions.clear_backlog",
     "ExpireMessages": "subscriptions.expire",
     "PeekMessages": "subscriptions.peek",

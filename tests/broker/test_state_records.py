@@ -8,6 +8,15 @@ import pytest
 
 from broker.conversation import SubscriptionKind
 from broker.state.cursor import FULL_CHUNK
+from broker.state.origin_map import OriginLedger, Run
+from broker.state.replication_records import (
+    AcknowledgementsHeld,
+    PeerCursor,
+    Progress,
+    Received,
+    RunsAdded,
+    SubscriptionShared,
+)
 from broker.state.state_records import (
     Acknowledged,
     Checkpoint,
@@ -33,10 +42,18 @@ from broker.state.state_records import (
     decode,
     encode,
 )
+from ledger.position import Position
 from magnetar.errors import CorruptRecord
 
 GOLDEN = Path(__file__).parent / "golden"
+EAST = OriginLedger("east/1700000000000", 2**40)
 RECORDS: dict[str, StateRecord] = {
+    "runs_added": RunsAdded(True, (Run(2**100, 3, EAST._replace(scheduled=True), 2**21),)),
+    "received": Received(((EAST, 300),), (("east", 1_700_000_000_123),)),
+    "peer_cursor": PeerCursor(
+        "west", Progress(9, Position(4, 2), 7), False, True, 3, ((0, 2**90),)),
+    "subscription_shared": SubscriptionShared("s", 5, 300, True, False, ((EAST, 12),)),
+    "acknowledgements_held": AcknowledgementsHeld("s", EAST, ((2, 0b101),)),
     "subscription_created": SubscriptionCreated(
         "bücher", SubscriptionKind.SHARED, 300, 1_700_000_000_000
     ),

@@ -44,9 +44,19 @@ class Subscription(Model):
     total_msg_expired: int
     active_consumer_name: str | None = None
     is_durable: bool
+    is_replicated: bool
     blocked_subscription_on_unacked_msgs: bool
     consumers: list[Consumer]
     blocked: list[str] = Field(description="What holds its consumers back, in words.")
+
+
+class Replicator(Model):
+    connected: bool
+    msg_rate_out: float
+    msg_throughput_out: float
+    replication_backlog: int
+    replication_delay_in_seconds: int
+    waiting: str = Field(description="Why replication waits, in words.")
 
 
 class Topic(Model):
@@ -69,7 +79,7 @@ class Topic(Model):
     publishers: list[Publisher]
     waiting_publishers: int
     subscriptions: dict[str, Subscription]
-    replication: dict[str, str] = Field(default_factory=dict)
+    replication: dict[str, Replicator]
 
 
 class Partitioned(Topic):
@@ -118,7 +128,7 @@ def _subscription(found: SubscriptionStats, details: Details) -> Subscription:
         msg_out_counter=found.outgoing.messages, bytes_out_counter=found.outgoing.bytes,
         total_msg_expired=found.expired_messages,
         active_consumer_name=active if found.type is ConsumerType.Failover else None,
-        is_durable=found.durable,
+        is_durable=found.durable, is_replicated=found.replicated,
         blocked_subscription_on_unacked_msgs=any(
             one.reason == "subscription_bound" for one in found.blocked),
         consumers=[
@@ -158,6 +168,13 @@ def topic_statistics(found: TopicStats, details: Details) -> Topic:
             if not details.exclude_publishers],
         "waiting_publishers": found.waiting_producers,
         "subscriptions": {one.name: _subscription(one, details) for one in found.subscriptions},
+        "replication": {
+            one.cluster: Replicator(
+                connected=one.connected, msg_rate_out=one.outgoing.messages_per_second,
+                msg_throughput_out=one.outgoing.bytes_per_second,
+                replication_backlog=one.backlog_messages,
+                replication_delay_in_seconds=round(one.backlog_seconds), waiting=one.waiting)
+            for one in found.replication},
     })
 
 

@@ -65,6 +65,17 @@ async def _reset_to_message(call: Call) -> None:
     await _of(call).seek(call.topic, call.path["subscription"], place_of(call.body, call.topic))
 
 
+async def _is_replicated(call: Call) -> dict[str, bool]:
+    return {call.topic: (await _of(call).stats(call.topic, call.path["subscription"])).replicated}
+
+
+async def _replicate(call: Call) -> None:
+    if call.body:
+        await _of(call).replicate(call.topic, call.path["subscription"])
+    elif (await _is_replicated(call))[call.topic]:
+        raise NotSupported("a subscription stays replicated until it is deleted")
+
+
 async def _peek(call: Call) -> object:
     number = call.path["number"]
     if not 1 <= number <= PEEK_MESSAGES_MAX:
@@ -105,6 +116,12 @@ ROUTES: Final = (
     Route(
         "POST", f"{SUBSCRIPTION}/resetcursor", "subscriptions.seek", "Go on at a message",
         _reset_to_message, body=ResetPosition),
+    Route(
+        "GET", f"{SUBSCRIPTION}/replicatedSubscriptionStatus", "subscriptions.stats",
+        "Whether the subscription is replicated", _is_replicated, answer=dict[str, bool]),
+    Route(
+        "POST", f"{SUBSCRIPTION}/replicatedSubscriptionStatus", "subscriptions.replicate",
+        "Replicate the subscription to the topic's other clusters", _replicate, body=bool),
     Route(
         "GET", f"{SUBSCRIPTION}/position/{{number}}", "subscriptions.peek",
         "The payload of the Nth message that is not acknowledged, from 1", _peek, answer=bytes,

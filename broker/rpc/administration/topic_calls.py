@@ -54,6 +54,7 @@ class TopicCalls:
             "SeekSubscription": (
                 pb.SeekSubscriptionRequest, pb.DoneReply, self._seek_subscription),
             "SkipMessages": (pb.SkipMessagesRequest, pb.CountReply, self._skip_messages),
+            "ReplicateSubscription": (pb.SubscriptionRequest, pb.DoneReply, self._replicate),
             "ClearBacklog": (pb.SubscriptionRequest, pb.CountReply, self._clear_backlog),
             "ExpireMessages": (pb.ExpireMessagesRequest, pb.CountReply, self._expire_messages),
             "PeekMessages": (pb.PeekMessagesRequest, pb.PeekMessagesReply, self._peek_messages),
@@ -161,6 +162,9 @@ class TopicCalls:
         reply.count = await self._for(request).subscriptions.skip(
             request.topic, request.subscription, request.messages, member=request.member
         )
+
+    async def _replicate(self, request: pb.SubscriptionRequest, _reply: pb.DoneReply) -> None:
+        await self._for(request).subscriptions.replicate(request.topic, request.subscription)
 
     async def _clear_backlog(
         self, request: pb.SubscriptionRequest, reply: pb.CountReply

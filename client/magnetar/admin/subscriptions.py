@@ -84,6 +84,11 @@ class Subscriptions:
         )
         return (await ask(self._transport, "SkipMessages", request, pb.CountReply)).count
 
+    async def replicate(self, topic: str, subscription: str) -> None:
+        """Share its acknowledgements with the topic's other clusters from now on."""
+        request = pb.SubscriptionRequest(topic=full(topic), subscription=subscription)
+        await ask(self._transport, "ReplicateSubscription", request, pb.DoneReply)
+
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
         """Acknowledge everything there is now without consuming it; answers how many."""
         request = pb.SubscriptionRequest(

@@ -122,6 +122,7 @@ class Subscriptions(_Blocking[AsyncSubscriptions]):
     delete = _blocking(AsyncSubscriptions.delete)
     seek = _blocking(AsyncSubscriptions.seek)
     skip = _blocking(AsyncSubscriptions.skip)
+    replicate = _blocking(AsyncSubscriptions.replicate)
     clear_backlog = _blocking(AsyncSubscriptions.clear_backlog)
     expire = _blocking(AsyncSubscriptions.expire)
     peek = _blocking(AsyncSubscriptions.peek)

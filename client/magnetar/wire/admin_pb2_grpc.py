@@ -239,6 +239,11 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.SkipMessagesRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
                 _registered_method=True)
+        self.ReplicateSubscription = channel.unary_unary(
+                '/magnetar.v1.Admin/ReplicateSubscription',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SubscriptionRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.ClearBacklog = channel.unary_unary(
                 '/magnetar.v1.Admin/ClearBacklog',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.SubscriptionRequest.SerializeToString,
@@ -596,6 +601,12 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReplicateSubscription(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ClearBacklog(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -922,6 +933,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.SkipMessages,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.SkipMessagesRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.CountReply.SerializeToString,
+            ),
+            'ReplicateSubscription': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReplicateSubscription,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SubscriptionRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
             'ClearBacklog': grpc.unary_unary_rpc_method_handler(
                     servicer.ClearBacklog,
@@ -2126,6 +2142,33 @@ class Admin:
             '/magnetar.v1.Admin/SkipMessages',
             magnetar_dot_wire_dot_admin__pb2.SkipMessagesRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReplicateSubscription(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ReplicateSubscription',
+            magnetar_dot_wire_dot_admin__pb2.SubscriptionRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
             options,
             channel_credentials,
             insecure,

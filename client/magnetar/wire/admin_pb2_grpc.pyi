@@ -85,6 +85,7 @@ class AdminStub:
     SeekSubscription: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SeekSubscriptionRequest, _admin_pb2.DoneReply]
     SkipMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SkipMessagesRequest, _admin_pb2.CountReply]
     """These three acknowledge without consuming, and answer how many."""
+    ReplicateSubscription: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.DoneReply]
     ClearBacklog: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.CountReply]
     ExpireMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ExpireMessagesRequest, _admin_pb2.CountReply]
     PeekMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PeekMessagesRequest, _admin_pb2.PeekMessagesReply]
@@ -165,6 +166,7 @@ class AdminAsyncStub(AdminStub):
     SeekSubscription: _aio.UnaryUnaryMultiCallable[_admin_pb2.SeekSubscriptionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     SkipMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.SkipMessagesRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     """These three acknowledge without consuming, and answer how many."""
+    ReplicateSubscription: _aio.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     ClearBacklog: _aio.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     ExpireMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.ExpireMessagesRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     PeekMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.PeekMessagesRequest, _admin_pb2.PeekMessagesReply]  # type: ignore[assignment]
@@ -488,6 +490,13 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.CountReply, _abc.Awaitable[_admin_pb2.CountReply]]:
         """These three acknowledge without consuming, and answer how many."""
+
+    @_abc_1.abstractmethod
+    def ReplicateSubscription(
+        self,
+        request: _admin_pb2.SubscriptionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
 
     @_abc_1.abstractmethod
     def ClearBacklog(

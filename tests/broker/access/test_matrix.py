@@ -36,7 +36,8 @@ ALLOWED = {
     ("reader", "boss", "root"): """
         topics.consume topics.redrive messages.get schedule.list subscriptions.list
         subscriptions.stats subscriptions.create subscriptions.delete subscriptions.seek
-        subscriptions.skip subscriptions.clear_backlog subscriptions.expire subscriptions.peek""",
+        subscriptions.skip subscriptions.clear_backlog subscriptions.expire subscriptions.peek
+        subscriptions.replicate""",
     ("boss", "root"): """
         tenants.get namespaces.list namespaces.get namespaces.create namespaces.delete
         namespaces.update permissions.list permissions.set policies.get policies.set topics.create

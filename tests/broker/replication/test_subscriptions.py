@@ -5,8 +5,12 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import aiohttp
+import pytest
+
 from broker.http.topic_metrics import TopicSnapshot
 from magnetar import Consumer, ConsumerType, DeadLetterPolicy, InitialPosition, Message
+from magnetar.cli.admin.topic_report import report
 from tests.broker.replication.clusters import TOPIC, WAIT_MS, Cluster, clusters, eventually
 
 
@@ -148,3 +152,43 @@ async def test_acknowledgements_are_counted_and_cross_after_their_messages_are_d
         await east.reconnect(west)
         await east.drained()
         assert await west.backlog() == ["c"]
+
+
+async def test_an_operator_replicates_a_subscription_and_sees_the_lag(
+    capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with clusters("east", "west") as (east, west), aiohttp.ClientSession() as http:
+        url = f"http://{east.node.admin_address}/admin/v2/{TOPIC.replace(':/', '')}"
+        status = f"{url}/subscription/s/replicatedSubscriptionStatus"
+        await east.publish("a", "b")
+        for name in "st":
+            await east.client.admin.subscriptions.create(TOPIC, name, InitialPosition.Earliest)
+        await east.client.admin.subscriptions.skip(TOPIC, "s", 1)
+
+        await http.post(status, json=True)
+        await east.client.admin.subscriptions.replicate(TOPIC, "t")
+        await east.drained()
+        await east.cut_off(west)
+        await east.publish("c")
+
+        assert (await west.backlog("s"), await west.backlog("t")) == (["b"], ["a", "b"])
+        assert await (await http.get(status)).json() == {TOPIC: True}
+        stats = await (await http.get(f"{url}/stats")).json()
+        assert stats["replication"]["west"]["replicationBacklog"] == 1
+        report(await east.client.admin.topics.stats(TOPIC))
+        assert "replication to west waits" in capsys.readouterr().out
+
+
+async def test_beyond_the_limit_of_origin_runs_messages_come_again_and_the_stats_say_so() -> None:
+    async with clusters("east", "west") as (east, west):
+        consumer = await subscribe(east)
+        await west.publish("old")
+        await west.drained()
+        await east.publish("new")
+
+        (await east.topic()).state.replication.log.forget_oldest(1)
+        await east.until_link(lambda link: "replication.origin_runs" in link.waiting)
+        await consumer.acknowledge_many((await receive(consumer, 2)).values())
+        await east.drained()
+
+        assert await west.backlog() == ["old"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -16,7 +17,8 @@ from broker.schedule.records import (
     decode_schedule_record,
     encode_schedule_record,
 )
-from magnetar.entry import Columns, ScheduleMark, SchedulePlace, encode_batch
+from broker.state.replication_state import Copied
+from magnetar.entry import Columns, Origin, ScheduleMark, SchedulePlace, encode_batch
 from magnetar.errors import CorruptRecord
 
 GOLDEN = Path(__file__).parent / "golden"
@@ -28,13 +30,15 @@ BATCH = encode_batch(
 RECORDS: dict[str, ScheduleRecord] = {
     "batch": BatchScheduled(HEAD, BATCH),
     "cancelled": Cancelled(HEAD, (TARGET, TARGET._replace(mark=ScheduleMark(2**63 - 1, 2**40)))),
+    "copied_batch": BatchScheduled(replace(HEAD, copied=Copied(Origin("east/1", 9, 2), 7)), BATCH),
     "moved": Moved(HEAD, TARGET, BATCH),
 }
 
 
 @pytest.mark.parametrize("name", RECORDS)
 def test_golden_records_are_read_and_written_as_ever(name: str) -> None:
-    stored = bytes.fromhex((GOLDEN / f"{name}.v1.hex").read_text())
+    [golden] = GOLDEN.glob(f"{name}.v?.hex")
+    stored = bytes.fromhex(golden.read_text())
 
     assert encode_schedule_record(RECORDS[name]) == stored
     assert decode_schedule_record(stored) == RECORDS[name]

@@ -80,6 +80,13 @@ def stats(
 
 
 @app.command()
+def replicate(topic: Topic, subscription: Subscription, url: ServiceUrl = DEFAULT_URL) -> None:
+    """Share a subscription's acknowledgements with the topic's other clusters."""
+    with administration(url) as admin:
+        admin.subscriptions.replicate(topic, subscription)
+
+
+@app.command()
 def delete(
     topic: Topic, subscription: Subscription, member: Member = "", force: Force = False,
     yes: Yes = False, url: ServiceUrl = DEFAULT_URL,

@@ -45,6 +45,7 @@ def report(stats: TopicStats) -> None:
         for one in stats.subscriptions:
             for reason in one.blocked:
                 typer.echo(f"{one.name} is blocked: {reason.text}")
+    _report_replication(stats)
     if stats.partitions:
         _title("partitions")
         table(({
@@ -53,6 +54,26 @@ def report(stats: TopicStats) -> None:
             "in": rate(one.incoming.messages_per_second, one.incoming.bytes_per_second),
             "out": rate(one.outgoing.messages_per_second, one.outgoing.bytes_per_second),
         } for number, one in enumerate(stats.partitions)), "")
+
+
+def _report_replication(stats: TopicStats) -> None:
+    if stats.replication:
+        _title("replication")
+        table(({
+            "to": one.cluster, "connected": one.connected, "backlog": one.backlog_messages,
+            "size": size(one.backlog_bytes), "age": f"{one.backlog_seconds:.1f} s",
+            "pending acknowledgements": one.pending_acknowledgements,
+            "dropped": one.dropped_messages,
+            "out": rate(one.outgoing.messages_per_second, one.outgoing.bytes_per_second),
+        } for one in stats.replication), "")
+        for one in stats.replication:
+            if one.waiting:
+                typer.echo(f"replication to {one.cluster} waits: {one.waiting}")
+    if stats.origins:
+        _title("origins")
+        table(({
+            "from": origin.cluster, "complete until": when(origin.complete_until_ms) or "not known",
+        } for origin in stats.origins), "")
 
 
 def report_subscription(stats: SubscriptionStats) -> None:
@@ -66,6 +87,7 @@ def report_subscription(stats: SubscriptionStats) -> None:
         "held keys": stats.held_keys or "", "draining keys": stats.draining_keys or "",
         "expired": stats.expired_messages or "", "dead letters": stats.dead_lettered_messages or "",
         "dropped": stats.dropped_messages or "", "most deliveries": stats.max_deliveries or "",
+        "replicated": stats.replicated or "",
         "dead letters to": stats.dead_letter_topic if stats.max_deliveries else "",
     })
     for reason in stats.blocked:
