@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from typing import Any
 
 from broker.ownership.ownership import HERE, Decision
@@ -115,7 +116,13 @@ class TopicRegistry:
             if task.done():
                 self._closing.pop(topic.name, None)
             else:
-                task.add_done_callback(lambda _done: self._closing.pop(topic.name, None))
+                task.add_done_callback(partial(self._closed, topic.name))
+
+    def _closed(self, name: str, task: asyncio.Task[None]) -> None:
+        self._closing.pop(name, None)
+        self._ending.discard(task)
+        if not task.cancelled():
+            task.exception()  # mark it as retrieved, since all waiters may be gone
 
     def end(
         self, topic: Topic, work: Coroutine[Any, Any, None]
@@ -129,14 +136,7 @@ class TopicRegistry:
         task = asyncio.get_running_loop().create_task(work)
         self._closing[topic.name] = task
         self._ending.add(task)
-
-        def ended(done: asyncio.Task[None]) -> None:
-            self._closing.pop(topic.name, None)
-            self._ending.discard(done)
-            if not done.cancelled():
-                done.exception()  # mark it as retrieved, since all waiters may be gone
-
-        task.add_done_callback(ended)
+        task.add_done_callback(partial(self._closed, topic.name))
         return task
 
     def abandon_all(self) -> None:
