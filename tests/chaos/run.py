@@ -182,7 +182,8 @@ async def _judge(site: Site, result: Result) -> None:
 
 def _intensity(result: Result) -> Iterator[Check]:
     """A long run proves little if faults were rare, or if the cluster mostly stood still."""
-    pause_s, share = result.seconds / len(result.faults), result.available_share
+    onsets = {int(fault.start_s) for fault in result.faults}  # a wipe and its kill count once
+    pause_s, share = result.seconds / len(onsets), result.available_share
     yield Check(
         "fault rate", f"There was a fault at least every {FAULT_EVERY_S:g} s on average.",
         [f"one in {pause_s:.1f} s"] if pause_s > FAULT_EVERY_S else [])

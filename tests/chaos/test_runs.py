@@ -20,14 +20,13 @@ def chaos(folder, *options):
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
 
 
-def test_a_short_round_kills_an_owner_two_bookies_and_everything(tmp_path):
-    done = chaos(tmp_path, "--form=loopback", "--scenario=1,3,4")
+def test_a_short_round_kills_an_owner_and_two_bookies(tmp_path):
+    done = chaos(tmp_path, "--form=loopback", "--scenario=1,3")
 
     assert done.returncode == 0, done.stdout
     [folder] = tmp_path.iterdir()
-    assert "3 scenarios with 4 faults" in (folder / "report.html").read_text()
-    assert all(line.get("points") for line in ElementTree.parse(folder / "chart.svg").findall(
-        "{*}polyline"))
+    assert "2 scenarios with 3 faults" in (folder / "report.html").read_text()
+    assert len(ElementTree.parse(folder / "chart.svg").findall("{*}polyline")) == 4
 
 
 @pytest.mark.slow

@@ -19,7 +19,7 @@ _HEAD: Final = """<!doctype html><html lang="en"><meta charset="utf-8"><title>Ch
 body { font: 15px/1.45 system-ui, sans-serif; max-width: 1100px; margin: 2em auto; color: #2b2b2b }
 table { border-collapse: collapse; width: 100% } pre { background: #fee; overflow: auto }
 th, td { text-align: left; vertical-align: top; padding: .3em .6em; border-bottom: 1px solid #ddd }
-strong { color: #b00 }
+td:nth-last-child(5) { white-space: nowrap } strong { color: #b00 }
 </style>
 """
 _IMAGE: Final = "![Throughput, latency and faults over time](chart.svg)"

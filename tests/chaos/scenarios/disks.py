@@ -50,8 +50,6 @@ async def slow_sync(site: Site) -> None:
         before_s = await site.metric(slowest, "commit_seconds_total")
         for bookie in site.bookies:
             bookie.syncs.delay(11 if bookie is slowest else 0.2)
-        await until("a sync is delayed", slowest.syncs.was_hit)
-        slowest.syncs.heal()
         await site.workload.progress()
         await site.until_metric(slowest, "commit_seconds_total", lambda now: now > before_s + 10)
         fault.proof = f"{slowest.name} measured more than 10 s"

@@ -55,7 +55,9 @@ class SyncHook:
                 self._hit.touch()
                 if order == _FAIL:
                     raise OSError(errno.EIO, os.strerror(errno.EIO))
-                time.sleep(float(order))
+                end_s = time.monotonic() + float(order)
+                while time.monotonic() < end_s and self._order.read_text() == order:
+                    time.sleep(0.05)
             real_sync(descriptor)
             sizes.write(f"{size} {os.readlink(f'/proc/self/fd/{descriptor}')}\n")
 
