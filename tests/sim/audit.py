@@ -59,6 +59,7 @@ class MetadataAudit:
         self.on_ensemble: Callable[[set[str]], None] | None = None
         self.on_repair: Callable[[LedgerMetadata, LedgerMetadata], None] = lambda *_: None
         self.on_new_ensemble: Callable[[LedgerMetadata], None] = lambda _: None
+        self.on_created: Callable[[LedgerMetadata], None] = lambda _: None
         self.repairs = 0
         tree.observers.append(self.observe)
 
@@ -123,6 +124,7 @@ class MetadataAudit:
             if after.ensemble_size < after.wanted_ensemble_size:
                 self.under_replicated += 1
             self.ledgers[after.ledger_id] = after
+            self.on_created(after)
             return
         self._ledger_changed(before, after)
         self.ledgers[after.ledger_id] = after

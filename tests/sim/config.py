@@ -172,6 +172,8 @@ def _draw_repair(config: Config) -> None:
             PlannedFault(chance.uniform(0.5, 3.5), kind, chance.uniform(0.5, 2.0))
             for kind in ("wipe_disk", "decommission", "lose_ensemble") if chance.random() < 0.5
         ]
+        if config.workload == "cluster":  # the owners of bare logs do not register
+            config.faults.append(PlannedFault(chance.uniform(0.1, 2.0), "fsck", 2.0))
 
 
 def _draw_lagging(config: Config) -> None:

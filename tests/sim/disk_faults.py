@@ -5,19 +5,17 @@ Only one bookie of a run rots or is set back, so the copies lost stay below the 
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from bookie.identity import COOKIE_NAME
 from bookie.index import MemoryIndex
-from magnetar.errors import MetadataError
 from metadata.bookie_marks import decode_mark
-from metadata.bookies import BookieRepository
+from metadata.ledgers import LedgerMetadata
 from metadata.paths import bookie_mark
 from tests.sim.disk import Snapshot
+from tests.sim.operator_tools import Decommission, Fsck
 
 if TYPE_CHECKING:
     from tests.sim.processes import BookieProcess
@@ -123,19 +121,26 @@ class DiskFaults:
         world = self._world
         if len(world.bookies) <= world.config.quorums.ensemble_size:
             return None
-        name = self._chance.choice(world.bookies).name
-        host = world.fabric.boot("retiring operator")
-
-        async def ask() -> None:
-            while not world.repair.leaving:
-                with contextlib.suppress(MetadataError):
-                    await bookies.begin_leaving(name)
-                    world.repair.leaving = name
-                await asyncio.sleep(LOOK_AGAIN_S)
-
-        bookies = BookieRepository(world.service.connect(host))
-        world.loop.spawn(host.lane, ask())
+        world.repair.leaving = self._chance.choice(world.bookies).name
+        Decommission(world, "decommission").start()
         return nothing
+
+    def _fsck(self) -> Undo:
+        """An operator deletes orphans, and brokers stall between creating and listing a ledger."""
+        world, tool = self._world, Fsck(self._world, "fsck")
+
+        def stall(ledger: LedgerMetadata) -> None:
+            for broker in world.brokers:
+                if broker.running and f"{broker.store.session_id:x}" == ledger.creator_session:
+                    world.loop.after(0.5, self._pause(broker))
+
+        def undo() -> None:
+            world.audit.on_created = lambda _: None
+            tool.stop()
+
+        world.audit.on_created = stall
+        tool.start()
+        return undo
 
     def _set_back_disk(self) -> Undo | None:
         """An operator restores a snapshot of a bookie, taken while it ran or stopped, just when a

@@ -591,6 +591,26 @@ CATALOG: tuple[Mutant, ...] = (
         workload="log",
     ),
     _mutant(
+        "decommission_does_not_wait",
+        "R18: a decommission ends while closed ledgers still name the bookie",
+        ("server/tools/decommission.py",
+         "        return bookie in metadata.bookies\n",
+         "        return bookie in metadata.bookies and metadata.state is LedgerState.OPEN\n"),
+        workload="log",
+    ),
+    _mutant(
+        "decommission_moves_nothing",
+        "R18: the copies of a leaving bookie stay while it runs",
+        ("ledger/repair/roster.py", "return bookie in self.leaving or not", "return not"),
+        workload="log",
+    ),
+    _mutant(
+        "orphan_of_a_live_broker",
+        "R21: fsck deletes a ledger that its creator is about to list",
+        ("server/tools/fsck.py", "    await orphans.note_creators()\n", ""),
+        workload="cluster",
+    ),
+    _mutant(
         "limbo_ends_with_open_ledgers",
         "R17: a refilled bookie denies entries of ledgers that may still be recovered",
         ("bookie/repair/limbo.py", "        if written_here and ", "        if False and "),

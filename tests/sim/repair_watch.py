@@ -39,6 +39,7 @@ class RepairWatch:
         self._bookies = {bookie.name: bookie for bookie in world.bookies}
         self._at_loss: dict[int, LedgerMetadata] = {}
         self.leaving = ""
+        self._decommissioned = False
         world.audit.on_repair = self._repaired
         world.audit.on_new_ensemble = self._new_ensemble
 
@@ -75,6 +76,12 @@ class RepairWatch:
             if recoverable and bookie.name in last.ensemble:
                 self._fail(f"R17 {bookie.name} left limbo while ledger {ledger_id} is open")
 
+    def decommission_ends(self) -> None:
+        self._decommissioned = True
+        for ledger in self._world.audit.ledgers.values():
+            if any(name == self.leaving for name, _ in promised(ledger)):
+                self._fail(f"R18 ledger {ledger.ledger_id} needs the decommissioned {self.leaving}")
+
     async def finished(self) -> None:
         """Without faults every copy comes back."""
         deadline_s = self._world.loop.time() + FINISH_S
@@ -85,6 +92,8 @@ class RepairWatch:
             await asyncio.sleep(0.5)
 
     def _left(self) -> Iterator[str]:
+        if self.leaving and not self._decommissioned:
+            yield f"the decommission of {self.leaving} has not ended"
         for name, bookie in self._bookies.items():
             if not bookie.storage or bookie.storage.states.node_state.in_limbo:
                 yield f"{name} is down or in limbo"

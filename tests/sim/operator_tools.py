@@ -1,0 +1,56 @@
+"""An operator runs the real `decommission` and `fsck` while other faults go on."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from ledger.bookie_client import FramedBookieClient
+from ledger.repair.assembly import RepairParts
+from ledger.repair.copying import CopyCounters
+from magnetar.errors import MagnetarError
+from metadata.bookies import BookieRepository
+from metadata.cluster import ClusterKeys, read_cluster
+from server.tools.decommission import decommission
+from server.tools.fsck import fsck
+from server.tools.orphans import ORPHAN_AFTER_MS
+from tests.sim.network import SimNetwork
+from tests.sim.processes import Process
+
+
+class _Tool(Process):
+    """Is started again after an error."""
+
+    async def connect(self) -> RepairParts:
+        keys, chance = ClusterKeys(), self.chance()
+        keys.update(await read_cluster(self.store))
+        directory = BookieRepository(self.store).directory()
+        await directory.start()
+        network = SimNetwork(self.world.fabric, self.host)
+        client = FramedBookieClient(network, directory.address, keys, self.clock, chance)
+        parts = RepairParts(
+            self.store, directory, client, self.clock, chance, self.world.config.repair,
+            CopyCounters())
+        await parts.roster.refresh()
+        return parts
+
+
+class Decommission(_Tool):
+    """Keeps the bookie's cookie, since every bookie must run for the final checks."""
+
+    async def main(self) -> None:
+        parts, watch = await self.connect(), self.world.repair
+        parts.bookies.forget = lambda _: self.clock.sleep(0)
+        await decommission(parts, watch.leaving, lambda _: None)
+        watch.decommission_ends()
+
+
+class Fsck(_Tool):
+    """Its clock is so far ahead that only the creator's session protects a new ledger (R21)."""
+
+    async def main(self) -> None:
+        self.clock.skew_ms = 2 * ORPHAN_AFTER_MS
+        parts = await self.connect()
+        while not self.world.healed:
+            with suppress(MagnetarError):
+                await fsck(parts, repair=True, discard=True)
+            await self.clock.sleep(0.05)
