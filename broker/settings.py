@@ -350,6 +350,8 @@ class BrokerLimits:
     idle_unload_s: float = setting(300.0, 1, 30 * 86_400, "An unused topic is unloaded after this.")
     maintenance_interval_s: float = setting(
         10.0, 0.1, 3_600, "Pause between two checks of each loaded topic for retention and expiry.")
+    maintained_unused_topics: int = setting(
+        5_000, 1, 10_000_000, "Loaded topics without clients checked each time; more take turns.")
     probe_timeout_s: float = setting(
         0.3, 0.01, 60, "Timeout for checking whether another broker is alive.")
     takeovers_a_second: float = setting(

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from itertools import count
 from typing import Final
 
 from broker.ownership.memory_topics import MemoryTopics
@@ -119,12 +120,14 @@ class Upkeep:
             self._maintaining.pop(topic.name, None)
 
     async def _maintain_forever(self) -> None:
-        while True:
+        for turn in count():
             await self._clock.sleep(self._limits.maintenance_interval_s)
-            now_s = self._clock.monotonic_s()
-            for number, topic in enumerate(self._registry.all()):
+            now_s, topics = self._clock.monotonic_s(), self._registry.all()
+            stride = 1 + len(topics) // self._limits.maintained_unused_topics
+            for number, topic in enumerate(topics):
                 topic.sample_traffic(now_s)
-                self._maintain_soon(topic)
+                if (number + turn) % stride == 0 or topic.in_use:
+                    self._maintain_soon(topic)
                 if number % MAINTAINED_AT_ONCE == MAINTAINED_AT_ONCE - 1:
                     await asyncio.sleep(0)
 

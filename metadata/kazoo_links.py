@@ -9,7 +9,8 @@ not report the negotiated timeout.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+import select
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from magnetar.runtime.clock import Clock
@@ -20,6 +21,20 @@ noticing that a server does not answer."""
 LEAST_S: Final = 0.5
 
 _log = logging.getLogger(__name__)
+
+
+def _select(
+    reading: Sequence[Any], writing: Sequence[Any], _errors: object, timeout_s: float
+) -> tuple[list[Any], list[Any], list[Any]]:
+    """kazoo's own opens and closes an epoll descriptor, five times for each request. kazoo never
+    names a socket in both lists."""
+    poll = select.poll()
+    for sockets, event in ((reading, select.POLLIN), (writing, select.POLLOUT)):
+        for one in sockets:
+            poll.register(one, event)
+    ready = dict(poll.poll(max(timeout_s, 0) * 1000))
+    readable = [one for one in reading if one.fileno() in ready]
+    return readable, [one for one in writing if one.fileno() in ready], []
 
 
 class KazooLinks:
@@ -36,6 +51,7 @@ class KazooLinks:
         self._negotiated = negotiated
         self._try_again = try_again
         self._connection = connection = client._connection
+        client.handler.select = _select
         self._servers = max(len(client.hosts), 1)
         self._expand, connection._expand_client_hosts = (
             connection._expand_client_hosts, self._expand_and_count)

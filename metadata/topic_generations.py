@@ -7,8 +7,10 @@ it could not be written, the regular re-reading of the watchers makes up for it.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Final
+from weakref import WeakValueDictionary
 
 from magnetar.errors import AlreadyExists, BadVersion, NotFound
 from metadata import paths
@@ -20,15 +22,33 @@ GENERATION: Final = encode_record({})
 """The version of the node contains all information."""
 
 
+class _Writes:
+    """The writes of one process to one node."""
+
+    def __init__(self) -> None:
+        self.turn = asyncio.Lock()
+        self.begun = self.last_done = 0
+
+
 class TopicGenerations:
     """Reports changes of a namespace's topics, and watches for them."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
+        self._writes: WeakValueDictionary[str, _Writes] = WeakValueDictionary()
 
     async def advance(self, tenant: str, namespace: str) -> None:
         """Call every watcher. Raises ConnectionLoss, SessionExpired."""
         path = paths.topic_generation(tenant, namespace)
+        writes = self._writes.setdefault(path, _Writes())
+        too_early = writes.begun
+        async with writes.turn:
+            if writes.last_done <= too_early:  # any write that began after this call will do
+                writes.begun += 1
+                await self._write(path)
+                writes.last_done = writes.begun
+
+    async def _write(self, path: str) -> None:
         try:
             version = (await self._store.get(path)).version
         except NotFound:
