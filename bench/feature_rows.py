@@ -16,10 +16,12 @@ from typing import Final
 from bench.children import answer
 from bench.load import Paced
 from bench.magnetar_rows import in_loop, new_topic, next_number, resident_mb
+from bench.many_topics import many_topics
 from bench.memory_rows import many_clients, peak_shaving
 from bench.noisy_neighbour import noisy_neighbour
 from bench.order_rows import global_order, scaling_up
 from bench.percentiles import Figures, latencies_ms
+from bench.repair import repair
 from bench.scheduled_killed import scheduled_killed
 from bench.scheduled_rows import overdue, scheduled
 from bench.secured import secured
@@ -284,6 +286,8 @@ MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "slow-consumers": slow_consumers,
     "noisy-neighbour": noisy_neighbour,
     "many-clients": many_clients,
+    "many-topics": many_topics,
+    "repair": repair,
     "peak-shaving": peak_shaving,
     "soak": soak,
     "scheduled": scheduled,

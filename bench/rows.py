@@ -181,6 +181,14 @@ ROWS: Final = (
         Kind.FEATURE, (), runs=1,
     ),
     Row(
+        "many-topics", "100,000 topics, 1,000 of them active; the owner of 50,000 is killed",
+        Kind.FEATURE, (), runs=1,
+    ),
+    Row(
+        "repair", "a wiped bookie gets 1 GB back", Kind.FEATURE, (Target("fsck_status", most=0),),
+        runs=1,
+    ),
+    Row(
         "peak-shaving", "200,000 of 100 B at once, consumed at 500/s", Kind.FEATURE,
         (Target("grown_mb", most=50), Target("out_of_turn", most=0)), runs=1,
     ),

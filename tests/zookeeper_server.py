@@ -15,7 +15,7 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
@@ -45,8 +45,10 @@ class ZooKeeperServer:
     With `tls` it also has a `tls_port`, which requires a client certificate."""
 
     def __init__(
-        self, directory: Path, logins: Logins = (), tls: TlsSettings | None = None
+        self, directory: Path, logins: Logins = (), tls: TlsSettings | None = None,
+        java_options: Sequence[str] = (),
     ) -> None:
+        self._java_options = java_options
         self._logins = logins
         self._tls = tls
         self.tls_port = _free_port()
@@ -77,7 +79,7 @@ class ZooKeeperServer:
                 [
                     "java", "-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1",
                     "-Xshare:auto", "-Dzookeeper.forceSync=no", "-Dlog4j.rootLogger=WARN",
-                    *self._sasl_options(),
+                    *self._sasl_options(), *self._java_options,
                     "-cp", f"{self.directory}:{CLASS_PATH}",
                     "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(configuration),
                 ],
