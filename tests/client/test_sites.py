@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from magnetar import Client, InitialPosition
-from magnetar.errors import InvalidArgument, NotSupported, SiteChanged
+from magnetar import Client, InitialPosition, MessageId
+from magnetar.errors import InvalidArgument, NotOwner, NotSupported, SiteChanged, TopicNotFound
 from magnetar.links import sites as sites_module
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.site_choice import SiteChoice
+from magnetar.runtime.clock import SystemClock
+from magnetar.wire import broker_pb2 as pb
 from tests.broker.peers.sites import eventually, sites, stored
 
 EARLIEST = {"initial_position": InitialPosition.Earliest}
@@ -126,3 +128,52 @@ async def test_a_provider_moves_open_streams_and_a_reader_says_why_it_ends(both)
         with pytest.raises(InvalidArgument, match="site_provider must return 0 to 1"):
             await client.create_producer("some/other/namespace")
     assert [await stored(site.client, "t") for site in both] == [[b"east"], [b"west"]]
+
+
+@pytest.mark.parametrize("route", [(0, 1), (0, 1, 0)])
+async def test_an_id_from_before_a_move_is_not_used_by_a_later_consumer_or_reader(both, route):
+    assert await publish(both[0], b"east") == await publish(both[1], b"west")
+    chosen, ids = {}, []
+    async with client_of(*both, site_provider=chosen.get) as client:
+        for site in route:
+            chosen["public/default"] = site
+            async with await client.subscribe("t", "s", **EARLIEST) as consumer:
+                ids.append((await consumer.receive(9_000)).message_id)
+        consumer = await client.subscribe("t", "s")
+        reader = await client.create_reader("t", ids[-1])
+        for old in (ids[-2], MessageId.deserialize(ids[-2].serialize())):
+            await consumer.acknowledge(old)
+            assert await backlog(both[route[-1]]) == 1
+            for use in (consumer.seek, reader.seek, lambda at: client.create_reader("t", at)):
+                with pytest.raises(SiteChanged):
+                    await use(old)
+        await consumer.seek(ids[-1])
+        await consumer.seek(MessageId.earliest)
+
+
+@pytest.mark.parametrize("served, raised", [(True, NotOwner), (False, TopicNotFound)])
+async def test_a_client_does_not_stay_with_a_site_that_lacks_the_namespace(served, raised):
+    choosing = sites_module.Sites(ServiceUrl.parse("magnetar://a:1;b:1"), 0, None, SystemClock())
+    errors = {"b:1": TopicNotFound("not replicated")}
+
+    async def ask(addresses):
+        if addresses[0] in errors:
+            raise errors[addresses[0]]
+        return addresses[0], pb.LookupReply()
+
+    if served:
+        await choosing.look_up("t", ask)
+    errors["a:1"] = NotOwner("restarting")
+    for kind in (NotOwner, raised):
+        with pytest.raises(kind):
+            await choosing.look_up("t", ask)
+    del errors["a:1"]
+    assert (await choosing.look_up("t", ask))[0] == "a:1"
+
+
+async def test_a_reader_asks_its_own_site_whether_messages_are_left(both):
+    await publish(both[1], b"west")
+    async with client_of(*both, site_provider=lambda _: 1) as client:
+        reader = await client.create_reader("t", InitialPosition.Latest)
+        await reader.seek(2**50)
+        assert not await reader.has_message_available()

@@ -17,10 +17,12 @@ class AnyBroker:
     """Asks one broker after the other, beginning with the last that answered.
 
     One that must not be done twice is made again only while it is certain that no broker did it.
+    The brokers are those of the site that serves `namespace`, or without one of the first site.
     """
 
-    def __init__(self, connections: Connections) -> None:
+    def __init__(self, connections: Connections, namespace: str = "") -> None:
         self._connections = connections
+        self._namespace = namespace
         self._next_seed = 0
 
     async def call(self, method: str, request: Message) -> bytes:
@@ -37,7 +39,9 @@ class AnyBroker:
     ) -> bytes | MagnetarError:
         """Ask every broker once: the answer, or why another round may have one."""
         failure: MagnetarError = ConnectionFailed("no broker in the service URL")
-        addresses = self._connections.addresses
+        addresses = (
+            self._connections.sites.addresses_for(self._namespace) if self._namespace
+            else self._connections.addresses)
         for offset in range(len(addresses)):
             seed = (self._next_seed + offset) % len(addresses)
             answer = await self._ask(addresses[seed], method, frame, attempts)

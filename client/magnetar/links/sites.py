@@ -1,7 +1,7 @@
 """Sends the lookups of each namespace to one site, and ends its streams at any other.
 
 Message ids, producer names and sequence ids mean something only in the cluster that gave them. So
-each cluster that has served a namespace gets a number, and links compare it before they reconnect.
+a namespace gets a new number with each change of cluster, which links compare as they reconnect.
 This also notices a host name that now leads to another cluster.
 """
 
@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 from weakref import WeakSet
 
-from magnetar.errors import InvalidArgument, NotOwner
+from magnetar.errors import InvalidArgument, NotOwner, TopicNotFound, Unauthorized
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.site_choice import SiteChoice
 from magnetar.runtime.clock import Clock
@@ -40,7 +40,7 @@ class _Namespace:
     name: str
     choice: SiteChoice
     cluster: int = 0
-    cluster_numbers: dict[str, int] = field(default_factory=dict)
+    cluster_id: str = ""
     streams: WeakSet[_Stream] = field(default_factory=WeakSet)
 
     def close_streams(self) -> None:
@@ -67,7 +67,7 @@ class Sites:
         return len(self._sites) > 1
 
     def cluster_of(self, topic: str) -> int:
-        """The number of the cluster that serves the topic; 0 for the first that did."""
+        """The number of the cluster that serves the topic: how often the client has moved."""
         return self._of_topic(topic).cluster
 
     def addresses_for(self, namespace: str) -> tuple[str, ...]:
@@ -98,17 +98,23 @@ class Sites:
         except (*RETRYABLE, asyncio.CancelledError):  # cancelled: the attempt has timed out
             choice.failed(site, asked_s, now_s())
             raise
+        except (TopicNotFound, Unauthorized) as error:
+            # A site that is only being tried may lack the namespace; the usual one may return.
+            if site != (choice.serving or 0):
+                choice.declined(site, now_s())
+                if choice.serving is not None:
+                    raise NotOwner(f"cannot move to another site: {error}") from error
+            raise
         if reply.standby and self.several:
             choice.declined(site, now_s())
             raise NotOwner(reply.standby)
         if not choice.answered(site, now_s()):
             raise NotOwner(f"{namespace.name} has moved to another site")
         if reply.cluster_id:
-            numbers = namespace.cluster_numbers
-            cluster = numbers.setdefault(reply.cluster_id, len(numbers))
-            if cluster != namespace.cluster:
+            before, namespace.cluster_id = namespace.cluster_id, reply.cluster_id
+            if before not in ("", reply.cluster_id):
                 _log.warning("%s is now served by another cluster, at %s", namespace.name, via)
-                namespace.cluster = cluster
+                namespace.cluster += 1
                 namespace.close_streams()
         return via, reply
 

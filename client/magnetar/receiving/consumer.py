@@ -19,7 +19,7 @@ from magnetar.errors import (
     SiteChanged,
 )
 from magnetar.links.connection import Connections
-from magnetar.message import Message, cluster_of, id_of
+from magnetar.message import Message, id_of
 from magnetar.message_id import MessageId, stored_id
 from magnetar.receiving.acknowledgement_timer import AcknowledgementTimer
 from magnetar.receiving.acknowledgements import (
@@ -73,8 +73,6 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._timeouts = AcknowledgementTimer(
             timeout_ms / 1000, connections.clock, self._give_up_waiting) if timeout_ms else None
         self._active = False
-        self._has_moved = False
-        """Whether the application may have messages of another cluster."""
         self.share_poison_guard(PoisonGuard(connections.clock))
 
     def share_poison_guard(self, poison_guard: PoisonGuard) -> None:
@@ -207,7 +205,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         """See Consumer."""
         if self._end is not None:
             raise self._end
-        if self._has_moved and self._is_foreign(message):
+        if self._cluster and self._is_foreign(message):
             return dropped()
         group = self._acknowledger.add(message)
         if self._waker is not None and not self._collecting.holds:
@@ -218,7 +216,7 @@ class TopicConsumer(ConsumerLink, Consumer):
 
     def acknowledge_many(self, messages: Iterable[Message | MessageId]) -> Acknowledgements:
         """See Consumer."""
-        if self._timeouts is not None or self._has_moved:
+        if self._timeouts is not None or self._cluster:
             return Acknowledgements(map(self.acknowledge, messages))
         if self._end is not None:
             raise self._end
@@ -271,10 +269,6 @@ class TopicConsumer(ConsumerLink, Consumer):
             if not self._is_foreign(message):
                 self._returns.add(*_place(message), UNTRIED)
 
-    def _is_foreign(self, message: Message | MessageId) -> bool:
-        """Whether it came from another cluster; in this one its id belongs to another message."""
-        return self._has_moved and cluster_of(message) != self._cluster
-
     def redeliver_unacknowledged_messages(self) -> None:
         """See Consumer."""
         if self._end is not None:
@@ -291,6 +285,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         """See Consumer."""
         seek = seek_request(where, start_message_id_inclusive)
         await self._acknowledged()
+        self._refuse_foreign(where)
         await self._ask(lambda request, request_id: put_seek(request, request_id, seek))
         self._returns.forget()
         if self._timeouts is not None:
@@ -382,7 +377,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         return opening
 
     def _moved(self, error: SiteChanged) -> None:
-        self._has_moved, self._return_token = True, ""
+        self._return_token = ""
         self._queue.forget_positions()
         self._returns.forget()
         self._acknowledger.fail(None)

@@ -23,7 +23,8 @@ from magnetar.errors import (
 )
 from magnetar.links.connection import CONSUME, Connections, Stream
 from magnetar.links.kept_link import KeptLink
-from magnetar.message import Message
+from magnetar.message import Message, cluster_of
+from magnetar.message_id import MessageId
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
@@ -291,6 +292,17 @@ class ConsumerLink(KeptLink):
     def _next_request_id(self) -> int:
         self._last_request_id += 1
         return self._last_request_id
+
+    def _is_foreign(self, message: Message | MessageId) -> bool:
+        """Whether it may come from another cluster; here its id would be another message's."""
+        return bool(self._cluster) and cluster_of(message) != self._cluster
+
+    def _refuse_foreign(self, where: object) -> None:
+        is_end = where in (MessageId.earliest, MessageId.latest)
+        if isinstance(where, MessageId) and not is_end and self._is_foreign(where):
+            raise SiteChanged(
+                f"{self.topic} has moved to another cluster, and {where} was not received there;"
+                " seek to a time, or use a client for the site that gave this id")
 
     # The link.
 

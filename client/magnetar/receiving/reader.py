@@ -36,6 +36,9 @@ class Reader(ConsumerLink, Closable):
 
     async def open(self, deadline_s: float) -> None:
         """Open the first stream; called once by the client."""
+        if isinstance(self._start, MessageId):
+            self._enter_cluster(self.topic)
+            self._refuse_foreign(self._start)
         await super().open(deadline_s)
         if self._start is InitialPosition.Latest:
             # The end moves on: a next link must begin where this one did.
@@ -99,8 +102,9 @@ class Reader(ConsumerLink, Closable):
         from magnetar.admin.any_broker import AnyBroker
         from magnetar.admin.messages import Messages
 
+        site = AnyBroker(self._connections, f"{self._topic.tenant}/{self._topic.namespace}")
         try:
-            message = await Messages(AnyBroker(self._connections)).get(self.topic, message_id)
+            message = await Messages(site).get(self.topic, message_id)
         except MessageNotFound:
             return bool(self._queue.count)  # deleted meanwhile, as everything before it
         return bool(self._queue.count) or message.append_timestamp >= time_ms
@@ -112,6 +116,7 @@ class Reader(ConsumerLink, Closable):
         message itself is read too, unless `start_message_id_inclusive` is False."""
         inclusive = start_message_id_inclusive
         seek = seek_request(where, inclusive)
+        self._refuse_foreign(where)
         before = self._start, self._start_inclusive, self._time_seek
         self._time_seek = seek if seek.publish_time_ms else None
         self._start, self._start_inclusive = _start_of(where), inclusive
