@@ -173,9 +173,13 @@ class TenantAdministration:
         )
 
     async def delete_namespace(self, tenant: str, name: str) -> None:
-        """Delete it with the policies of its topics. Raises ResourceInUse while it has topics, and
-        ResourceNotFound."""
+        """Delete it with the policies of its topics. Raises ResourceInUse while it has topics or is
+        replicated, and ResourceNotFound."""
         record, version = await self._existing_namespace(tenant, name)
+        if len(cluster_names(record.policies.get("replication_clusters", ""))) > 1:
+            raise ResourceInUse(
+                f"namespace {tenant}/{name} is replicated, so a peer would create it again; remove"
+                " its replication_clusters first")
         await self._refuse_topics(tenant, name)
         try:
             await self._namespaces.delete(tenant, name, version)
@@ -233,6 +237,8 @@ class TenantAdministration:
         """Raises ResourceNotFound."""
         await self._permit(changes)
         await self._check_clusters(tenant, changes)
+        if "active_cluster" in changes:  # an interrupted failover would keep it on standby
+            changes = {"failover_pending": None, **changes}
 
         async def attempt() -> None:
             record, version = await self._existing_namespace(tenant, name)

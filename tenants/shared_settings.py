@@ -28,7 +28,7 @@ POLICY: Final = "policy "
 _GRANT: Final = "grant "
 _TENANT_FIELDS: Final = ("admin_roles", "allowed_clusters", "properties")
 _LOCAL: Final = frozenset(POLICY + setting.name for setting in SETTINGS if setting.local)
-_STAMPS: Final = "shared"
+STAMPS: Final = "shared"
 
 _log = logging.getLogger(__name__)
 
@@ -115,7 +115,7 @@ def _values(record: Mapping[str, Any]) -> dict[str, Any]:
 def _stamped(
     record: Mapping[str, Any], changes: Mapping[str, object], own_name: str, now_ms: int
 ) -> dict[str, Stamped]:
-    values, stamps, found = {**_values(record), **changes}, record.get(_STAMPS, {}), {}
+    values, stamps, found = {**_values(record), **changes}, record.get(STAMPS, {}), {}
     # Later than all that was seen, even if this cluster's clock is behind.
     now_ms = max([now_ms, *(stamp[0] + 1 for stamp in stamps.values())])
     for key in sorted({*values, *stamps} - _LOCAL):
@@ -138,7 +138,7 @@ def _checked(name: str, record: Mapping[str, Any], settings: Iterable[Stamped]) 
             raise InvalidArgument(f"{one.key} of {name} is not JSON: {error}") from error
     fields: dict[str, Any] = {
         field: value for field, value in record.items()
-        if field not in (*_TENANT_FIELDS, "policies", "grants")} | {_STAMPS: stamps}
+        if field not in (*_TENANT_FIELDS, "policies", "grants")} | {STAMPS: stamps}
     for key, value in values.items():
         if value is not None and key.startswith(POLICY):
             fields.setdefault("policies", {})[key.removeprefix(POLICY)] = value

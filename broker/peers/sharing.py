@@ -17,11 +17,12 @@ from magnetar.admin.transport import Transport, ask
 from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotFound, Unauthorized
 from magnetar.runtime.clock import Clock
+from magnetar.topic import check_name
 from magnetar.wire import admin_pb2 as pb
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository, TenantRepository
 from tenants.clusters import peer_of
-from tenants.shared_settings import SharedSettings, Stamped
+from tenants.shared_settings import POLICY, STAMPS, SharedSettings, Stamped
 
 ROUND_S: Final = 1.0
 REST_FACTOR: Final = 5
@@ -73,9 +74,36 @@ class Sharing:
                 f"the cluster at this address is called {own_name}, not {request.to_cluster};"
                 " register it under that name")
         peer_of(self._directory.record, request.from_cluster)
-        merged = await self.settings.merge(
-            own_name, request.name, _read(request.settings), create=True)
+        name, theirs = request.name, _read(request.settings)
+        if "/" not in name:
+            await self._refuse_namesake(name, request.from_cluster)
+        if name.count("/") == 1 and own_name not in _clusters(theirs):
+            merged = await self._merge_for_single_topics(name, theirs)
+        else:
+            merged = await self.settings.merge(own_name, name, theirs, create=True)
         reply.settings.extend(_written(merged))
+
+    async def _refuse_namesake(self, tenant: str, peer: str) -> None:
+        """A tenant that was never shared becomes one with the peer's only if it may use the peer:
+        the merge gives the peer's administrators all of its namespaces."""
+        check_name(tenant, "tenant")
+        with suppress(NotFound):
+            record, _ = await self._tenants.get(tenant)
+            allowed = record.allowed_clusters
+            if allowed and peer not in allowed and STAMPS not in record.unknown_fields:
+                raise InvalidArgument(
+                    f"{self._directory.own_name} has a tenant {tenant} of its own; if it is the"
+                    f" same one, add {peer} to its allowed clusters there")
+
+    async def _merge_for_single_topics(self, name: str, theirs: list[Stamped]) -> list[Stamped]:
+        """The namespace is not replicated as a whole. Its policies also govern topics that are
+        this cluster's alone, so they are taken only to create it."""
+        own_name = self._directory.own_name
+        try:
+            return _no_policies(await self.settings.merge(own_name, name, _no_policies(theirs)))
+        except NotFound:
+            first = [one for one in theirs if one.key != POLICY + _CLUSTERS]
+            return await self.settings.merge(own_name, name, first, create=True)
 
     async def _round(self, peer: str) -> None:
         """Stamps everything first, so that changes get their time while the peer is away too."""
@@ -111,9 +139,13 @@ class Sharing:
             for name in (tenant, f"{tenant}/{namespace}", *topics)}
 
     async def _exchange(self, peer: str, offers: Offers) -> None:
-        """A record that one side cannot take does not keep the others from crossing."""
-        own_name, refused = self._directory.own_name, None
+        """A record that one side cannot take does not keep the others from crossing, except that a
+        tenant holds back its namespaces and topics."""
+        own_name = self._directory.own_name
+        refused: dict[str, MagnetarError] = {}
         for name, ours in offers.items():
+            if name.split("://", 1)[-1].partition("/")[0] in refused:
+                continue
             request = pb.ShareSettingsRequest(
                 from_cluster=own_name, to_cluster=peer, name=name, settings=_written(ours))
             try:
@@ -122,9 +154,18 @@ class Sharing:
                 if news := set(_read(reply.settings)).difference(ours):
                     await self.settings.merge(own_name, name, sorted(news))
             except (InvalidArgument, InvalidFrame) as error:
-                refused = error
-        if refused is not None:
-            raise refused
+                refused[name] = error
+        if refused:
+            raise refused.popitem()[1]
+
+
+def _clusters(settings: Iterable[Stamped]) -> tuple[str, ...]:
+    value = next((one.value for one in settings if one.key == POLICY + _CLUSTERS), "null")
+    return () if value == "null" else cluster_names(value.strip('"'))
+
+
+def _no_policies(settings: Iterable[Stamped]) -> list[Stamped]:
+    return [one for one in settings if not one.key.startswith(POLICY)]
 
 
 def _written(settings: Iterable[Stamped]) -> list[pb.StampedSetting]:

@@ -104,3 +104,34 @@ async def test_settings_cross_both_ways_but_quorums_and_other_namespaces_stay():
         await west.admin.policies.set({"replication_clusters": None}, **shop)
         await eventually(lambda: east.admin.policies.get(**shop), {"ensemble_size": 2})
         assert await east.admin.permissions.list(**shop) == ()
+
+
+async def test_replicating_one_topic_changes_no_policy_of_its_neighbours():
+    ttl, retention = {"message_ttl_ms": 5}, {"retention_minutes": 7}
+    async with sites("east", "west") as (east, west):
+        await west.admin.namespaces.create("public/old", retention)
+        for namespace in ("public/old", "public/new"):
+            await east.admin.namespaces.create(namespace, ttl)
+            await east.admin.policies.set(BOTH, topic=f"{namespace}/t")
+        await eventually(lambda: west.admin.policies.get(topic="public/old/t"), BOTH)
+        await eventually(lambda: west.admin.policies.get(namespace="public/new"), ttl)
+        assert await west.admin.policies.get(namespace="public/old") == retention
+        assert await east.admin.policies.get(namespace="public/old") == ttl
+
+
+async def test_a_tenant_that_may_not_use_a_peer_is_not_taken_over_by_its_namesake_there():
+    async with sites("east", "west") as (east, west):
+        ours = await west.admin.tenants.create("acme", admin_roles=["w"], allowed_clusters=["west"])
+        await east.admin.tenants.create("acme", admin_roles=["e"])
+        await east.admin.namespaces.create("acme/shop", BOTH)
+        with pytest.raises(InvalidArgument, match="add east to its allowed clusters"):
+            await east.admin.clusters.failover("acme/shop", "west")
+        assert await west.admin.tenants.get("acme") == ours
+        assert await west.admin.namespaces.list("acme") == ()
+
+
+async def test_a_namespace_is_not_deleted_while_its_peers_would_bring_it_back():
+    async with sites("east", "west") as (east, _):
+        await east.admin.namespaces.create("public/shop", BOTH)
+        with pytest.raises(ResourceInUse, match="remove its replication_clusters"):
+            await east.admin.namespaces.delete("public/shop")
