@@ -14,7 +14,7 @@ from typing import Final
 
 from broker.broker import Broker
 from broker.peers.sharing import Sharing
-from magnetar.admin.topic_values import FailoverStatus, OriginStats, TopicStats
+from magnetar.admin.topic_values import FailoverStatus, OriginStats, SubscriptionLag, TopicStats
 from magnetar.admin.topics import Topics
 from magnetar.admin.transport import Transport
 from magnetar.cluster_names import cluster_names
@@ -25,6 +25,7 @@ from tenants.shared_settings import POLICY
 from tenants.topic_administration import TopicOperations
 
 TOPICS_AT_ONCE: Final = 64
+ACKNOWLEDGEMENT_WAITS_S: Final = (0.1, 0.4, 1.5)
 
 
 class Failover:
@@ -34,6 +35,7 @@ class Failover:
         self, broker: Broker, tenants: TenantAdministration, topics: TopicOperations,
         sharing: Sharing, transport: Callable[[str], Transport],
     ) -> None:
+        self._clock = broker.clock
         self._peers = broker.peers
         self._resolver = broker.resolver
         self._tenants = tenants
@@ -42,7 +44,7 @@ class Failover:
         self._transport = transport
 
     async def step(self, namespace: str, target: str, *, force: bool) -> FailoverStatus:
-        """Go as far as possible without waiting. Raises InvalidArgument, ResourceNotFound."""
+        """Go as far as possible in a short time. Raises InvalidArgument, ResourceNotFound."""
         sources, _, _ = await self._state(namespace, target)
         await self._share(namespace, [target], target)
         if force:
@@ -58,14 +60,20 @@ class Failover:
         await self._share(namespace, sources, target)
         _, active, pending = await self._state(namespace, target)
         if active == target and not pending:  # after a forced one, messages may still be missing
-            return await self._first_obstacle(namespace, sources, target, _not_drained)
+            return await self._left_to_send(namespace, sources, target)
         if active != target:
-            if waiting := await self._first_obstacle(namespace, sources, target, _broken_link):
-                return waiting  # producers are not stopped for a failover that cannot end
+            for source in sources:
+                topics = await self._statistics(source, namespace, target)
+                if waiting := _first_obstacle(source, topics, _broken_link):
+                    return waiting  # producers are not stopped for a failover that cannot end
             await self._set(namespace, target, pending=True)
             await self._share(namespace, sources, target)
-        if waiting := await self._first_obstacle(namespace, sources, target, _not_drained):
+        if waiting := await self._left_to_send(namespace, sources, target):
             return waiting
+        _, active, _ = await self._state(namespace, target)
+        if active != target:
+            raise InvalidArgument(
+                f"the active cluster of {namespace} was changed to {active or 'all'} meanwhile")
         await self._set(namespace, target, pending=False)
         await self._share(namespace, sources, target)
         return ""
@@ -100,14 +108,27 @@ class Failover:
                 raise InvalidArgument(
                     f"the failover needs cluster {cluster}: {error}{advice}") from error
 
-    async def _first_obstacle(
-        self, namespace: str, sources: Sequence[str], target: str,
-        obstacle: Callable[[TopicStats], str],
-    ) -> str:
+    async def _left_to_send(self, namespace: str, sources: Sequence[str], target: str) -> str:
+        """Consumers go on at a standby, so some acknowledgements may always be on their way. Only
+        those that were made before the first look are waited for."""
         for source in sources:
-            for topic in await self._statistics(source, namespace, target):
-                if found := obstacle(topic):
-                    return f"{topic.topic} in {source} {found}"
+            topics = await self._statistics(source, namespace, target)
+            if waiting := _first_obstacle(source, topics, _not_drained):
+                return waiting
+            owed = {
+                key: lag.confirmed_acknowledgements + lag.pending_acknowledgements
+                for key, lag in _lagging(topics).items()}
+            for wait_s in ACKNOWLEDGEMENT_WAITS_S:
+                if not owed:
+                    break
+                await self._clock.sleep(wait_s)
+                lags = _lagging(await self._statistics(source, namespace, target))
+                owed = {
+                    key: count for key, count in owed.items()
+                    if key in lags and lags[key].confirmed_acknowledgements < count}
+            if owed:
+                topic, peer, name = min(owed)
+                return f"{topic} in {source} has acknowledgements of {name!r} left for {peer}"
         return ""
 
     async def _statistics(self, cluster: str, namespace: str, target: str) -> list[TopicStats]:
@@ -141,6 +162,22 @@ def _parts(namespace: str) -> tuple[str, str]:
     return tenant, name
 
 
+def _first_obstacle(
+    source: str, topics: Sequence[TopicStats], obstacle: Callable[[TopicStats], str]
+) -> str:
+    for topic in topics:
+        if found := obstacle(topic):
+            return f"{topic.topic} in {source} {found}"
+    return ""
+
+
+def _lagging(topics: Sequence[TopicStats]) -> dict[tuple[str, str, str], SubscriptionLag]:
+    """By topic, peer and subscription."""
+    return {
+        (topic.topic, link.cluster, lag.name): lag for topic in topics
+        for link in topic.replication for lag in link.subscriptions if lag.pending_acknowledgements}
+
+
 def _broken_link(topic: TopicStats) -> str:
     for link in topic.replication:
         if not link.connected:
@@ -152,10 +189,10 @@ def _not_drained(topic: TopicStats) -> str:
     if not topic.standby:
         return "still takes producers"
     for link in topic.replication:
-        if link.backlog_messages or link.pending_acknowledgements:
+        if link.backlog_messages:
             return (
-                f"has {link.backlog_messages:,} messages and {link.pending_acknowledgements:,}"
-                f" acknowledgements left for {link.cluster}{link.waiting and ': '}{link.waiting}")
+                f"has {link.backlog_messages:,} messages left for {link.cluster}"
+                f"{link.waiting and ': '}{link.waiting}")
     return _broken_link(topic)
 
 

@@ -66,15 +66,17 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
 def _sum_of_peer(cluster: str, partitions: Sequence[TopicStats]) -> ReplicationStats:
     parts = [peer for one in partitions for peer in one.replication if peer.cluster == cluster]
     pending: Counter[str] = Counter()
+    confirmed: Counter[str] = Counter()
     for part in parts:
         pending.update({one.name: one.pending_acknowledgements for one in part.subscriptions})
+        confirmed.update({one.name: one.confirmed_acknowledgements for one in part.subscriptions})
     return ReplicationStats(
         cluster, connected=all(one.connected for one in parts),
         backlog_messages=sum(one.backlog_messages for one in parts),
         backlog_bytes=sum(one.backlog_bytes for one in parts),
         backlog_seconds=max(one.backlog_seconds for one in parts),
         pending_acknowledgements=pending.total(),
-        subscriptions=tuple(SubscriptionLag(*one) for one in pending.items()),
+        subscriptions=tuple(SubscriptionLag(one, pending[one], confirmed[one]) for one in pending),
         waiting=next((one.waiting for one in parts if one.waiting), ""),
         outgoing=sum((one.outgoing for one in parts), Traffic()),
         dropped_messages=sum(one.dropped_messages for one in parts),

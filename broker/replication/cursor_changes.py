@@ -84,8 +84,9 @@ class CursorChanges:
     def lags(self) -> tuple[SubscriptionLag, ...]:
         """A creation or a seek that has not crossed counts as one acknowledgement."""
         return tuple(
-            SubscriptionLag(one.name, max(
-                _size(one.cursor) - _size(told.confirmed), 0 if told.known else 1))
+            SubscriptionLag(
+                one.name, max(_size(one.cursor) - _size(told.confirmed), 0 if told.known else 1),
+                _size(told.confirmed))
             for _, one, told in self._all() if one is not None)
 
     def take(self, below: int) -> Iterator[tuple[pb.SubscriptionUpdate, OnConfirmed]]:

@@ -175,10 +175,11 @@ class SubscriptionStats:
 
 @dataclass(frozen=True, slots=True)
 class SubscriptionLag:
-    """The acknowledgements of a replicated subscription that a peer has not confirmed."""
+    """The acknowledgements of a replicated subscription that a peer lacks, and those it has."""
 
     name: str
     pending_acknowledgements: int = 0
+    confirmed_acknowledgements: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -1950,17 +1950,20 @@ class SubscriptionLag(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     PENDING_ACKNOWLEDGEMENTS_FIELD_NUMBER: _builtins.int
+    CONFIRMED_ACKNOWLEDGEMENTS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     pending_acknowledgements: _builtins.int
+    confirmed_acknowledgements: _builtins.int
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         pending_acknowledgements: _builtins.int = ...,
+        confirmed_acknowledgements: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "pending_acknowledgements", b"pending_acknowledgements"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_acknowledgements", b"confirmed_acknowledgements", "name", b"name", "pending_acknowledgements", b"pending_acknowledgements"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

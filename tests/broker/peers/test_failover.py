@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from broker.administration.failover import Failover
 from broker.conversation import ITSELF
 from magnetar import Client, DeadLetterPolicy, InitialPosition
 from magnetar.errors import InvalidArgument, NotOwner
@@ -88,3 +89,45 @@ async def test_a_planned_failover_that_cannot_end_stops_nobody():
         with pytest.raises(InvalidArgument, match=r"needs cluster west: .* no peer east"):
             await east.admin.clusters.failover(NAMESPACE, "west")
         await (await east.client.create_producer("t")).send(b"still taken")
+
+
+async def test_a_busy_consumer_at_the_standby_does_not_hold_up_a_failover(monkeypatch):
+    async with sites("east", "west") as (east, west):
+        await replicate(east)
+        consumer = await east.client.subscribe("t", "s")
+        async with await east.client.create_producer("t") as producer:
+            await asyncio.gather(*(producer.send(b"x") for _ in range(900)))
+        await fail_over(east, "east")
+        await consumer.acknowledge(await consumer.receive(30_000))
+        statistics = Failover._statistics
+
+        async def after_an_acknowledgement(*arguments):
+            await consumer.acknowledge(await consumer.receive(30_000))
+            return await statistics(*arguments)
+
+        monkeypatch.setattr(Failover, "_statistics", after_an_acknowledgement)
+        await fail_over(east, "west")
+        assert 0 < (await west.admin.subscriptions.stats("t", "s")).backlog_messages < 900
+
+
+async def test_a_planned_failover_does_not_undo_a_forced_one_that_overtook_it(monkeypatch):
+    async with sites("east", "west") as (east, west):
+        await replicate(east)
+        statistics = Failover._statistics
+
+        async def overtaken(*arguments):
+            if "failover_pending" in await east.admin.policies.get(namespace=NAMESPACE):
+                await west.admin.clusters.failover(NAMESPACE, "east", force=True)
+            return await statistics(*arguments)
+
+        monkeypatch.setattr(Failover, "_statistics", overtaken)
+        with pytest.raises(InvalidArgument, match="changed to east meanwhile"):
+            await east.admin.clusters.failover(NAMESPACE, "west")
+        await (await east.client.create_producer("t")).send(b"still taken")
+
+
+async def test_setting_the_active_cluster_ends_an_interrupted_failover():
+    async with sites("east", "west") as (east, _):
+        await replicate(east, active_cluster="west", failover_pending=True)
+        policies = await east.admin.policies.set({"active_cluster": "east"}, namespace=NAMESPACE)
+        assert "failover_pending" not in policies

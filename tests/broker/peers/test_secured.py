@@ -1,0 +1,89 @@
+"""Two sites with access control and mutual TLS, each with its own certificate authority."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import AsyncExitStack
+from itertools import permutations
+from types import SimpleNamespace
+
+import pytest
+
+from magnetar import AuthenticationToken, Client, InitialPosition
+from magnetar.errors import InvalidArgument, Unauthorized
+from tests.broker.access.guarded import KEY, SECRET, access
+from tests.broker.machine import machine
+from tests.broker.peers.sites import eventually
+from tests.broker.peers.test_failover import NAMESPACE, fail_over, replicate
+from tests.broker.tls_clients import topic_of
+from tests.certificates import Authority, client_arguments
+
+ROOT, APP = (KEY.sign({"sub": role}) for role in ("root", "app"))
+
+
+def client(site, token: str) -> Client:
+    return Client(
+        site.url, authentication=AuthenticationToken(token), **client_arguments(site.guest))
+
+
+@pytest.fixture
+async def both(tmp_path, monkeypatch, caplog):
+    """Only one of a site's two brokers is registered at the other, so it has to relay."""
+    caplog.set_level(logging.DEBUG)
+    monkeypatch.setenv("CLUSTER_KEY", SECRET)
+    async with AsyncExitStack() as stack:
+        enter, found = stack.enter_async_context, []
+        for name in ("east", "west"):
+            authority, host = Authority(tmp_path / name), await enter(machine(name))
+            secured = {"access": access(), "tls": authority.issue("broker", mutual=True)}
+            node, other = [await enter(host.broker(one, **secured)) for one in ("b1", "b2")]
+            site = SimpleNamespace(
+                name=name, node=node, other=other, url=f"magnetar+tls://{node.address}",
+                guest=authority.issue("guest"))
+            site.admin = (await enter(client(site, ROOT))).admin
+            await site.admin.clusters.rename(name)
+            found.append(site)
+        for site, peer in permutations(found):
+            await site.admin.clusters.create(
+                peer.name, peer.url, token=ROOT, tls_trust_certs=peer.guest.trust_certs,
+                tls_certificate=peer.guest.certificate, tls_key=peer.guest.key)
+            await site.node.broker.peers.refresh()
+        await replicate(found[0])
+        yield found
+    assert not any(
+        ROOT in record.getMessage()
+        for phase in ("setup", "call") for record in caplog.get_records(phase))
+
+
+async def test_messages_acknowledgements_and_grants_follow_a_failover(both):
+    east, west = both
+    topics = ["t", await topic_of(west.other, "relayed", west.node)]
+    await east.admin.permissions.grant("app", ["produce", "consume"], namespace=NAMESPACE)
+    async with client(east, APP) as app:
+        for topic in topics:
+            consumer = await app.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
+            producer = await app.create_producer(topic)
+            await producer.send(b"done")
+            await producer.send(b"open")
+            await consumer.acknowledge(await consumer.receive(30_000))
+        with pytest.raises(Unauthorized):
+            await app.admin.clusters.failover(NAMESPACE, "west", force=True)
+    await fail_over(east, "west")
+    async with client(west, APP) as app:
+        for topic in topics:
+            assert (await (await app.subscribe(topic, "s")).receive(30_000)).data == b"open"
+
+
+async def test_wrong_credentials_are_explained_and_can_be_corrected(both, tmp_path):
+    east, west = both
+    for wrong, text in [
+        ({"token": APP}, "superuser"), ({"tls_trust_certs": f"{tmp_path}/gone.pem"}, "gone.pem"),
+    ]:
+        await east.admin.clusters.update("west", **wrong)
+        await east.node.broker.peers.refresh()
+        with pytest.raises(InvalidArgument, match=text):
+            await east.admin.clusters.failover(NAMESPACE, "west")
+    await east.admin.topics.create("t")
+    await east.admin.topics.stats("t")
+    await east.admin.clusters.update("west", token=ROOT, tls_trust_certs=west.guest.trust_certs)
+    await eventually(lambda: west.admin.topics.get("t"))
