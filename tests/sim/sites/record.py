@@ -74,7 +74,9 @@ class Record:
         # In a ring, nothing about a message passes a cluster that does not have it.
         heard = [origin] if self.ring and choice is not None else clusters
         delay_ms = chance.choice((1, 200, 900, FAR_MS)) if delayed else 0
-        consumers = [one for one in heard if one != self.latecomer] + [""] * (not self.trims)
+        consumers = ["", *(one for one in heard if one != self.latecomer)]
+        if self.trims:  # or the subscription, too, would keep what a peer has not got
+            consumers = [origin]
         self.sent.append(Sent(
             len(self.sent), origin, choice, clusters, delay_ms,
             chance.choice(["", *heard]) if delay_ms == FAR_MS else "", chance.choice(consumers)))

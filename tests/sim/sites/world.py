@@ -28,7 +28,9 @@ FAULT_PHASE_S = 5.5
 class Site(ClusterWorld):
     def __init__(self, sites: SitesWorld, name: str, seed: int) -> None:
         record = sites.record
-        config = replace(draw(seed, "cluster"), delayed_share=0.0, keep_log=not record.trims)
+        config = replace(
+            draw(seed, "cluster"), delayed_share=0.0, keep_log=not record.trims,
+            max_ledger_entries=6 if record.trims else 40)
         super().__init__(config, shared=(sites.loop, sites.trace))
         self.sites = sites
         self.name = name
