@@ -122,10 +122,12 @@ class CursorChanges:
     def _add(
         self, update: pb.SubscriptionUpdate, skipped: Watermarks, run: Run, mask: int = 0
     ) -> None:
-        """Add the messages `mask` of a run, or all. What was skipped is passed on as skipped."""
+        """Add the messages `mask` of a run, or all. What was skipped is passed on as skipped,
+        and what this cluster dropped is left out (G6)."""
         count = skipped.passed(run.ledger, run.number, run.length)
         if count:
             update.before_start.append(self._replica.span_of(run._replace(length=count)))
+        count = max(count, self._replica.state.dropped_below.get(update.name, 0) - run.first)
         if mask >> count if mask else count < run.length:
             rest = run.within(run.first + count, run.end)
             update.acknowledged.append(self._replica.span_of(rest, mask >> count))

@@ -35,8 +35,8 @@ class Dialer(Protocol):
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
         """Make sure that the peer has the topic, with at least as many partitions."""
 
-    async def open(self, opening: pb.OpenReplication) -> OutboundLink:
-        """A link that the topic's owner at the peer has accepted. Creates no topic."""
+    async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
+        """A link to the topic's owner at the peer, and its first reply. Creates no topic."""
 
 
 class NoDialer:
@@ -45,5 +45,5 @@ class NoDialer:
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
         raise NotSupported("this broker cannot connect to other clusters")
 
-    async def open(self, opening: pb.OpenReplication) -> OutboundLink:
+    async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
         raise NotSupported("this broker cannot connect to other clusters")

@@ -63,8 +63,9 @@ class Receiver:
             self.links[sender].set()
         ended = self.links[sender] = asyncio.Event()
         taken: asyncio.Queue[_Taken] = asyncio.Queue(UNCONFIRMED_FRAMES)
+        created_ms = max(self._topic.log.managed.record.created_ms, 1)
         try:
-            await link.write(pb.ReplicateReply().SerializeToString())
+            await link.write(pb.ReplicateReply(topic_created_ms=created_ms).SerializeToString())
             await until_first_ends(
                 self._read(sender, link, taken), self._confirm(link, taken), self._end(ended))
         finally:

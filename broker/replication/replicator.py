@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Iterator
 from dataclasses import replace
+from typing import Final
 
 from broker.replication.cursor_changes import CursorChanges
 from broker.replication.link import TopicShape
@@ -13,15 +14,21 @@ from broker.replication.replica import Replica
 from broker.replication.routes import Route
 from broker.replication.selection import Selection
 from broker.replication.sender import Flight, Sender
+from broker.schedule.core import NOTHING
 from broker.schedule.records import decode_schedule_record
+from broker.state.origin_map import key_after, key_of
 from broker.state.replication_records import PeerCursor, Progress
 from broker.traffic import TrafficCounter
 from magnetar.admin.topic_values import ReplicationStats
+from magnetar.entry import ScheduleMark
 from magnetar.errors import MagnetarError
 from magnetar.links.backoff import Backoff
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from metadata.partitioned_topics import PartitionedTopicRecord
+from tenants.policies import ReplicationStart
+
+SCANNED_AT_ONCE: Final = 1_000
 
 _log = logging.getLogger(__name__)
 
@@ -42,6 +49,9 @@ class Replicator:
         self._oldest_ms = 0
         """No message of the backlog was stored before this time; 0: not known."""
         self._dated: Progress | None = None
+        self._scanned: ScheduleMark | None = NOTHING
+        """The peer has the delayed messages up to this mark; None: all."""
+        self._has_missed = False
         self._task = asyncio.get_running_loop().create_task(
             self._run(), name=f"replication to {route.peer}")
 
@@ -76,18 +86,32 @@ class Replicator:
         self._advance(Progress(await replica.first_ordinal()))
         await self._survey()
         # A topic that was deleted at the peer comes back only for new messages.
-        if not self.cursor.met or self.backlog_messages:
+        if not self.cursor.topic_created_ms or self.backlog_messages:
             await site.dialer.create_topic(self._peer, await self._shape())
-        link = await site.dialer.open(pb.OpenReplication(
+        link, reply = await site.dialer.open(pb.OpenReplication(
             topic=replica.topic.name, sender=site.peers.own_name, receiver=self._peer,
             ring=self._route.ring))
         try:
-            replica.state.apply(replace(self.cursor, met=True))
+            if reply.topic_created_ms != self.cursor.topic_created_ms:
+                await self._meet(reply.topic_created_ms)
             self.sender = Sender(replica, self._route, self.changes, self._confirmed)
             await self.sender.run(link)
         finally:
             self.sender = None
             link.close()
+
+    async def _meet(self, topic_created_ms: int) -> None:
+        """If the peer's topic is not the one that confirmed, start as for a new peer (G3)."""
+        first = await self._replica.first_ordinal()
+        cursor = self.cursor
+        if cursor.topic_created_ms:
+            confirmed = cursor.confirmed
+            if self._replica.topic.policies.replication_start is ReplicationStart.EARLIEST:
+                confirmed = confirmed._replace(ordinal=first)
+            missed = ((0, key_after(confirmed.record)),)
+            cursor = replace(cursor, confirmed=confirmed, missed=missed)
+            self.changes, self._scanned = CursorChanges(self._replica), NOTHING
+        await self._replica.record_durably(replace(cursor, topic_created_ms=topic_created_ms))
 
     async def _shape(self) -> TopicShape:
         base = TopicName.parse(self._replica.topic.name).base
@@ -163,12 +187,24 @@ class Replicator:
             self._oldest_ms = min(times_ms, default=0)
             self._dated = confirmed if times_ms else None
 
+    async def look_for_missed(self) -> None:
+        """Find out whether a delayed message waits that the peer's schedule does not have."""
+        while self.cursor.missed and self._scanned is not None:
+            page = await self._replica.topic.schedule.waiting(
+                self._scanned, SCANNED_AT_ONCE, lambda _mark, due: key_of(due.name))
+            self._has_missed = any(self._selection.was_missed(key) for _, key in page)
+            if self._has_missed:
+                return
+            self._scanned = page[-1][0] if page else None
+
     def stats(self) -> ReplicationStats:
         log, clock, sender = self._replica.log, self._replica.clock, self.sender
         first, logged = self.cursor.confirmed.ordinal, self._logged_messages()
         messages, lags = logged + self._delayed_messages(), self.changes.lags()
         age_ms = clock.wall_ms() - self._oldest_ms if messages and self._oldest_ms else 0
         waiting = sender.waiting if sender else self._problem or f"connecting to {self._peer}"
+        if self._has_missed and not waiting:
+            waiting = f"delayed messages from before {self._peer} was added are sent only when due"
         return ReplicationStats(
             self._peer, connected=sender is not None, backlog_messages=messages,
             backlog_bytes=log.index.bytes_from(first) * logged // max(log.end_ordinal - first, 1),

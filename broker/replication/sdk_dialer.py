@@ -38,20 +38,22 @@ class SdkDialer:
         if found.partitions < shape.partitions:
             await topics.grow(shape.name, shape.partitions)
 
-    async def open(self, opening: pb.OpenReplication) -> OutboundLink:
+    async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
+        reply = pb.ReplicateReply()
+
         def first_frame(relay: bool) -> bytes:
             request = pb.ReplicateRequest(open=opening)
             request.open.relay = relay
             return request.SerializeToString()
 
+        def opened(frame: bytes) -> bool:
+            reply.ParseFromString(frame)
+            if reply.HasField("error"):
+                raise to_exception(reply.error)
+            return True
+
         connections = self._links.connections(opening.receiver)
-        return await connections.open_stream(
-            opening.topic, REPLICATE, first_frame, _opened,
+        link = await connections.open_stream(
+            opening.topic, REPLICATE, first_frame, opened,
             connections.clock.monotonic_s() + OPEN_S, must_exist=True)
-
-
-def _opened(frame: bytes) -> bool:
-    reply = pb.ReplicateReply.FromString(frame)
-    if reply.HasField("error"):
-        raise to_exception(reply.error)
-    return True
+        return link, reply

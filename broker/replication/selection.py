@@ -54,10 +54,10 @@ class Selection:
         """False if the origin ids alone show that these messages of the log are not to be sent."""
         origin, ledger_id, scheduled = run.ledger
         if scheduled:
-            return origin == HERE and self._was_missed(schedule_key(ledger_id, run.number))
+            return origin == HERE and self.was_missed(schedule_key(ledger_id, run.number))
         return self._route.carries(origin)
 
-    def _was_missed(self, key: int) -> bool:
+    def was_missed(self, key: int) -> bool:
         missed = self._state.cursors[self._route.peer].missed
         return any(first <= key < end for first, end in missed)
 
@@ -71,7 +71,7 @@ class Selection:
         mask = full_mask(entry.count)
         # The peer fires delayed messages itself, except those that its schedule never got (G4).
         for index, key in enumerate(fired_keys(prefix, batch)):
-            if not (self._was_missed(key) and self._is_own(entry.first_ordinal + index)):
+            if not (self.was_missed(key) and self._is_own(entry.first_ordinal + index)):
                 mask ^= 1 << index
         return self._add_batch(frame, copied, batch, mask)
 

@@ -12,7 +12,7 @@ from broker.log.stored_entry import StoredEntry
 from broker.replication.replica import Replica
 from broker.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, OrdinalBitmap, full_mask
 from broker.state.origin_map import HERE, OriginLedger, Run, cluster_of
-from broker.state.replication_records import SubscriptionShared
+from broker.state.replication_records import BacklogDropped, SubscriptionShared
 from broker.state.replication_state import Watermarks, held_records
 from broker.subscriptions.subscription import Subscription
 from magnetar.wire import broker_pb2 as pb
@@ -50,6 +50,15 @@ class SharedSubscriptions:
         if name in self:
             shared = self._next_generation(name)
             self._replica.record(replace(shared, start=min(shared.start, floor), skipped=()))
+
+    def dropping(self, name: str, below: int) -> None:
+        if name in self and below > self._state.dropped_below.get(name, 0):
+            self._replica.record(BacklogDropped(name, below))
+
+    def rewound(self, name: str, floor: int) -> None:
+        """Call once the cursor's reset is durable."""
+        if floor < self._state.dropped_below.get(name, 0):
+            self._replica.record(BacklogDropped(name, floor))
 
     def deleting(self, name: str) -> None:
         if name in self:

@@ -14,10 +14,14 @@ from broker.replication.replica import Replica
 from broker.replication.replicator import Replicator
 from broker.replication.routes import Route, routes_of
 from broker.replication.shared_subscriptions import SharedSubscriptions
-from broker.state.origin_map import HERE, OriginLedger, Run, schedule_key, schedule_number
+from broker.state.origin_map import (
+    HERE,
+    OriginLedger,
+    Run,
+    key_after,
+)
 from broker.state.replication_records import PeerCursor, Progress, Received
 from broker.subscriptions.subscription import Subscription
-from ledger.position import Position
 from magnetar.admin.topic_values import OriginStats, ReplicationStats
 from magnetar.entry import parse_prefix
 from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
@@ -124,7 +128,7 @@ class TopicReplication:
         if before.active:
             return before
         end = self._replica.end
-        missed = _key_after(before.confirmed.record), _key_after(end.record)
+        missed = key_after(before.confirmed.record), key_after(end.record)
         earliest = self._topic.policies.replication_start is ReplicationStart.EARLIEST
         return PeerCursor(
             peer, end._replace(ordinal=0) if earliest else end,
@@ -197,6 +201,8 @@ class TopicReplication:
                 replicator.traffic.sample(self._replica.clock.monotonic_s())
             self._forget_origins(await self._replica.first_ordinal())
             self.subscriptions.tidy()
+            for replicator in list(self._replicators.values()):
+                await replicator.look_for_missed()
 
     def _forget_origins(self, first_kept: int) -> None:
         state, schedule = self._state, self._topic.schedule
@@ -230,7 +236,3 @@ class TopicReplication:
 
     def origins(self) -> tuple[OriginStats, ...]:
         return tuple(OriginStats(*one) for one in sorted(self._state.complete_until_ms.items()))
-
-
-def _key_after(record: Position) -> int:
-    return schedule_key(max(record.ledger_id, 0), schedule_number(record.entry_id + 1))

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from ledger.position import Position
 from magnetar.entry import SchedulePlace
 
 HERE: Final = ""
@@ -65,6 +66,10 @@ def schedule_key(ledger_id: int, number: int) -> int:
 
 def key_of(place: SchedulePlace) -> int:
     return schedule_key(place.ledger_id, schedule_number(place.entry_id, place.batch_index))
+
+
+def key_after(record: Position) -> int:
+    return schedule_key(max(record.ledger_id, 0), schedule_number(record.entry_id + 1))
 
 
 def place_of(key: int) -> SchedulePlace:

@@ -51,8 +51,8 @@ class PeerCursor:
     cluster: str
     confirmed: Progress
     active: bool = True
-    met: bool = False
-    """Whether the topic has existed at the peer."""
+    topic_created_ms: int = 0
+    """Identifies the peer's topic that confirmed it; 0 before the first link."""
     dropped_messages: int = 0
     missed: tuple[tuple[int, int], ...] = ()
     """Ranges of schedule keys from times when the peer was not in the policy."""
@@ -83,7 +83,17 @@ class AcknowledgementsHeld:
     chunks: tuple[tuple[int, int], ...]
 
 
-ReplicationRecord = RunsAdded | Received | PeerCursor | SubscriptionShared | AcknowledgementsHeld
+@dataclass(frozen=True, slots=True)
+class BacklogDropped:
+    """This cluster dropped a subscription's backlog below this ordinal, which peers keep."""
+
+    name: str
+    below: int
+
+
+ReplicationRecord = (
+    RunsAdded | Received | PeerCursor | SubscriptionShared | AcknowledgementsHeld | BacklogDropped
+)
 
 
 class _Kind(IntEnum):
@@ -92,6 +102,7 @@ class _Kind(IntEnum):
     PEER_CURSOR = 50
     SUBSCRIPTION_SHARED = 51
     ACKNOWLEDGEMENTS_HELD = 52
+    BACKLOG_DROPPED = 53
 
 
 def write_replication(record: ReplicationRecord) -> Writer:
@@ -118,7 +129,7 @@ def write_replication(record: ReplicationRecord) -> Writer:
             ordinal, last, sequence = record.confirmed
             _write_numbers(
                 out, ordinal, last.ledger_id + 1, last.entry_id + 1, sequence, record.active,
-                record.met, record.dropped_messages, len(record.missed))
+                record.topic_created_ms, record.dropped_messages, len(record.missed))
             for first, end in record.missed:
                 out.bitmap(first)
                 out.bitmap(end)
@@ -132,6 +143,10 @@ def write_replication(record: ReplicationRecord) -> Writer:
             out.text(record.name)
             _write_ledger(out, record.ledger)
             out.bitmaps(record.chunks)
+        case BacklogDropped():
+            out = Writer(_Kind.BACKLOG_DROPPED)
+            out.text(record.name)
+            out.number(record.below)
     return out
 
 
@@ -162,10 +177,10 @@ def _read_ids(data: Reader) -> tuple[tuple[OriginLedger, int], ...]:
 
 def _read_cursor(data: Reader) -> PeerCursor:
     cluster = data.text()
-    ordinal, ledger_id, entry_id, sequence, active, met, dropped = (data.number() for _ in range(7))
+    ordinal, ledger_id, entry_id, sequence, active = (data.number() for _ in range(5))
     last = Position(LedgerId(ledger_id - 1), EntryId(entry_id - 1))
     return PeerCursor(
-        cluster, Progress(ordinal, last, sequence), bool(active), bool(met), dropped,
+        cluster, Progress(ordinal, last, sequence), bool(active), data.number(), data.number(),
         tuple((data.bitmap(), data.bitmap()) for _ in range(data.number())))
 
 
@@ -176,6 +191,7 @@ REPLICATION_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] 
     _Kind.RECEIVED: lambda data: Received(
         _read_ids(data), tuple((data.text(), data.number()) for _ in range(data.number()))),
     _Kind.PEER_CURSOR: _read_cursor,
+    _Kind.BACKLOG_DROPPED: lambda data: BacklogDropped(data.text(), data.number()),
     _Kind.SUBSCRIPTION_SHARED: lambda data: SubscriptionShared(
         data.text(), data.number(), data.number(), bool(data.number()), bool(data.number()),
         _read_ids(data)),

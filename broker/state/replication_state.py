@@ -21,6 +21,7 @@ from broker.state.origin_map import (
 )
 from broker.state.replication_records import (
     AcknowledgementsHeld,
+    BacklogDropped,
     PeerCursor,
     Received,
     ReplicationRecord,
@@ -76,6 +77,7 @@ class ReplicationState:
         self.complete_until_ms: dict[str, int] = {}
         self.cursors: dict[str, PeerCursor] = {}
         self.shared: dict[str, SubscriptionShared] = {}
+        self.dropped_below: dict[str, int] = {}
         self.held: dict[tuple[str, OriginLedger], OrdinalBitmap] = {}
         self._written = 0, 0
         """The ends of the two maps in the state ledger."""
@@ -150,6 +152,10 @@ class ReplicationState:
                 if self.shared.get(name, record).generation != record.generation:
                     self.held = {key: bits for key, bits in self.held.items() if key[0] != name}
                 self.shared[name] = record
+                if record.deleted:
+                    self.dropped_below.pop(name, None)
+            case BacklogDropped():
+                self.dropped_below[record.name] = record.below
             case AcknowledgementsHeld():
                 held = self.held.setdefault((record.name, record.ledger), OrdinalBitmap()).chunks
                 for chunk, bits in record.chunks:
@@ -162,6 +168,7 @@ class ReplicationState:
 
     def snapshot(self) -> list[ReplicationRecord]:
         records = [*self._origins(0, 0), *self.shared.values()]
+        records += [BacklogDropped(*one) for one in self.dropped_below.items()]
         for (name, ledger), bits in self.held.items():
             records += held_records(name, ledger, bits)
         return records

@@ -31,6 +31,9 @@ class BacklogHost(ExpiryHost, Protocol):
     @property
     def backlog_messages(self) -> int: ...
 
+    def dropping(self, below: int) -> None:
+        """Announce that messages below this ordinal expire in this cluster."""
+
     def pass_range(self, first: int, end: int) -> None:
         """Acknowledge first..end-1 without delivery."""
 
@@ -97,6 +100,7 @@ class BacklogExpiry:
         at = self._host.cursor.floor
         if end <= at:
             return
+        self._host.dropping(end)
         before = self._host.backlog_messages
         for first, mask in sorted(self._kept_masks(owed=owed).items()):
             kept_end = first + mask.bit_length()
@@ -131,6 +135,10 @@ class BacklogExpiry:
             if not entries:
                 self._quiet_until_ms = 0  # new messages may follow those in flight
                 break
+            if ttl_ms := self._host.policies.message_ttl_ms:
+                until_ms = self._clock.wall_ms() - ttl_ms
+                expired = (one.end_ordinal for one in entries if one.append_time_ms <= until_ms)
+                self._host.dropping(max(expired, default=0))
             in_flight = self._in_flight.masks()
             for entry in entries:
                 if not self._judge(entry, in_flight.get(entry.first_ordinal, 0)):

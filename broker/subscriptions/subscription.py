@@ -100,6 +100,12 @@ class SubscriptionHost(Protocol):
     def seeking(self, subscription: Subscription, floor: int) -> None:
         """Called just before a seek changes the cursor."""
 
+    def rewound(self, subscription: Subscription, floor: int) -> None:
+        """Called when a reset of the cursor is durable."""
+
+    def dropping(self, subscription: Subscription, below: int) -> None:
+        """See Subscription.dropping."""
+
     def subscription_idle(self, subscription: Subscription) -> None:
         """Called when the subscription's last consumer leaves."""
 
@@ -427,6 +433,17 @@ class Subscription:
         """Wait until all acknowledgements so far are durable. Write errors propagate."""
         await self._acknowledging.flushed()
 
+    def dropping(self, below: int) -> None:
+        """Call before the broker passes unconsumed messages to free space: other clusters must not
+        take them for acknowledged."""
+        if self.cursor.floor < below:
+            self._host.dropping(self, below)
+
+    def drop_below(self, ordinal: int) -> None:
+        """Give up everything below this ordinal, in this cluster only."""
+        self.dropping(ordinal)
+        self.pass_trimmed(ordinal)
+
     def pass_trimmed(self, first_ordinal: int) -> None:
         """Acknowledge everything below this ordinal."""
         self._acknowledging.pass_trimmed(first_ordinal)
@@ -616,6 +633,7 @@ class Subscription:
             if self.durable:
                 await self.write(CursorReset(self.name, floor))
                 acknowledging.durable_floor = min(floor, self.cursor.floor)
+                self._host.rewound(self, floor)
         finally:
             # Resume for the other consumers even if the caller was cancelled.
             self.dispatcher.paused = not self.consumers

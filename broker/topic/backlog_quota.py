@@ -293,7 +293,7 @@ class BacklogQuota:
             self.evicted_below = max(self.evicted_below, keep_from)
         for subscription in subscriptions:
             before = subscription.backlog_messages
-            subscription.pass_trimmed(keep_from)
+            subscription.drop_below(keep_from)
             evicted = before - subscription.backlog_messages
             if evicted:
                 name = subscription.name

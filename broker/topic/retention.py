@@ -92,7 +92,7 @@ class Retention:
             first = self._log.index.first_ordinal_of(ledgers[0].ledger_id)
         if first is not None:
             for subscription in self._state.subscriptions.values():
-                subscription.pass_trimmed(first)
+                subscription.drop_below(first)
 
     def consumed_ordinal(self) -> int | None:
         """The ordinal below which everything is consumed and replicated; None if nothing may be

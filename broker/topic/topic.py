@@ -394,6 +394,12 @@ class Topic:
         self.replication.subscriptions.seeking(subscription.name, floor)
         self.replication.acknowledged(subscription)
 
+    def rewound(self, subscription: Subscription, floor: int) -> None:
+        self.replication.subscriptions.rewound(subscription.name, floor)
+
+    def dropping(self, subscription: Subscription, below: int) -> None:
+        self.replication.subscriptions.dropping(subscription.name, below)
+
     def peer_advanced(self) -> None:
         """Called when another cluster needs less of the log."""
         self.quota.peer_advanced()

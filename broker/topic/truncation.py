@@ -29,7 +29,7 @@ async def truncate(
     end = await _ordinal_after(log, len(closed))
     give_up_below(end)
     for subscription in subscriptions:
-        subscription.pass_trimmed(end)
+        subscription.drop_below(end)
     for subscription in subscriptions:
         await subscription.flushed()
     await checkpointed()

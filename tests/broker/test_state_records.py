@@ -11,6 +11,7 @@ from broker.state.cursor import FULL_CHUNK
 from broker.state.origin_map import OriginLedger, Run
 from broker.state.replication_records import (
     AcknowledgementsHeld,
+    BacklogDropped,
     PeerCursor,
     Progress,
     Received,
@@ -49,9 +50,10 @@ GOLDEN = Path(__file__).parent / "golden"
 EAST = OriginLedger("east/1700000000000", 2**40)
 RECORDS: dict[str, StateRecord] = {
     "runs_added": RunsAdded(True, (Run(2**100, 3, EAST._replace(scheduled=True), 2**21),)),
+    "backlog_dropped": BacklogDropped("s", 300),
     "received": Received(((EAST, 300),), (("east", 1_700_000_000_123),)),
     "peer_cursor": PeerCursor(
-        "west", Progress(9, Position(4, 2), 7), False, True, 3, ((0, 2**90),)),
+        "west", Progress(9, Position(4, 2), 7), False, 1, 3, ((0, 2**90),)),
     "subscription_shared": SubscriptionShared("s", 5, 300, True, False, ((EAST, 12),)),
     "acknowledgements_held": AcknowledgementsHeld("s", EAST, ((2, 0b101),)),
     "subscription_created": SubscriptionCreated(

@@ -669,7 +669,7 @@ CATALOG: tuple[Mutant, ...] = (
         "copy_of_fired_entry",
         "G4: what a schedule fired is copied as well",
         ("broker/replication/selection.py",
-         "self._was_missed(key) and ", ""),
+         "self.was_missed(key) and ", ""),
         workload="sites",
     ),
     _mutant(

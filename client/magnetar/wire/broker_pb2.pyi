@@ -1745,8 +1745,11 @@ class ReplicateReply(_message.Message):
 
     ERROR_FIELD_NUMBER: _builtins.int
     CONFIRMED_FRAMES_FIELD_NUMBER: _builtins.int
+    TOPIC_CREATED_MS_FIELD_NUMBER: _builtins.int
     confirmed_frames: _builtins.int
     """so many frames after the first are durable"""
+    topic_created_ms: _builtins.int
+    """in the first reply; changes when the receiver lost its copies"""
     @_builtins.property
     def error(self) -> Global___Error:
         """ends the stream"""
@@ -1756,10 +1759,11 @@ class ReplicateReply(_message.Message):
         *,
         error: Global___Error | None = ...,
         confirmed_frames: _builtins.int = ...,
+        topic_created_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_frames", b"confirmed_frames", "error", b"error"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_frames", b"confirmed_frames", "error", b"error", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -106,6 +106,8 @@ async def test_a_later_peer_gets_the_backlog_if_chosen_and_what_becomes_due(
 
         await east.set(replication_clusters="east,west", replication_start=start)
         await east.drained()
+        await (await east.topic()).maintain()
+        await east.until_link(lambda link: "sent only when due" in link.waiting)
         await east.publish("new")
         reader = await west.client.subscribe(TOPIC, "s")
         await east.client.admin.schedule.move(TOPIC, delayed, 1)
@@ -113,6 +115,8 @@ async def test_a_later_peer_gets_the_backlog_if_chosen_and_what_becomes_due(
             pass
 
         assert await west.texts() == [*old, "new", "due"]
+        await (await east.topic()).maintain()
+        await east.until_link(lambda link: not link.waiting)
 
 
 async def test_a_backlog_is_shown_kept_and_sent_by_the_next_owner_without_a_client() -> None:
@@ -190,6 +194,18 @@ async def test_a_topic_that_is_deleted_stays_so_and_is_a_new_origin_when_created
         await east.drained()
 
         assert (await east.texts(), await west.texts()) == (["new"], ["old", "new"])
+
+
+async def test_a_peer_that_lost_its_topic_gets_the_kept_messages_again() -> None:
+    async with clusters("east", "west") as (east, west):
+        await east.publish("old")
+        await east.drained()
+
+        await west.client.admin.topics.delete(TOPIC, force=True)
+        await east.publish("new")
+        await east.drained()
+
+        assert await west.texts() == ["old", "new"]
 
 
 async def test_delayed_messages_wait_at_both_sites_and_either_can_cancel_or_move_them() -> None:

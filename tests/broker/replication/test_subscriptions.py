@@ -192,3 +192,25 @@ async def test_beyond_the_limit_of_origin_runs_messages_come_again_and_the_stats
         await east.drained()
 
         assert await west.backlog() == ["old"]
+
+
+@pytest.mark.parametrize("policies", [
+    {}, {"message_ttl_ms": 1}, {"backlog_quota_bytes": 1, "backlog_quota_policy": "evict_oldest"},
+], ids=["truncated", "expired", "evicted"])
+async def test_a_backlog_that_one_cluster_drops_stays_in_the_other(policies: Any) -> None:
+    async with clusters("east", "west") as (east, west):
+        await subscribe(east)
+        await east.publish("one")
+        await east.drained()
+
+        async def is_dropped() -> bool:
+            await (await west.topic()).maintain()
+            return not await west.backlog()
+
+        admin = west.client.admin
+        await (admin.policies.set(policies) if policies else admin.topics.truncate(TOPIC))
+        await eventually(is_dropped)
+        await admin.topics.unload(TOPIC)
+        await west.drained()
+
+        assert await east.backlog() == ["one"]

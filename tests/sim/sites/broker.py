@@ -67,18 +67,17 @@ class SiteBroker(BrokerProcess):
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
         """The peer's application creates it."""
 
-    async def open(self, opening: pb.OpenReplication) -> WideLink:
+    async def open(self, opening: pb.OpenReplication) -> tuple[WideLink, pb.ReplicateReply]:
         link = WideLink()
         address = Address(f"{opening.receiver}-b{self._random.randrange(2)}", BROKER_PORT)
         link.side = await self._wide.connect(address, *link.callbacks, 0.5)
         try:
             await link.write(opening.SerializeToString())
             async with asyncio.timeout(2):
-                await link.read()
+                return link, pb.ReplicateReply.FromString(await link.read())
         except TimeoutError:
             link.close()
             raise ConnectionFailed("no answer") from None
-        return link
 
     def _accept_peer(self, side: Side):  # type: ignore[no-untyped-def]
         link = WideLink()
