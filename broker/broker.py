@@ -205,7 +205,7 @@ class Broker:
         )
         self.balancer = Balancer(
             self._membership, self.directory, placement, self.registry, self._topics, ledgers,
-            self.unload, connect, clock, settings,
+            resolver, self.unload, connect, clock, settings,
         )
 
     @cached_property
@@ -580,6 +580,8 @@ class Broker:
             return found
         if not name.persistent:
             return await self._memory.topic(name, create=create and not must_exist)
+        if name.full in self.balancer.arrivals.tasks:
+            return await self.registry.obtain(name.full)  # loading checks the record anyway
         record = await self._record(name, create, must_exist)
         decision = await self.ownership.for_opening(record.owner)
         if decision.broker is not None:
@@ -641,7 +643,7 @@ class Broker:
             log = await ManagedLog.open(
                 name, me.broker_id, me.incarnation, topics=self._topics, ledgers=self.ledgers,
                 clock=self.clock, policy=log_policy(policies), on_fenced=fenced,
-                may_take=may_take, read_ahead=self.balancer.arrivals.take_read_ahead(name),
+                may_take=may_take, warm=self.balancer.arrivals.take_warm_start(name),
             )
         except LedgerFenced as error:
             raise NotOwner(f"another broker took {name}: {error}; look it up again") from error

@@ -160,6 +160,8 @@ class BalanceLimits:
     least_load: float = setting(
         2_000.0, 0, 1e9,
         "A broker with less load (messages plus KiB per second, in and out) keeps its topics.")
+    window_s: float = setting(
+        20.0, 1, 60, "Load is measured over this time, less up to one `maintenance_interval_s`.")
     start_ratio: float = setting(
         1.2, 1, 100, "Balancing starts when a broker has this many times the mean load.",
         at_least="stop_ratio")

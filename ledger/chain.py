@@ -27,6 +27,7 @@ from itertools import islice
 from typing import Final, NamedTuple, Protocol
 
 from ledger.driver import LedgerStore, LedgerWriterHandle
+from ledger.fresh_id import ReservedId
 from ledger.invariant import invariant
 from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
@@ -145,6 +146,8 @@ class LedgerChain:
         self.error: LedgerError | None = None
         self.state = ChainState.IDLE
         self.writer: LedgerWriterHandle | None = None
+        self.reserved_id: ReservedId | None = None
+        """For the next ledger."""
         self.pending_bytes = 0
 
     @property
@@ -449,8 +452,9 @@ class LedgerChain:
         limits = self._ledgers.limits
         while self.error is None and not self._gives_up:
             self._wake.clear()
+            reserved, self.reserved_id = self.reserved_id, None
             try:
-                writer = await self._ledgers.create(self._quorums(), self._properties)
+                writer = await self._ledgers.create(self._quorums(), self._properties, reserved)
             except (NotEnoughBookies, ConnectionLoss) as error:
                 self._waiting_for = f"{self._name} cannot open a ledger: {error}"
                 if self._ended and isinstance(error, NotEnoughBookies):

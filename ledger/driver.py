@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from ledger.bookie_client import BookieClient
 from ledger.distribution import QuorumCoverage
-from ledger.fresh_id import FreshIds
+from ledger.fresh_id import FreshIds, ReservedId
 from ledger.health import BookieHealth
 from ledger.ledger_record import LedgerRecords
 from ledger.limits import LedgerLimits
@@ -135,17 +135,26 @@ class LedgerStore:
         self._unclaimed = UnclaimedLedgers(ledgers.store)
 
     async def create(
-        self, quorums: Quorums, properties: tuple[tuple[str, str], ...] = ()
+        self, quorums: Quorums, properties: tuple[tuple[str, str], ...] = (),
+        reserved: ReservedId | None = None,
     ) -> LedgerWriterHandle:
         """Create a ledger on the writable bookies, with a smaller ensemble if there are too few.
         Raises NotEnoughBookies below the ack quorum, ConnectionLoss, SessionExpired."""
-        metadata = await self._planned(quorums, properties)
+        ledger_id = None
+        if reserved is not None and reserved.connection == self._fresh_ids.connection:
+            ledger_id = reserved.ledger_id
+        metadata = await self._planned(quorums, properties, ledger_id)
         version = await self._records.repository.create(metadata)
         core = LedgerWriter(metadata, version, self._placement, self.limits.slow_bookie_bytes)
         return LedgerWriterHandle(
             core, self._client, self._records, self.reading, self._health, self.bookies,
             self.clock, self.limits,
         )
+
+    async def reserve_id(self, quorums: Quorums) -> ReservedId:
+        """An id that spares one `create` most of its round trips. Raises as `create`."""
+        connection = self._fresh_ids.connection
+        return ReservedId((await self._planned(quorums, ())).ledger_id, connection)
 
     async def _planned(
         self, quorums: Quorums, properties: tuple[tuple[str, str], ...],

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from ledger.bookie_client import BookieClient
 from ledger.wire import NEGATIVES, ReadLacRequest, Status
@@ -23,6 +23,13 @@ from metadata.store import SessionState
 _MAX_ATTEMPTS: Final = 10
 
 
+class ReservedId(NamedTuple):
+    """An id for later. It lapses with its connection: the metadata may have been restored since."""
+
+    ledger_id: LedgerId
+    connection: int
+
+
 class FreshIds:
     """Allocates ids and asks bookies about them."""
 
@@ -32,10 +39,12 @@ class FreshIds:
         self._client = client
         self._clock = clock
         self._asked = False
+        self.connection = 0
         ledgers.store.on_session(self._session_changed)
 
     def _session_changed(self, _: SessionState) -> None:
         self._asked = False
+        self.connection += 1
 
     async def draw(self, ensemble: Sequence[BookieId], ack_quorum: int) -> LedgerId:
         """Raises NotEnoughBookies when none of them answers, ConnectionLoss, SessionExpired."""

@@ -23,8 +23,9 @@ from ledger.log_positions import UNKNOWN_ENTRIES, LogPositions
 from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
 from ledger.schedule_log import ScheduleLog
-from ledger.state_log import ReadAhead, StateLog
+from ledger.state_log import StateLog
 from ledger.topic_record import MayTake, OwnedTopic, from_anybody
+from ledger.warm_start import WarmStart
 from ledger.wire import StoredEntry
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
@@ -75,6 +76,8 @@ class ManagedLog(LogPositions):
         self._policy = policy
         self._on_fenced = on_fenced
         self._fenced = False
+        self._handing_over = False
+        self._unrecorded: list[EndedLedger] = []
         self._readers: OrderedDict[LedgerId, ReadHandle] = OrderedDict()
         self._chain = LedgerChain(
             owned.record.name, ledgers, lambda: self._policy.quorums, self, self._is_full,
@@ -105,7 +108,7 @@ class ManagedLog(LogPositions):
         policy: LogPolicy,
         on_fenced: Callable[[LedgerError], None],
         may_take: MayTake = from_anybody,
-        read_ahead: ReadAhead | None = None,
+        warm: WarmStart | None = None,
     ) -> ManagedLog:
         """Take ownership of the topic; `topic` is the full name of one that has a record.
 
@@ -113,18 +116,23 @@ class ManagedLog(LogPositions):
         NotFound, LedgerFenced (`may_take` says no, or another broker took it meanwhile),
         RecoveryAborted (too few bookies: try again later), ConnectionLoss, SessionExpired.
         """
+        warm = warm or WarmStart()
         owned = await OwnedTopic.claim(
-            topics, topic, broker_id, incarnation, clock, ledgers.limits, may_take
+            topics, topic, broker_id, incarnation, clock, ledgers.limits, may_take, warm.epoch
         )
         recovered, state_records, schedule_readers = await asyncio.gather(
             _recover(owned.record, ledgers),
-            StateLog.recover(owned.record.state_ledgers, ledgers, read_ahead or {}),
+            StateLog.recover(owned.record.state_ledgers, ledgers, warm.state),
             ScheduleLog.recover(owned.record.schedule_ledgers, ledgers),
         )
         if recovered:
             now_ms = clock.wall_ms()
             await owned.update(lambda record: _with_ended(record, recovered, now_ms, now_ms))
-        return cls(owned, ledgers, clock, policy, state_records, schedule_readers, on_fenced)
+        log = cls(owned, ledgers, clock, policy, state_records, schedule_readers, on_fenced)
+        # The old owner may have rolled since the id was reserved.
+        if warm.ledger_id is not None and warm.ledger_id.ledger_id > owned.record.last_ledger_id:
+            log._chain.reserved_id = warm.ledger_id
+        return log
 
     # -- what is known -------------------------------------------------------------------------
 
@@ -234,11 +242,13 @@ class ManagedLog(LogPositions):
         then names `successor` (M16); without one it names this broker until another takes the
         topic. Raises LedgerFenced."""
         await self.schedule.close()
+        self._handing_over = successor is not None
         await all_done([self._chain.close(), self.state.close()])
         if successor is not None:
             owner = Owner(successor.broker_id, successor.incarnation, self.owner.epoch + 1)
-            await self._owned.update(lambda record: replace(record, owner=owner))
-        await self._owned.drop_deleted()
+            await self._record_ends(None, owner)
+        else:
+            await self._owned.drop_deleted()
         self._owned.fence("it was closed by its owner")
 
     def abandon(self, reason: str) -> None:
@@ -323,7 +333,13 @@ class ManagedLog(LogPositions):
     async def record_chain(
         self, ended: Sequence[EndedLedger], opened: LedgerId | None
     ) -> None:
-        """See `ChainKeeper`."""
+        """See `ChainKeeper`. A hand-off records the last end together with the successor."""
+        self._unrecorded += ended
+        if opened is not None or not self._handing_over:
+            await self._record_ends(opened, self.owner)
+
+    async def _record_ends(self, opened: LedgerId | None, owner: Owner) -> None:
+        ended, self._unrecorded = self._unrecorded, []
         now_ms = self._clock.wall_ms()
         # Waiting appends may be newer than the last entry of this ledger, never older.
         last_append_ms = min(self.last_append_ms or now_ms, now_ms)
@@ -331,10 +347,11 @@ class ManagedLog(LogPositions):
 
         def changed(record: TopicRecord) -> TopicRecord:
             record = self._with_learned(_with_ended(record, sizes, now_ms, last_append_ms))
+            record = replace(record, owner=owner)
             return record if opened is None else _with_opened(record, opened)
 
         await self._owned.update(changed)
-        if any(one.entries == 0 for one in ended):
+        if owner == self.owner and any(one.entries == 0 for one in ended):
             await delete_doomed(self._owned, self._ledgers)
 
     async def may_name(self, ledger_id: LedgerId) -> bool:

@@ -69,14 +69,18 @@ class OwnedTopic:
         clock: Clock,
         limits: LedgerLimits,
         may_take: MayTake = from_anybody,
+        granted_epoch: int | None = None,
     ) -> OwnedTopic:
-        """Become the owner, with a higher epoch than all before.
+        """Become the owner, with a higher epoch than all before. That takes no write if a hand-off
+        named this broker with `granted_epoch`.
 
         Raises NotFound without such a topic, LedgerFenced when it may not be taken or another
         broker took it meanwhile, ConnectionLoss, SessionExpired.
         """
         record, version = await topics.get(topic)
         found = record.owner
+        if granted_epoch is not None and found == Owner(broker_id, incarnation, granted_epoch):
+            return cls(topics, record, version, found, clock, limits)
         if not await may_take(found):
             raise LedgerFenced(f"{topic} is owned by {found}")
         for _ in range(MAX_CLAIM_ATTEMPTS):

@@ -8,16 +8,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
+from broker.ownership.topic_registry import TopicRegistry
 from broker.settings import BalanceLimits
 from ledger.driver import LedgerStore
-from ledger.state_log import ReadAhead, StateLog
-from magnetar.errors import InvalidArgument, MagnetarError, NotFound, NotOwner
+from ledger.quorum import Quorums
+from ledger.warm_start import WarmStart
+from magnetar.errors import InvalidArgument, MagnetarError, NotFound, ResourceInUse
 from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
 from metadata.topics import Owner, TopicRepository
+from tenants.resolver import PolicyResolver
 
 KEPT_S: Final = 30.0
 """What was read ahead is dropped if the topic has not come by then."""
@@ -31,50 +34,67 @@ class Arrivals:
 
     def __init__(
         self, broker_id: str, topics: TopicRepository, ledgers: LedgerStore,
-        load: Callable[[str], Awaitable[object]], clock: Clock, limits: BalanceLimits,
+        registry: TopicRegistry, resolver: PolicyResolver, clock: Clock, limits: BalanceLimits,
     ) -> None:
         self._broker_id = broker_id
         self._topics = topics
         self._ledgers = ledgers
-        self._load = load
+        self._registry = registry
+        self._resolver = resolver
         self._clock = clock
         self._limits = limits
-        self._read_ahead: dict[str, ReadAhead] = {}
+        self._warm: dict[str, WarmStart] = {}
         self.tasks: dict[str, asyncio.Task[None]] = {}
 
     async def expect(self, name: str) -> None:
         """Raises the errors of reading, so that a broker without bookies gets no topics."""
-        record = await self._topics.look(name)
-        read: ReadAhead = {}
-        with suppress(TimeoutError):  # the rest is read when the topic is loaded
-            async with asyncio.timeout(self._limits.call_timeout_s / 2):
-                await StateLog.read_ahead(record.state_ledgers, self._ledgers, read)
+        self._registry.check_room()
+        if self._registry.get(name) is not None or self._registry.is_busy_with(name):
+            raise ResourceInUse(f"{self._broker_id} is busy with {name}; try again")
+        # A load in the meantime takes the placeholder, and may use up the epoch.
+        self._warm[name] = placeholder = WarmStart()
+        try:
+            former, warm = await self._prepare(name)
+        finally:
+            untouched = self.take_warm_start(name) is placeholder
+        if untouched:
+            self._warm[name] = warm
         if name in self.tasks:
             self.tasks[name].cancel()
-        self._read_ahead[name] = read
         self.tasks[name] = asyncio.create_task(
-            self._receive(name, record.owner), name=f"arrival of {name}")
+            self._receive(name, former), name=f"arrival of {name}")
 
-    def take_read_ahead(self, name: str) -> ReadAhead:
-        return self._read_ahead.pop(name, {})
+    def take_warm_start(self, name: str) -> WarmStart | None:
+        """Every load of the topic must call this."""
+        return self._warm.pop(name, None)
+
+    async def _prepare(self, name: str) -> tuple[Owner | None, WarmStart]:
+        policies = await self._resolver.resolve(TopicName.parse(name))
+        quorums = Quorums(policies.ensemble_size, policies.write_quorum, policies.ack_quorum)
+        record, warm = await self._topics.look(name), WarmStart()
+        with suppress(TimeoutError):  # the rest is done when the topic is loaded
+            async with asyncio.timeout(self._limits.call_timeout_s / 2):
+                await warm.prepare(record, self._ledgers, quorums)
+        return record.owner, warm
 
     async def _receive(self, name: str, former: Owner | None) -> None:
         changed = asyncio.Event()
         stop_watching = self._topics.watch(name, changed.set)
-        expiry = asyncio.get_running_loop().call_later(KEPT_S, self.take_read_ahead, name)
+        expiry = asyncio.get_running_loop().call_later(KEPT_S, self.take_warm_start, name)
         try:
             while True:
                 changed.clear()
                 try:
-                    owner = (await self._topics.look(name)).owner
+                    record = await self._topics.look(name)
+                    owner = None if record.deleting else record.owner
                     if owner == former:
                         await changed.wait()
                         continue
                     if owner is not None and owner.broker_id == self._broker_id:
-                        await self._load(name)
+                        await self._registry.obtain(name)
                     return
-                except (NotFound, NotOwner, InvalidArgument):
-                    return  # deleted, or taken by another broker
+                except (NotFound, InvalidArgument):
+                    return  # deleted, or a partitioned topic has its name now
                 except MagnetarError as error:
                     _log.info("%s is not loaded yet, trying again: %s", name, error)
                     await self._clock.sleep(RETRY_S)
@@ -83,4 +103,4 @@ class Arrivals:
             expiry.cancel()
             if self.tasks.get(name) is asyncio.current_task():
                 del self.tasks[name]
-                self.take_read_ahead(name)
+                self.take_warm_start(name)

@@ -27,8 +27,11 @@ from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerDirectory, BrokerRegistration, hand_off_targets
 from metadata.levels import HAND_OFF
 from metadata.topics import TopicRepository
+from tenants.resolver import PolicyResolver
 
 LOOK_S: Final = 0.02
+LEAVING_PASSES: Final = 2
+"""The second is for topics that were refused, or were still arriving during the first."""
 
 _log = logging.getLogger(__name__)
 
@@ -39,8 +42,8 @@ class Balancer:
     def __init__(
         self, membership: Membership, directory: BrokerDirectory, placement: Placement,
         registry: TopicRegistry, topics: TopicRepository, ledgers: LedgerStore,
-        unload: Callable[[Topic], Awaitable[None]], connect: Connect, clock: Clock,
-        settings: BrokerSettings,
+        resolver: PolicyResolver, unload: Callable[[Topic], Awaitable[None]], connect: Connect,
+        clock: Clock, settings: BrokerSettings,
     ) -> None:
         self._membership = membership
         self._directory = directory
@@ -49,7 +52,7 @@ class Balancer:
         self._clock = clock
         self._broker_id = me = settings.broker_id
         self._limits = limits = settings.limits.balance
-        self.arrivals = Arrivals(me, topics, ledgers, registry.obtain, clock, limits)
+        self.arrivals = Arrivals(me, topics, ledgers, registry, resolver, clock, limits)
         self.hand_offs = HandOffs(registry, connect, clock, limits)
         self.leader = Leader(me, directory, placement, self._peer, clock, limits)
         self._eviction = Eviction(
@@ -77,7 +80,8 @@ class Balancer:
         try:
             async with asyncio.timeout(self._limits.stop_s):
                 await self._membership.set_draining(True)
-                await self._eviction.evict(one for one in self._registry.all() if one.in_use)
+                for _ in range(LEAVING_PASSES):
+                    await self._eviction.evict(one for one in self._registry.all() if one.in_use)
         except TimeoutError:
             _log.warning(
                 "not all topics were handed over within %g s (setting balance.stop_s); closing the"
@@ -98,7 +102,6 @@ class Balancer:
         self._membership.me()
         if self._membership.draining:
             raise ResourceInUse(f"{self._broker_id} is draining and takes no topics")
-        self._registry.check_room()
         await self.arrivals.expect(topic)
 
     async def hand_off(self, topic: str, target_id: str) -> None:

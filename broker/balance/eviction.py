@@ -19,7 +19,9 @@ from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerDirectory, hand_off_targets
 
-HEAD_START_S: Final = 0.25
+HEAD_START_S: Final = 1.0
+STARTING_SHARE: Final = 0.7
+"""The part of `stop_s` within which all moves should have started."""
 LEAST_LOAD: Final = 1.0
 """What a quiet topic counts, so that quiet topics are spread too."""
 
@@ -64,7 +66,7 @@ class Eviction:
             return
         answers = await loads_of(list(others.values()), self._connect)
         loads = {one.broker_id: one.load for one in answers}
-        busy = await busy_topics(topics, self._clock)
+        busy = await busy_topics(topics, self._clock, self._limits.window_s)
         allowed = await self._placement.allowed(
             (topic.name for topic in topics), leaving=self._broker_id if draining else "")
 
@@ -89,7 +91,7 @@ class Eviction:
     ) -> None:
         """Moves that overlap lengthen each other's pause. So each gets a head start, which is
         shorter the more topics there are."""
-        head_start_s = min(HEAD_START_S, self._limits.stop_s / 2 / len(topics))
+        head_start_s = min(HEAD_START_S, STARTING_SHARE * self._limits.stop_s / len(topics))
         slots = asyncio.Semaphore(self._limits.moves_at_once)
         async with asyncio.TaskGroup() as group:
             for topic in topics:

@@ -17,13 +17,17 @@ from typing import Final
 from broker.balance.peer import Connect
 from broker.ownership.topic_registry import TopicRegistry
 from broker.settings import BalanceLimits
+from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
-from magnetar.errors import ResourceInUse
+from magnetar.concurrency.together import all_done
+from magnetar.errors import MagnetarError, ResourceInUse
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerRegistration
 
 REPLAYED_BYTES: Final = 4 << 10
 """A longer state log is compacted first, since producers wait while the target replays it."""
+ROUND_TRIPS_S: Final = 0.1
+"""Enough for a few round trips of a client."""
 LOOK_S: Final = 0.01
 
 _log = logging.getLogger(__name__)
@@ -67,18 +71,19 @@ class HandOffs:
                 async with asyncio.timeout(self._limits.call_timeout_s):
                     await topic.state.compact()
         await self._connect(target).expect(topic.name)
-        await self._settle_consumers(topic)
+        await all_done(self._settle(one) for one in topic.durable_subscriptions() if one.consumers)
         topic.refuse_if_closing()
+        _log.info("handing %s over to %s", topic.name, target.broker_id)
         await self._registry.unload(topic, target)
-        _log.info("%s was handed over to %s", topic.name, target.broker_id)
+        await self._clock.sleep(ROUND_TRIPS_S)  # let clients resume before the next move competes
 
-    async def _settle_consumers(self, topic: Topic) -> None:
+    async def _settle(self, subscription: Subscription) -> None:
         """The target could give a message that one consumer is working on to another. A sole
-        consumer need not settle: it drops what it gets twice."""
-        shared = [one for one in topic.durable_subscriptions() if len(one.consumers) > 1]
-        for subscription in shared:
-            subscription.recall()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(self._limits.settle_s):
-                while any(one.dispatcher.in_flight for one in shared):
+        consumer drops what it gets twice, so it only gets the time to send what it has finished."""
+        subscription.recall()
+        shared = len(subscription.consumers) > 1
+        with suppress(TimeoutError, MagnetarError):  # closing finds a failed log too
+            async with asyncio.timeout(self._limits.settle_s if shared else ROUND_TRIPS_S):
+                while subscription.dispatcher.in_flight:
                     await self._clock.sleep(LOOK_S)
+                await subscription.flushed()

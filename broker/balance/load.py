@@ -12,28 +12,27 @@ from broker.topic.topic import Topic
 from magnetar.admin.values import BrokerLoad, TopicLoad
 from magnetar.runtime.clock import Clock
 
-WINDOW_S: Final = 20.0
 MEASURED_AT_ONCE: Final = 500
 """Topics between two turns of the event loop."""
 
 
-async def busy_topics(topics: Sequence[Topic], clock: Clock) -> dict[Topic, float]:
+async def busy_topics(topics: Sequence[Topic], clock: Clock, window_s: float) -> dict[Topic, float]:
     """The topics that have a load, with that load."""
     loads = {}
     for start in range(0, len(topics), MEASURED_AT_ONCE):
         now_s = clock.monotonic_s()
         for topic in topics[start : start + MEASURED_AT_ONCE]:
-            if load := _load_of(topic, now_s):
+            if load := _load_of(topic, now_s, window_s):
                 loads[topic] = load
         await asyncio.sleep(0)
     return loads
 
 
-def _load_of(topic: Topic, now_s: float) -> float:
+def _load_of(topic: Topic, now_s: float, window_s: float) -> float:
     load = 0.0
     for counter in topic.traffic_counters():
         if counter.active:
-            messages, size_bytes = counter.rates(now_s, WINDOW_S)
+            messages, size_bytes = counter.rates(now_s, window_s)
             load += messages + size_bytes / KIB
     return load
 
@@ -42,7 +41,7 @@ async def report(
     broker_id: str, topics: Sequence[Topic], clock: Clock, limits: BalanceLimits
 ) -> BrokerLoad:
     """Its size does not depend on the number of topics."""
-    loads = await busy_topics(topics, clock)
+    loads = await busy_topics(topics, clock, limits.window_s)
     rested_s = clock.monotonic_s() - limits.rest_s
     movable = (one for one in loads if one.loaded_s <= rested_s and _moves_without_loss(one))
     busiest = heapq.nlargest(limits.reported_topics, movable, key=loads.__getitem__)

@@ -215,6 +215,9 @@ class Publishing:
                 if begins:
                     self._host.publish_gate.check_open()
                 self._check_room_for(name)
+                known = self._state.sources.get(name)
+                # A producer is told its epoch only once that is durable.
+                new_epoch = begins or known is None or known.epoch != epoch
                 source = self._state.sources.open(name, epoch, new_name=new_name)
                 session = ProducerSession(
                     self, source, admission, reply, ended,
@@ -223,7 +226,7 @@ class Publishing:
             except BaseException:
                 self.door.leave(admission, for_good=not access.topic_epoch)
                 raise
-            await self._take_name(session, for_good=not access.topic_epoch)
+            await self._take_name(session, new_epoch=new_epoch, for_good=not access.topic_epoch)
         finally:
             self.opening -= 1
         return session
@@ -235,7 +238,9 @@ class Publishing:
                 f"producer limit of {self.name} reached ({most:,}; policy"
                 " max_producers_per_topic); close a producer or raise the limit")
 
-    async def _take_name(self, session: ProducerSession, *, for_good: bool) -> None:
+    async def _take_name(
+        self, session: ProducerSession, *, new_epoch: bool, for_good: bool
+    ) -> None:
         """End the name's older session, and wait until its batches and the new epoch are durable.
         On failure the new session is closed with `for_good`."""
         name, source = session.producer_name, session.source
@@ -249,7 +254,7 @@ class Publishing:
                 await self._stored(source.in_flight[-1])
             if (delayed := self.delayed.in_flight(name)) is not None:
                 await self._stored(delayed)
-            if not source.automatic:
+            if new_epoch and not source.automatic:
                 await self._host.durable_epoch()
             self._host.refuse_if_closing()
             if session.closed:

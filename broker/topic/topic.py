@@ -52,6 +52,7 @@ from broker.topic.topic_state import TopicState
 from broker.topic.truncation import truncate
 from broker.traffic import TrafficCounter
 from ledger.managed_log import LogPolicy
+from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     ConnectionFailed,
     ConsumerBusy,
@@ -555,17 +556,17 @@ class Topic:
         farewell = NotOwner(f"{self._name} is moving to another broker; look it up again")
         try:
             async with asyncio.timeout(self._limits.drain_timeout_s):
+                for subscription in self.subscriptions():
+                    subscription.dispatcher.paused = True
+                await all_done(subscription.flushed() for subscription in self.subscriptions())
                 while (
                     self.log.pending_entries or self.schedule.in_flight
                 ) and not self.closed:
-                    await self._clock.sleep(0.005)
+                    await self._clock.sleep(0.002)
                 for session in list(self.publishing.producers.values()):
                     session.flush()
-                for subscription in self.subscriptions():
-                    subscription.dispatcher.paused = True
-                    await subscription.flushed()
                 if not self.closed and self.state.checkpoint_is_due:
-                    await self.durable_epoch()
+                    self.state.checkpoint(lambda _error: None)  # closing the log stores it
                 if not self.closed:
                     await self.log.managed.close(self.successor)
                     if self.successor is not None:

@@ -64,6 +64,30 @@ async def test_the_successor_continues_where_the_owner_stopped() -> None:
         assert not any(one.redelivery_count or one.suspects for one in again.deliveries)
 
 
+async def test_a_reserved_ledger_id_is_dropped_if_the_owner_has_rolled_since() -> None:
+    async with world() as made:
+        old, new = await pair(made)
+        producer = await Publisher.open(old)
+        await new.broker.balancer.expect(TOPIC)
+        before = await producer.publish(b"a")
+
+        await old.broker.registry.unload(await old.topic(), new.broker.directory.all()[1])
+
+        assert (await (await Publisher.open(new)).publish(b"b")).ledger_id > before.ledger_id
+
+
+async def test_the_epoch_of_a_hand_off_serves_one_load() -> None:
+    async with world() as made:
+        old, new = await pair(made)
+        await Publisher.open(old)
+        await old.broker.balancer.hand_off(TOPIC, "b2")
+
+        first = await new.topic()
+        first.abandon()
+
+        assert (first.log.epoch, (await new.topic()).log.epoch) == (2, 3)
+
+
 async def test_producers_go_on_while_shared_consumers_finish_their_messages() -> None:
     async with world() as made:
         old, new = await pair(made)
