@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from broker.broker import Broker
@@ -20,7 +21,7 @@ from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
 from tenants.resolver import PolicyResolver
-from tests.sim import messages
+from tests.sim import balancing, messages
 from tests.sim.forwarder import SimForwarder
 from tests.sim.log_owner import LedgerUser
 from tests.sim.network import Side, SimNetwork
@@ -74,9 +75,11 @@ class BrokerProcess(LedgerUser):
     def __init__(self, world: ClusterWorld, name: str) -> None:
         super().__init__(world, name)
         self.broker: Broker | None = None
+        self.wants_to_drain = self.wants_to_stop = False
 
     def begin(self) -> None:
         self.broker = None
+        self.wants_to_stop = False
 
     async def main(self) -> None:
         assert self.host is not None and self.store is not None
@@ -94,16 +97,20 @@ class BrokerProcess(LedgerUser):
             schedule_ledger_bytes=2_000, schedule_runs=config.schedule_runs,
             schedule_runs_merged=2, schedule_garbage_bytes=300, schedule_blocks=BLOCKS,
             topic_page_ledgers=config.page_ledgers, replication=REPLICATION,
+            balance=balancing.EAGER if config.hand_offs else balancing.OFF,
         )
         broker = Broker(
             self.store, ledgers, PolicyResolver(self.store, defaults=self.world.policies),
             self.clock, self.chance(), BrokerSettings(BrokerId(self.name), limits=limits),
             SimProbe(self.network), address,
             forwarder=SimForwarder(self.network, address, self.world.rare), lane_limits=LANE_LIMITS,
+            connect=partial(balancing.SimPeer, self.network),
         )
         await broker.start()
         await self.network.listen(address, self._accept)
         self.broker = broker
+        if config.hand_offs:
+            self.world.loop.spawn(self.host.lane, balancing.operate(self))
 
     def _accept(self, link: Side):  # type: ignore[no-untyped-def]
         conversation = Conversation(self, link)
@@ -132,6 +139,8 @@ class Conversation:
                 self._link.send_object(messages.Hello())
             case messages.Lookup():
                 self._start(self._look_up(message))
+            case messages.PeerCall():
+                self._start(self._answer_peer(message))
             case messages.ChangeSchedule():
                 self._change(message)
             case messages.OpenProducer() | messages.Subscribe():
@@ -234,6 +243,10 @@ class Conversation:
             self._link.send_object(messages.Ended(error))
             self._link.close()
             self.on_closed()
+
+    async def _answer_peer(self, call: messages.PeerCall) -> None:
+        result = await getattr(self._broker.balancer, call.method)(*call.arguments)
+        self._link.send_object(messages.PeerAnswer(result))
 
     async def _look_up(self, message: messages.Lookup) -> None:
         try:

@@ -15,7 +15,7 @@ from broker.conversation import (
     SubscriptionKind,
 )
 from magnetar.entry import EntryView, SchedulePlace, parse_prefix
-from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
+from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout, TopicMoved
 from magnetar.runtime.network import Address
 from magnetar.sending.batch import Batch, Options
 from magnetar.sending.producer_core import ProducerCore, ProducerLimits
@@ -72,16 +72,19 @@ class Client(Process):
 
     world: ClusterWorld
     network: SimNetwork
+    topic = ""
+    """If it is not the world's."""
 
     async def main(self) -> None:
         assert self.host is not None
         self.network = SimNetwork(self.world.fabric, self.host)
         self.random = self.chance()
-        unreachable = ""
+        unreachable = moved_to = ""
         while not self.finished():
             try:
-                address, relay = await self._find(unreachable)
-                unreachable = str(address)
+                address, relay = (
+                    (Address.parse(moved_to), False) if moved_to else await self._find(unreachable))
+                unreachable, moved_to = str(address), ""
                 stream = Stream(self)
                 try:
                     await stream.open(address)
@@ -89,6 +92,10 @@ class Client(Process):
                     unreachable = ""
                 finally:
                     stream.close()
+            except TopicMoved as error:
+                moved_to = error.owner_address
+                self.lost(error)
+                continue
             except (ConnectionFailed, OperationTimeout) as error:
                 self.lost(error)
             except MagnetarError as error:
@@ -112,7 +119,7 @@ class Client(Process):
         stream = Stream(self)
         try:
             await stream.open(asked)
-            stream.send(messages.Lookup(self.world.topic, unreachable))
+            stream.send(messages.Lookup(self.topic or self.world.topic, unreachable))
             answer = await stream.receive(OPEN_TIMEOUT_S)
         finally:
             stream.close()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import zlib
+from collections.abc import Callable
 
 from broker.conversation import LookupResult
 from broker.ownership.ownership import Decision, Verdict
@@ -13,6 +14,7 @@ from magnetar.dead_letter import default_dead_letter_topic
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import MagnetarError
 from tenants.policies import TopicPolicies
+from tests.sim.balancing import BALLAST_TOPICS, Ballast, HandOffWatch
 from tests.sim.broker_process import BrokerProcess
 from tests.sim.checkers import StoredMessage, check_ack_order, check_dead_letters, check_log
 from tests.sim.client_process import SimConsumer, SimProducer
@@ -115,6 +117,9 @@ class ClusterWorld(World):
         self.schedule = ScheduleWatch(self.rare.counts)
         self.operators = self._make_operators()
         self.clients = [*self.consumers, *self.producers, *self.operators]
+        self._hand_offs = HandOffWatch(self) if config.hand_offs else None
+        if config.hand_offs:
+            self.clients += [Ballast(self, topic) for topic in BALLAST_TOPICS]
         self.subscribed = False
         self.consuming_ended = False
 
@@ -191,6 +196,13 @@ class ClusterWorld(World):
         self.loop.spawn(taker.host.lane, take())
         return True
 
+    def dismiss_owner(self, *, stop: bool) -> Callable[[], None] | None:
+        owner = self.owner_process()
+        if not isinstance(owner, BrokerProcess):
+            return None
+        owner.wants_to_stop, owner.wants_to_drain = stop, not stop
+        return lambda: setattr(owner, "wants_to_drain", False)
+
     # --- the end ----------------------------------------------------------------------------
     def settled(self) -> bool:
         return all(producer.unsettled == 0 for producer in self.producers) and all(
@@ -231,6 +243,8 @@ class ClusterWorld(World):
         await asyncio.sleep(0.5)
         self.consuming_ended = True
         await asyncio.sleep(0.5)
+        if self._hand_offs is not None:
+            await self._hand_offs.drain_and_refill()
 
     async def check(self) -> None:
         for process in self.clients:

@@ -30,6 +30,7 @@ SCENARIO_SHARE = 0.65
 SET_BACK_SHARE = 0.2
 LAGGING_SHARE = 0.05
 REPAIR_SHARE = 0.2
+HAND_OFF_SHARE = 0.25
 REPLACING = ("slow_beside_dead", "replace_and_takeover", "lost_ensemble_write")
 """These teach something only where a bookie is left to replace another with."""
 COPIES_MATTER = ("slow_beside_dead", "rot_and_restart")
@@ -98,6 +99,8 @@ class Config:
     schedule_memory_bytes: int = 1 << 20
     schedule_runs: int = 32
     clock_moves: list[ClockMove] = field(default_factory=list)
+    hand_offs: bool = False
+    """Whether brokers balance their load, and are drained and stopped."""
     repair: RepairLimits | None = None
     """None: bookies do not repair, so that no lost copy is hidden from the checks."""
 
@@ -155,8 +158,19 @@ def draw(seed: int, workload: str) -> Config:
     _draw_set_back(config)
     _draw_lagging(config)
     _draw_repair(config)
+    _draw_hand_offs(config)
     config.page_ledgers = random.Random(f"{seed}/pages").choice((1, 1, 2, 500))
     return config
+
+
+def _draw_hand_offs(config: Config) -> None:
+    """Topics move in some seeds, beside the planned faults or in their place."""
+    chance = random.Random(f"{config.seed}/hand-offs")
+    if config.workload != "cluster" or chance.random() >= HAND_OFF_SHARE:
+        return
+    config.hand_offs = True
+    moves = _repeated(chance, config.fault_phase_s, "hand_off", 4)
+    config.faults = [*config.faults, *moves] if chance.random() < 0.5 else moves
 
 
 def _draw_repair(config: Config) -> None:

@@ -152,6 +152,20 @@ class FaultInjector(DiskFaults, MetadataFaults):
     def _move_owner(self) -> Undo | None:
         return nothing if self._world.move_owner() else None
 
+    def _hand_off(self) -> Undo | None:
+        """The owner leaves. Sometimes a broker dies or freezes around the next record write."""
+        world, chance = self._world, self._chance
+        resume = world.dismiss_owner(stop=chance.random() < 0.3)
+        if resume is None or chance.random() < 0.5:
+            return resume
+        fault = PlannedFault(0.0, chance.choice(("kill_broker", "pause_broker", "move_owner")), 0.4)
+
+        def strike() -> None:
+            world.loop.after(chance.uniform(0.0, 0.01), self._begin, fault)
+
+        world.rare.on_record_write = strike
+        return resume
+
     # --- combinations that single faults reach too seldom ------------------------------------
     def _zombie_owner(self) -> Undo | None:
         """An owner that cannot hear the metadata goes on writing, slowly, beside its successor,

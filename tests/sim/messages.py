@@ -143,3 +143,16 @@ class ScheduleAnswers:
 @dataclass(frozen=True, slots=True)
 class Close:
     """The client leaves in good order."""
+
+
+@dataclass(frozen=True, slots=True)
+class PeerCall:
+    """A method of `broker.balance.peer.Peer`."""
+
+    method: str
+    arguments: tuple[object, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class PeerAnswer:
+    result: object

@@ -570,6 +570,46 @@ CATALOG: tuple[Mutant, ...] = (
         workload="cluster",
     ),
     _mutant(
+        "hand_off_reads_ahead_with_recovery",
+        "M16: the successor fences the owner while it reads ahead",
+        ("ledger/state_log.py", "ledgers.open(ledger_id)", "ledgers.recover(ledger_id)"),
+        workload="cluster",
+    ),
+    _mutant(
+        "hand_off_trusts_read_ahead",
+        "M16: the successor misses the state that was written after it read ahead",
+        ("ledger/state_log.py",
+         "            await _read_on(reader, read)\n",
+         "            if reader.ledger_id not in read:\n"
+         "                await _read_on(reader, read)\n"),
+        workload="cluster",
+    ),
+    _mutant(
+        "hand_off_before_closing",
+        "M16: the successor is named while the state ledger still takes acknowledgements",
+        ("ledger/managed_log.py", "self._chain.close(), self.state.close()", "self._chain.close()"),
+        workload="cluster",
+    ),
+    _mutant(
+        "hand_off_keeps_the_epoch",
+        "M16: the successor is named with the old owner's epoch",
+        ("ledger/managed_log.py", "self.owner.epoch + 1", "self.owner.epoch"),
+        workload="cluster",
+    ),
+    _mutant(
+        "balance_swaps_roles",
+        "the leader makes moves that gain nothing, so topics never come to rest",
+        ("broker/balance/decision.py",
+         "topic.load <= LARGEST_SHARE * difference and gain > best_gain", "difference > 0"),
+        workload="cluster",
+    ),
+    _mutant(
+        "balance_never_starts",
+        "the leader forgets since when the load is uneven, so its patience never ends",
+        ("broker/balance/decision.py", "History(since_s, False,", "History(None, False,"),
+        workload="cluster",
+    ),
+    _mutant(
         "repair_records_before_copying",
         "R18: the record names the new bookie before that has the entries",
         ("ledger/repair/repairer.py",

@@ -99,6 +99,10 @@ class World:
         """Make another broker the owner while the old one lives; False if impossible."""
         return False
 
+    def dismiss_owner(self, *, stop: bool) -> Callable[[], None] | None:
+        """Drain the owner or send it SIGTERM; returns what resumes it, or None if impossible."""
+        return None
+
     def enough_published(self) -> bool:
         return self.healed and len(self.history.acks) >= self.config.publish_target
 
