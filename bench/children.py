@@ -12,7 +12,7 @@ from demo.processes import Child, ProcessFailed
 LOAD_LIMIT_S: Final = 300.0
 
 
-def _answer_of(child: Child) -> Figures:
+def answer_of(child: Child) -> Figures:
     """The JSON on the last line of a load's output; raises ProcessFailed."""
     try:
         child.process.wait(LOAD_LIMIT_S)
@@ -32,9 +32,9 @@ def _answer_of(child: Child) -> Figures:
 def answer(producer: Child, consumer: Child | None, messages: int) -> Figures:
     """The producer's figures, and `through_per_s`: messages a second from the first send until
     the last was both acknowledged and consumed; raises ProcessFailed."""
-    figures = _answer_of(producer)
+    figures = answer_of(producer)
     if consumer is not None:
-        ended_s = _answer_of(consumer)["ended_s"]
+        ended_s = answer_of(consumer)["ended_s"]
         if "began_s" in figures:
             consumed_per_s = messages / (ended_s - figures["began_s"])
             figures["through_per_s"] = round(min(figures["messages_per_s"], consumed_per_s))

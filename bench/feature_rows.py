@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final
 
 from bench.children import answer
+from bench.elastic import bookies_come_and_go, brokers_come_and_go, rolling_restart
 from bench.load import Paced
 from bench.magnetar_rows import in_loop, new_topic, next_number, resident_mb
 from bench.many_topics import many_topics
@@ -276,6 +277,9 @@ MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "secured-clients": partial(secured, plain_storage=True),
     "replication": replication,
     "site-outage": site_outage,
+    "elastic-brokers": brokers_come_and_go,
+    "elastic-bookies": bookies_come_and_go,
+    "rolling-restart": rolling_restart,
     "backlog": backlog,
     "holes": holes,
     "filters": filters,

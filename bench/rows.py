@@ -68,6 +68,8 @@ LATENCY: Final = (
     Target("p50_ms", most=1.5, ratio=True),
     Target("p99_ms", most=1.5, ratio=True),
 )
+UNNOTICED: Final = tuple(
+    Target(figure, most=0) for figure in ("errors", "missing", "repeated", "out_of_order"))
 
 ROWS: Final = (
     Row(
@@ -199,6 +201,15 @@ ROWS: Final = (
             Target("errors", most=0),
         ),
         runs=1,
+    ),
+    Row(
+        "elastic-brokers", "1 → 4 → 1 brokers in a loop, at half load", Kind.FEATURE,
+        (*UNNOTICED, Target("gap_p99_ms", most=100), Target("spread", most=1.3)), runs=1,
+    ),
+    Row("elastic-bookies", "3 → 6 → 3 bookies, at half load", Kind.FEATURE, UNNOTICED, runs=1),
+    Row(
+        "rolling-restart", "every process restarted in turn, at half load", Kind.FEATURE,
+        UNNOTICED, runs=1,
     ),
     Row(
         "scheduled", "10 million of 100 B scheduled over 30 minutes, 10,000 in one second",

@@ -159,6 +159,19 @@ class ProcessCluster:
         self._launch(name, [*self._commands[name], *more])
         self._await([name])
 
+    def start_again(self, *names: str) -> None:
+        """Start stopped processes, all at once."""
+        for name in names:
+            self._launch(name, self._commands[name])
+        self._await(names)
+
+    def add_bookies(self, count: int) -> None:
+        names = [f"bookie-{len(self._bookies) + number + 1}" for number in range(count)]
+        self._bookies += names
+        for name in names:
+            self._start_node("bookie", name, "--data", str(self.directory / name))
+        self._await(names)
+
     def stop(self) -> None:
         """End every process this cluster ever started: brokers first, metadata last."""
         rank = {**dict.fromkeys(self._brokers, 0), **dict.fromkeys(self._bookies, 1)}
