@@ -8,13 +8,15 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from broker.settings import BalanceLimits
+from broker.topic.topic import Topic
+from ledger.position import BEFORE_FIRST, Position
 from magnetar.admin.values import BrokerLoad
 from magnetar.entry import encode_batch
 from magnetar.errors import ConnectionFailed, MagnetarError
 from metadata.brokers import BrokerRegistration
 from metadata.ledgers import LedgerState, decode_ledger
 from metadata.paths import LEDGERS
-from metadata.topics import decode_topic
+from metadata.topics import Owner, decode_topic
 from tests.sim import messages
 from tests.sim.client_process import OPEN_TIMEOUT_S, Client, Stream
 from tests.sim.network import SimNetwork
@@ -94,6 +96,8 @@ class HandOffWatch:
         self._owners: defaultdict[int, set[str]] = defaultdict(set)
         """By ledger, the brokers that have owned its topic since it was listed."""
         self._moved_s = 0.0
+        self._checkpoints: dict[tuple[str, Owner], Position] = {}
+        """By topic and successor, the last checkpoint that the old owner stored."""
         self._also_tell, world.service.on_request = world.service.on_request, self._requested
         world.service.tree.observers.append(self._stored)
 
@@ -104,8 +108,14 @@ class HandOffWatch:
 
     def _requested(self, host: str, method: str, arguments: tuple[Any, ...]) -> None:
         self._also_tell(host, method, arguments)
-        if method != "put" or not any(one.name == host for one in self._world.brokers):
+        brokers = {one.name: one.broker for one in self._world.broker_processes}
+        if method != "put" or (broker := brokers.get(host)) is None:
             return
+        topics = {topic.name: topic for topic in broker.registry.all()}
+        for name, topic in topics.items():
+            stored = self._checkpoints.pop((name, topic.log.managed.owner), BEFORE_FIRST)
+            if topic.state.checkpoint_position < stored:
+                self._fail(f"{host} serves {name} without the last of its state")
         path, value = arguments[:2]
         if path.startswith(LEDGERS):
             ledger = decode_ledger(value)
@@ -113,14 +123,16 @@ class HandOffWatch:
             if recovers and host not in self._owners[ledger.ledger_id]:
                 self._fail(f"{host} recovers ledger {ledger.ledger_id} of another broker's topic")
         elif path.startswith("/topics/") and value:
-            self._record_written(host, value)
+            self._record_written(host, value, topics)
 
-    def _record_written(self, host: str, value: bytes) -> None:
+    def _record_written(self, host: str, value: bytes, topics: dict[str, Topic]) -> None:
         world, record = self._world, decode_topic(value)
         if record.owner is None or record.owner.broker_id == host:
             return
         world.rare.counts[HAND_OFF] += 1
         self._moved_s = world.loop.time()
+        if (topic := topics.get(record.name)) is not None:
+            self._checkpoints[record.name, record.owner] = topic.state.checkpoint_position
         for ledger_id in (*(info.ledger_id for info in record.ledgers), *record.state_ledgers):
             ledger = world.audit.ledgers.get(ledger_id)
             if ledger is not None and ledger.state is not LedgerState.CLOSED:
