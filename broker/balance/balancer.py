@@ -121,9 +121,12 @@ class Balancer:
         self._evict_now.set()
         with suppress(TimeoutError):
             async with asyncio.timeout(self._limits.call_timeout_s / 2):
-                while draining and len(self._registry):
+                while draining and self._topics_left():
                     await self._clock.sleep(LOOK_S)
-        return len(self._registry)
+        return self._topics_left()
+
+    def _topics_left(self) -> int:
+        return max(len(self._registry), self._eviction.moving)
 
     def _peer(self, broker: BrokerRegistration) -> Peer:
         return self.peer(broker.broker_id)

@@ -45,6 +45,8 @@ class Eviction:
         self._connect = connect
         self._clock = clock
         self._limits = limits
+        self.moving = 0
+        """Includes topics that are closed, but whose records still name this broker."""
 
     async def _misplaced(self, topics: Iterable[Topic]) -> list[Topic]:
         """Those in use that may not be served here. Unused ones are unloaded in time anyway."""
@@ -74,6 +76,7 @@ class Eviction:
             if topic.closing or draining != self._membership.draining:
                 return
             targets = [one for one in loads if one in allowed[topic.name]]
+            self.moving += 1
             try:
                 if not topic.in_use:
                     await self._unload(topic)
@@ -83,6 +86,8 @@ class Eviction:
                     await self._hand_offs.move(topic, others[target])
             except MagnetarError as error:
                 _log.warning("%s was not moved to another broker: %s", topic.name, error)
+            finally:
+                self.moving -= 1
 
         await self._staggered(move, sorted(topics, key=lambda topic: -busy.get(topic, 0.0)))
 

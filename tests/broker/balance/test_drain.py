@@ -9,11 +9,14 @@ import pytest
 from typer.testing import CliRunner
 
 from broker.node import BrokerNode
+from broker.settings import BalanceLimits, BrokerLimits
 from magnetar import Client, Consumer, ConsumerType
 from magnetar.cli.admin.cluster import brokers
 from magnetar.errors import ResourceNotFound
 from tests.broker.machine import machine
 from tests.broker.world import until
+
+PATIENT = BrokerLimits(balance=BalanceLimits(settle_s=60, stop_s=60, call_timeout_s=60))
 
 
 async def acquainted(*nodes: BrokerNode) -> None:
@@ -26,7 +29,7 @@ async def acquainted(*nodes: BrokerNode) -> None:
 
 async def test_clients_follow_a_stopping_broker_to_one_that_is_not_in_their_url() -> None:
     async with (
-        machine() as made, made.broker("b1") as old,
+        machine() as made, made.broker("b1", limits=PATIENT) as old,
         Client(f"magnetar://{old.address}") as client,
     ):
         consumer = await client.subscribe("orders", "s")
@@ -52,7 +55,8 @@ async def test_nothing_is_repeated_or_counted_as_failed(kind: ConsumerType) -> N
             consumer.acknowledge(message)
 
     async with (
-        machine() as made, made.broker("b1") as one, made.broker("b2") as other,
+        machine() as made, made.broker("b1", limits=PATIENT) as one,
+        made.broker("b2", limits=PATIENT) as other,
         Client(f"magnetar://{one.address}") as client, asyncio.TaskGroup() as group,
     ):
         await client.admin.policies.set({"deduplication": False}, namespace="public/default")
