@@ -53,7 +53,12 @@ class Failover:
             return FailoverStatus(target, waiting)
         await self._share(namespace, [target], target)
         topics = await self._statistics(target, namespace, target)
-        return FailoverStatus(target, "", tuple(_complete_until(one, topics) for one in sources))
+        dropped = 0 if force else sum([
+            link.dropped_messages for source in sources
+            for topic in await self._statistics(source, namespace, target)
+            for link in topic.replication if link.cluster == target])
+        origins = tuple(_complete_until(one, topics) for one in sources)
+        return FailoverStatus(target, "", origins, dropped)
 
     async def _drain(self, namespace: str, sources: Sequence[str], target: str) -> str:
         """What a planned failover waits for; empty once the target is active."""

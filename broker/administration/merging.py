@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -65,22 +64,28 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
 
 def _sum_of_peer(cluster: str, partitions: Sequence[TopicStats]) -> ReplicationStats:
     parts = [peer for one in partitions for peer in one.replication if peer.cluster == cluster]
-    pending: Counter[str] = Counter()
-    confirmed: Counter[str] = Counter()
+    lags: dict[str, list[SubscriptionLag]] = {}
     for part in parts:
-        pending.update({one.name: one.pending_acknowledgements for one in part.subscriptions})
-        confirmed.update({one.name: one.confirmed_acknowledgements for one in part.subscriptions})
+        for lag in part.subscriptions:
+            lags.setdefault(lag.name, []).append(lag)
     return ReplicationStats(
         cluster, connected=all(one.connected for one in parts),
         backlog_messages=sum(one.backlog_messages for one in parts),
         backlog_bytes=sum(one.backlog_bytes for one in parts),
         backlog_seconds=max(one.backlog_seconds for one in parts),
-        pending_acknowledgements=pending.total(),
-        subscriptions=tuple(SubscriptionLag(one, pending[one], confirmed[one]) for one in pending),
+        pending_acknowledgements=sum(one.pending_acknowledgements for one in parts),
+        subscriptions=tuple(map(_sum_of_lags, lags.values())),
         waiting=next((one.waiting for one in parts if one.waiting), ""),
         outgoing=sum((one.outgoing for one in parts), Traffic()),
         dropped_messages=sum(one.dropped_messages for one in parts),
     )
+
+
+def _sum_of_lags(parts: Sequence[SubscriptionLag]) -> SubscriptionLag:
+    return SubscriptionLag(
+        parts[0].name, sum(one.pending_acknowledgements for one in parts),
+        sum(one.confirmed_acknowledgements for one in parts),
+        sum(one.pending_bytes for one in parts), max(one.pending_seconds for one in parts))
 
 
 def _origins(partitions: Sequence[TopicStats]) -> tuple[OriginStats, ...]:

@@ -6,9 +6,11 @@ starts with an empty copy, since acknowledging twice does no harm.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Final
 
 from broker.replication.replica import Replica
 from broker.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, Cursor, full_mask
@@ -18,6 +20,9 @@ from broker.state.replication_state import Watermarks
 from broker.subscriptions.subscription import Subscription
 from magnetar.admin.topic_values import SubscriptionLag
 from magnetar.wire import broker_pb2 as pb
+
+MAX_SAMPLES: Final = 256
+"""Beyond this many, later acknowledgements count as old as the newest sample."""
 
 OnConfirmed = Callable[[], None]
 
@@ -33,6 +38,18 @@ class _Told:
     known: bool = False
     failures: set[tuple[int, int, int]] = field(default_factory=set)
     failures_version: int = -1
+    samples: deque[tuple[int, float]] = field(default_factory=deque)
+    """Unconfirmed sizes of the cursor, and when each was first seen."""
+
+    def age_s(self, size: int, now_s: float) -> float:
+        """Of the oldest unconfirmed acknowledgement; as exact as this is called often."""
+        if len(self.samples) == MAX_SAMPLES:
+            self.samples[-1] = size, self.samples[-1][1]
+        elif not self.samples or size > self.samples[-1][0]:
+            self.samples.append((size, now_s))
+        while self.samples and self.samples[0][0] <= _size(self.confirmed):
+            self.samples.popleft()
+        return now_s - self.samples[0][1] if self.samples else 0.0
 
     def confirm(self, floor: int, chunks: list[tuple[int, int]]) -> None:
         self.known = True
@@ -83,11 +100,16 @@ class CursorChanges:
 
     def lags(self) -> tuple[SubscriptionLag, ...]:
         """A creation or a seek that has not crossed counts as one acknowledgement."""
-        return tuple(
-            SubscriptionLag(
-                one.name, max(_size(one.cursor) - _size(told.confirmed), 0 if told.known else 1),
-                _size(told.confirmed))
-            for _, one, told in self._all() if one is not None)
+        return tuple(self._lag(one, told) for _, one, told in self._all() if one is not None)
+
+    def _lag(self, subscription: Subscription, told: _Told) -> SubscriptionLag:
+        log, floor = self._replica.log, told.confirmed.floor
+        size, confirmed = _size(subscription.cursor), _size(told.confirmed)
+        pending = max(size - confirmed, 0 if told.known else 1)
+        return SubscriptionLag(
+            subscription.name, pending, confirmed,
+            pending and log.index.bytes_from(floor) * pending // max(log.end_ordinal - floor, 1),
+            told.age_s(size, self._replica.clock.monotonic_s()))
 
     def take(self, below: int) -> Iterator[tuple[pb.SubscriptionUpdate, OnConfirmed]]:
         """The changes to messages below this ordinal. Each one yielded counts as sent."""

@@ -180,6 +180,10 @@ class SubscriptionLag:
     name: str
     pending_acknowledgements: int = 0
     confirmed_acknowledgements: int = 0
+    pending_bytes: int = 0
+    """An estimate of the size of their messages, as far as these are still stored."""
+    pending_seconds: float = 0.0
+    """The age of the oldest pending one, to within 5 s, since the topic was loaded at most."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -258,6 +262,8 @@ class FailoverStatus:
     active_cluster: str
     waiting: str = ""
     origins: tuple[OriginStats, ...] = ()
+    dropped_messages: int = 0
+    """What quotas or truncations removed before it could cross; not known with `force`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -310,8 +310,10 @@ class FailoverStatus(_message.Message):
     ACTIVE_CLUSTER_FIELD_NUMBER: _builtins.int
     WAITING_FIELD_NUMBER: _builtins.int
     ORIGINS_FIELD_NUMBER: _builtins.int
+    DROPPED_MESSAGES_FIELD_NUMBER: _builtins.int
     active_cluster: _builtins.str
     waiting: _builtins.str
+    dropped_messages: _builtins.int
     @_builtins.property
     def origins(self) -> _containers.RepeatedCompositeFieldContainer[Global___OriginStats]: ...
     def __init__(
@@ -320,10 +322,11 @@ class FailoverStatus(_message.Message):
         active_cluster: _builtins.str = ...,
         waiting: _builtins.str = ...,
         origins: _abc.Iterable[Global___OriginStats] | None = ...,
+        dropped_messages: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_cluster", b"active_cluster", "origins", b"origins", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_cluster", b"active_cluster", "dropped_messages", b"dropped_messages", "origins", b"origins", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1951,19 +1954,25 @@ class SubscriptionLag(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     PENDING_ACKNOWLEDGEMENTS_FIELD_NUMBER: _builtins.int
     CONFIRMED_ACKNOWLEDGEMENTS_FIELD_NUMBER: _builtins.int
+    PENDING_BYTES_FIELD_NUMBER: _builtins.int
+    PENDING_SECONDS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     pending_acknowledgements: _builtins.int
     confirmed_acknowledgements: _builtins.int
+    pending_bytes: _builtins.int
+    pending_seconds: _builtins.float
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         pending_acknowledgements: _builtins.int = ...,
         confirmed_acknowledgements: _builtins.int = ...,
+        pending_bytes: _builtins.int = ...,
+        pending_seconds: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_acknowledgements", b"confirmed_acknowledgements", "name", b"name", "pending_acknowledgements", b"pending_acknowledgements"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_acknowledgements", b"confirmed_acknowledgements", "name", b"name", "pending_acknowledgements", b"pending_acknowledgements", "pending_bytes", b"pending_bytes", "pending_seconds", b"pending_seconds"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

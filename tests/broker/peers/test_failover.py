@@ -131,3 +131,16 @@ async def test_setting_the_active_cluster_ends_an_interrupted_failover():
         await replicate(east, active_cluster="west", failover_pending=True)
         policies = await east.admin.policies.set({"active_cluster": "east"}, namespace=NAMESPACE)
         assert "failover_pending" not in policies
+
+
+async def test_a_planned_failover_counts_what_was_dropped_before_it_could_cross():
+    async with sites("east", "west") as (east, west):
+        await west.admin.clusters.delete("east")
+        await west.node.broker.peers.refresh()
+        await replicate(east)
+        await (await east.client.create_producer("t")).send(b"dropped")
+        await east.admin.topics.truncate("t")
+        await west.admin.clusters.create("east", east.url)
+        await west.node.broker.peers.refresh()
+        await fail_over(east, "west")
+        assert (await east.admin.clusters.failover(NAMESPACE, "west")).dropped_messages == 1

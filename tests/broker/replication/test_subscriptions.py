@@ -148,6 +148,8 @@ async def test_acknowledgements_are_counted_and_cross_after_their_messages_are_d
         metrics = TopicSnapshot([topic], 10).values
         assert [*metrics["replication_pending_acknowledgements"].values()] == [2]
         assert [*metrics["replication_disconnected_topics"].values()] == [1]
+        [lag] = (await east.client.admin.topics.stats(TOPIC)).replication[0].subscriptions
+        assert lag.pending_bytes > 0 and lag.pending_seconds > 0
         topic.abandon()
         await east.reconnect(west)
         await east.drained()
