@@ -150,6 +150,7 @@ class LedgerRecovery:
         self._coverage = QuorumCoverage(self._reading_quorums)
         self._fence_answers = 0
         self._max_lac = -1
+        self._last_entries: dict[int, int] = {}
         self._told_lac = EntryId(-1)
         self._acks = AckTracker(self._quorums)
         self._next_read = 0
@@ -207,6 +208,8 @@ class LedgerRecovery:
 
     def lac_reply(self, slot: int, reply: ReadLacReply) -> Effects:
         """Process a bookie's answer to the fencing LAC read, or UNKNOWN after the deadline."""
+        if reply.status is Status.OK:
+            self._last_entries[slot] = reply.last_entry_id
         if self.state is not RecoveryState.FENCING:
             return NOTHING
         self._fence_answers += 1
@@ -373,9 +376,26 @@ class LedgerRecovery:
         self._move(RecoveryEvent.END_FOUND)
         length = self._known_length_bytes if self._length_known else 0
         ended = ensemble_change.closed(
-            self.metadata, EntryId(end), length, lacks_copies=self._failed != 0
+            self._marked_if_behind(), EntryId(end), length, lacks_copies=self._failed != 0
         )
         return (WriteMetadata(ended, self.version),)
+
+    def _marked_if_behind(self) -> LedgerMetadata:
+        """Entries up to the LAC are not added again, so repair must bring them to a bookie that
+        has not shown that it got so far (R18)."""
+        lac, metadata = self._told_lac, self.metadata
+        if self._everyone or lac < 0:
+            return metadata
+        fragment = metadata.fragment_for(lac)
+        newest = range(max(fragment.first_entry, lac - metadata.ensemble_size + 1), lac + 1)
+        if fragment.ensemble != self._start_ensemble or all(
+            self._last_entries.get(slot, -1) >= entry_id
+            for entry_id in newest for slot in self._write_set(entry_id)
+        ):
+            return metadata
+        return replace(metadata, fragments=tuple(
+            replace(one, under_replicated=True) if one == fragment else one
+            for one in metadata.fragments))
 
     def _abort(self, reason: str) -> Effects:
         self._move(RecoveryEvent.GIVEN_UP)

@@ -11,9 +11,10 @@ from hashlib import blake2b
 from bookie.repair.status import RepairStatus
 from bookie.repair.worklist import Worklist
 from ledger.repair.assembly import RepairParts
-from ledger.repair.plan import lacks_copies
+from ledger.repair.plan import copies_of, lacks_copies
 from ledger.repair.roster import Roster
 from magnetar.ids import BookieId, LedgerId
+from metadata.ledgers import LedgerMetadata
 from metadata.levels import REPAIR
 
 
@@ -30,6 +31,7 @@ class Auditor:
         self._bookie_id = bookie_id
         self._records = parts.records
         self._repairer = parts.repairer
+        self._copier = parts.copier
         self._roster = parts.roster.now
         self._clock = parts.clock
         self._limits = parts.limits
@@ -37,6 +39,8 @@ class Auditor:
         self._worklist = Worklist("repair", self._visit, parts.clock, parts.limits)
         self._audited: Roster | None = None
         self._due_s = 0.0
+        self._checked: dict[LedgerId, int] = {}
+        """For each of its ledgers, the last entry of the fragments whose ends were checked."""
         self._short_of_bookies = 0
         """Ledgers that lack copies, and can get none until the roster changes."""
 
@@ -47,6 +51,7 @@ class Auditor:
             self._worklist.replace([
                 ledger_id async for ledger_id in self._records.list()
                 if auditor_of(ledger_id, roster) == self._bookie_id])
+            self._checked = {one: self._checked.get(one, -1) for one in self._worklist.left}
             self._audited, self._due_s = roster, now_s + self._limits.audit_interval_s
             self._short_of_bookies = 0
         await self._worklist.work()
@@ -54,4 +59,14 @@ class Auditor:
 
     async def _visit(self, ledger_id: LedgerId) -> None:
         metadata = await self._repairer.repair(ledger_id)
+        await self._check_ends(metadata)
         self._short_of_bookies += lacks_copies(metadata, self._roster())
+
+    async def _check_ends(self, metadata: LedgerMetadata) -> None:
+        """A fragment is sealed without waiting for the slowest bookie, whose last adds may then
+        fail without a mark. So the end of each copy is read once."""
+        checked, roster = self._checked[metadata.ledger_id], self._roster()
+        new = [copy for copy in copies_of(metadata, metadata.last_entry) if copy.last > checked]
+        if new and all(roster.is_writable(copy.bookie) for copy in new):
+            await self._copier.fill_ends(metadata, new)
+            self._checked[metadata.ledger_id] = max(copy.last for copy in new)

@@ -33,10 +33,8 @@ class Rejoining:
 
     async def _complete_ends(self, ledger_id: LedgerId) -> None:
         metadata, _ = await self._parts.records.get(ledger_id)
-        copier = self._parts.copier
-        await copier.fill(metadata, [
-            copy for copy in copies_of(metadata, metadata.last_entry, self._bookie_id)
-            if await copier.first_gap(ledger_id, copy, copy.tail)])
+        own = copies_of(metadata, metadata.last_entry, self._bookie_id)
+        await self._parts.copier.fill_ends(metadata, own)
 
     async def report_unclaimed(self) -> None:
         """List the ledgers on this disk that restored metadata lack, and record that the list is

@@ -88,6 +88,11 @@ class Copier:
         if problem is not None:
             raise problem
 
+    async def fill_ends(self, source: LedgerMetadata, copies: Iterable[Copy]) -> None:
+        """Like `fill`, but a copy that has its last entry is taken to be complete."""
+        await self.fill(source, [
+            copy for copy in copies if await self.first_gap(source.ledger_id, copy, copy.tail)])
+
     async def _fill(self, source: LedgerMetadata, copy: Copy) -> None:
         others = set(source.fragment_for(EntryId(copy.first)).ensemble) - {copy.bookie}
         start, slow_failures = copy.first, 0

@@ -8,7 +8,7 @@ import pytest
 from bookie.compaction import Compactor
 from bookie.log_files import file_name
 from bookie.record import COMMIT_HEADER_BYTES
-from bookie.repair.auditor import auditor_of
+from bookie.repair.auditor import Auditor, auditor_of
 from bookie.repair.limbo import LimboRepair
 from bookie.repair.rejoining import Rejoining
 from bookie.repair.scrubber import POSITION_NAME, Scrubber
@@ -91,6 +91,21 @@ async def test_a_returning_bookie_fetches_the_end_of_an_unmarked_ledger(world, p
         del entries_on(world, "a", ledger)[entry]
 
     await Rejoining("a", bookie.storage, parts).catch_up()
+
+    assert len(entries_on(world, "a", ledger)) == 10
+
+
+@pytest.mark.parametrize("closed_by_writer", [True, False])
+async def test_an_audit_restores_what_a_running_bookie_missed_before_the_close(
+    world, parts, closed_by_writer
+):
+    """A recovery adds entry 9 again, which hides the gap from a look at the end."""
+    ledger = await written(world, close=closed_by_writer)
+    for entry in (7, 8, 9):
+        del entries_on(world, "a", ledger)[entry]
+    await world.store.recover(ledger.ledger_id)
+
+    await Auditor(auditor_of(ledger.ledger_id, parts.roster.now()), parts, RepairStatus()).turn()
 
     assert len(entries_on(world, "a", ledger)) == 10
 
