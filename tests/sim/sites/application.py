@@ -72,7 +72,8 @@ class Application:
         record.producer_opened(site.name, producer.last_sequence_id)
         subscribed = record.may_subscribe(site.name)
         while not topic.closing and subscribed == record.may_subscribe(site.name):
-            if site.sites.publishing and not site.quiet and len(waiting) < 20:
+            is_idle = site.quiet or site.idle_broker == self._broker.settings.broker_id
+            if site.sites.publishing and not is_idle and len(waiting) < 20:
                 waiting.append(self._publish(producer))
             if self._chance.random() < 0.2:
                 await self._operate(topic)
@@ -126,5 +127,7 @@ class Application:
         if record.seeker == here and record.is_half_way:
             record.seek_begins()
             await asyncio.sleep(0.01)
+            self._site.sites.part(here, "b", 0.3)  # the peer goes on with the old generation
             await topic.state.subscriptions[SHARED].seek(None, InitialPosition.EARLIEST, 0)
             record.seeker = ""
+            topic.abandon()  # and sends all its acknowledgements again, on a new link

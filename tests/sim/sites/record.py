@@ -13,6 +13,11 @@ from broker.state.cursor import Cursor
 FAR_MS = 3_600_000
 """A message with this delay is cancelled or moved."""
 TARGET = 310
+STORIES = (
+    ("abc", "ring"), ("ab", "seek"), ("ab", "late"), ("ab", "zombie"), ("abc", "mesh"),
+    ("ab", "plain"), ("ab", "plain"),
+)
+"""Seeds take them in turns."""
 
 
 @dataclass(slots=True)
@@ -30,14 +35,13 @@ class Sent:
 
 
 class Record:
-    def __init__(self, chance: random.Random) -> None:
-        self._chance = chance
-        self.names, self.ring = chance.choice(
-            (("ab", False), ("ab", False), ("abc", False), ("abc", True)))
-        self.trims = chance.random() < 0.5
+    def __init__(self, seed: int) -> None:
+        chance = self._chance = random.Random(f"{seed}/messages")
+        self.names, story = STORIES[seed % len(STORIES)]
+        self.ring, self.zombie = story == "ring", story == "zombie"
+        self.trims = story not in ("seek", "late") and chance.random() < 0.7
         self._delayed_share = chance.choice((0.0, 0.3))
         self._choosing_share = chance.choice((0.0, 0.3))
-        story = chance.choice(("seek", "late")) if self.names == "ab" and not self.trims else ""
         self.seeker = "a" * (story == "seek")
         """Rewinds the shared subscription half way."""
         self.latecomer = "b" * (story == "late")

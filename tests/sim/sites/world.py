@@ -19,6 +19,7 @@ from tests.sim.network import Fabric, LinkTimes
 from tests.sim.sites.application import SHARED, WITNESS
 from tests.sim.sites.broker import SiteBroker
 from tests.sim.sites.record import TARGET, Record
+from tests.sim.store import STORE_HOST
 from tests.sim.trace import Trace
 from tests.sim.world import LIVENESS_LIMIT_S, Outcome
 
@@ -34,6 +35,7 @@ class Site(ClusterWorld):
         super().__init__(config, shared=(sites.loop, sites.trace))
         self.sites = sites
         self.name = name
+        self.idle_broker = ""
         self.policies = replace(
             self.policies, replication_clusters=",".join(record.names),
             replication_topology="ring" if record.ring else "mesh")
@@ -76,7 +78,7 @@ class SitesWorld:
         self.between = Fabric(
             self.loop, random.Random(f"{seed}/between"), self.trace,
             LinkTimes(delay_max_s=self._chance.choice((0.002, 0.05))))
-        self.record = Record(random.Random(f"{seed}/messages"))
+        self.record = Record(seed)
         self._sites = [Site(self, name, seed * 3 + n) for n, name in enumerate(self.record.names)]
         self._faults: Counter[str] = Counter()
         self.publishing = False
@@ -107,8 +109,10 @@ class SitesWorld:
             await site.prepare()
             site.start()
         await self._until("all clusters serve", lambda: all(one.subscribed for one in sites))
-        self.publishing = True
         self._note_claims()
+        if record.zombie:
+            await self._idle_zombie(*sites)
+        self.publishing = True
         for site in sites:
             site.injector.schedule(site.config.faults)
         await asyncio.gather(asyncio.sleep(FAULT_PHASE_S), *(self._fault() for _ in range(5)))
@@ -139,6 +143,25 @@ class SitesWorld:
                         (site.name, one.cluster, one.complete_until_ms), topic.log.end_ordinal)
         self.loop.after(0.01, self._note_claims)
 
+    async def _idle_zombie(self, site: Site, other: Site) -> None:
+        """An owner with nothing to write is replaced unawares, and only it reaches the peer."""
+        await self._until("the link is up", site.is_at_rest)
+        zombie = site.idle_broker = site.owner_process().name
+        site.fabric.block(STORE_HOST, zombie)
+        self.part(other.name, site.name, 2)
+        self._faults["idle_zombie"] += site.move_owner()
+        self.publishing = True
+        await asyncio.sleep(2)
+        site.idle_broker = ""
+        site.fabric.unblock(STORE_HOST, zombie)
+
+    def part(self, source: str, target: str, seconds: float) -> None:
+        """Block one direction between two clusters."""
+        for m, n in product("01", "01"):
+            pair = f"{source}-b{m}", f"{target}-b{n}"
+            self.between.block(*pair)
+            self.loop.after(seconds, self.between.unblock, *pair)
+
     async def _fault(self) -> None:
         chance = self._chance
         await asyncio.sleep(chance.uniform(0.2, FAULT_PHASE_S - 1))
@@ -147,12 +170,7 @@ class SitesWorld:
         self._faults[kind] += 1
         self.trace.note("fault", f"{kind} {site.name} {other.name}")
         if kind == "part_sites":
-            pairs = [(f"{site.name}-b{m}", f"{other.name}-b{n}") for m, n in product("01", "01")]
-            for pair in pairs:
-                self.between.block(*pair)
-            await asyncio.sleep(chance.uniform(0.1, 2.5))
-            for pair in pairs:
-                self.between.unblock(*pair)
+            self.part(site.name, other.name, chance.uniform(0.1, 2.5))
         elif kind == "break_site_links":
             for link in self.between.live_links():
                 self.between.kill_link(link, chance.choice((0.0, 0.5)))
