@@ -108,8 +108,7 @@ class Upkeep:
             if topic.closing:
                 return  # and released by whoever ends it
             idle_s = self._clock.monotonic_s() - topic.last_used_s
-            needed = topic.in_use or topic.replication.active
-            unused = not needed and idle_s >= self._limits.idle_unload_s
+            unused = not topic.needs_owner and idle_s >= self._limits.idle_unload_s
             if unused or self._enters_standby(topic):
                 await self._unload(topic)
             elif topic.memory is None or await self._memory.keep_or_leave(topic):

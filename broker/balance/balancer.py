@@ -81,7 +81,8 @@ class Balancer:
             async with asyncio.timeout(self._limits.stop_s):
                 await self._membership.set_draining(True)
                 for _ in range(LEAVING_PASSES):
-                    await self._eviction.evict(one for one in self._registry.all() if one.in_use)
+                    await self._eviction.evict(
+                        one for one in self._registry.all() if one.needs_owner)
         except TimeoutError:
             _log.warning(
                 "not all topics were handed over within %g s (setting balance.stop_s); closing the"

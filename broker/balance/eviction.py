@@ -50,7 +50,7 @@ class Eviction:
 
     async def _misplaced(self, topics: Iterable[Topic]) -> list[Topic]:
         """Those in use that may not be served here. Unused ones are unloaded in time anyway."""
-        placed = [topic for topic in topics if topic.policies.restrict_brokers and topic.in_use]
+        placed = [one for one in topics if one.policies.restrict_brokers and one.needs_owner]
         allowed = await self._placement.allowed(topic.name for topic in placed)
         return [topic for topic in placed if self._broker_id not in allowed[topic.name]]
 
@@ -78,7 +78,7 @@ class Eviction:
             targets = [one for one in loads if one in allowed[topic.name]]
             self.moving += 1
             try:
-                if not topic.in_use:
+                if not topic.needs_owner:
                     await self._unload(topic)
                 elif targets:
                     target = min(targets, key=loads.__getitem__)

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from broker.settings import KIB, BalanceLimits
+from broker.state.producer_access import Seat
 from broker.topic.topic import Topic
 from magnetar.admin.values import BrokerLoad, TopicLoad
 from magnetar.runtime.clock import Clock
@@ -51,5 +52,9 @@ async def report(
 
 
 def _moves_without_loss(topic: Topic) -> bool:
-    """Non-persistent topics and non-durable subscriptions exist only in their owner's memory."""
-    return topic.memory is None and all(one.durable for one in topic.state.subscriptions.values())
+    """Non-persistent topics and non-durable subscriptions exist only in their owner's memory. So
+    does the precedence of shared producers over one that waits for exclusive access."""
+    state = topic.state
+    if state.access.waiting and state.access.seat is Seat.SHARED:
+        return False
+    return topic.memory is None and all(one.durable for one in state.subscriptions.values())

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -20,6 +21,7 @@ from broker.replication.shared_subscriptions import SharedSubscriptions
 from broker.state.origin_map import HERE, OriginLedger, cluster_of, place_of
 from broker.state.replication_records import Received
 from broker.state.replication_state import Copied, Watermarks
+from broker.traffic import TrafficCounter
 from ledger.position import Position
 from magnetar.concurrency.waiters import Waiters
 from magnetar.entry import EntryView, Origin, SchedulePlace, check, select
@@ -71,6 +73,10 @@ class Receiver:
         finally:
             if self.links.get(sender) is ended:
                 del self.links[sender]
+
+    @cached_property
+    def traffic(self) -> TrafficCounter:
+        return TrafficCounter(self._replica.clock.monotonic_s())
 
     def wake(self) -> None:
         """Call when there may be room for more copies."""
@@ -141,6 +147,7 @@ class Receiver:
             self._topic.log.append(batch, header.count - known, self._entry_stored, copied=copied)
             self._entries += 1
         self._appended.advance(ledger, copy.number + header.count)
+        self.traffic.count(header.count - known, len(batch))
         self._topic.meters.copied.count(header.count - known, len(batch))
 
     def _entry_stored(self, result: StoredEntry | MagnetarError) -> None:

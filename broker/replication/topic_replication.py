@@ -22,6 +22,7 @@ from broker.state.origin_map import (
 )
 from broker.state.replication_records import PeerCursor, Progress, Received
 from broker.subscriptions.subscription import Subscription
+from broker.traffic import TrafficCounter
 from magnetar.admin.topic_values import OriginStats, ReplicationStats
 from magnetar.entry import parse_prefix
 from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
@@ -58,6 +59,12 @@ class TopicReplication:
     def active(self) -> bool:
         """Whether the topic sends or receives, and so stays loaded."""
         return bool(self.routes or self.receiver.links)
+
+    def traffic_counters(self) -> list[TrafficCounter]:
+        """Of the copies that come in, and of those that go out to each peer."""
+        if not self._state.tracking:
+            return []
+        return [self.receiver.traffic, *(one.traffic for one in self._replicators.values())]
 
     # --- lifecycle
 
@@ -197,8 +204,6 @@ class TopicReplication:
     async def maintain(self) -> None:
         self.follow()
         if self._state.tracking:
-            for replicator in self._replicators.values():
-                replicator.traffic.sample(self._replica.clock.monotonic_s())
             self._forget_origins(await self._replica.first_ordinal())
             self.subscriptions.tidy()
             for replicator in list(self._replicators.values()):

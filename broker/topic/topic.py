@@ -155,13 +155,18 @@ class Topic:
 
     @property
     def in_use(self) -> bool:
-        """Whether the topic has clients or pending work, and so must stay loaded."""
+        """Whether the topic has clients or pending work in this cluster."""
         return bool(
             self.publishing.producers or self.publishing.opening or self._opening
             or self._temporary or self.log.pending_entries
             or any(one.consumers for one in self.state.subscriptions.values())
             or self.schedule.count or self.is_forwarding
         )
+
+    @property
+    def needs_owner(self) -> bool:
+        """Whether the topic must stay loaded, here or at another broker."""
+        return self.in_use or self.replication.active
 
     @property
     def is_forwarding(self) -> bool:
@@ -196,8 +201,10 @@ class Topic:
         return self.state.subscriptions
 
     def traffic_counters(self) -> list[TrafficCounter]:
-        """Of the messages that come in, and of those that go out to each subscription."""
-        return [self.publishing.traffic, *(one.dispatcher.traffic for one in self.subscriptions())]
+        """Of the messages that come in, and of those that go out to subscriptions and peers."""
+        return [
+            self.publishing.traffic, *(one.dispatcher.traffic for one in self.subscriptions()),
+            *self.replication.traffic_counters()]
 
     def sample_traffic(self, now_s: float) -> None:
         """Called periodically to compute message rates."""

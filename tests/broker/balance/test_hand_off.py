@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from broker.balance.peer import Peer
-from broker.conversation import ITSELF, ConsumerEvent
+from broker.conversation import ITSELF, Access, AccessMode, ConsumerEvent
 from broker.settings import BalanceLimits, BrokerLimits
 from magnetar.errors import ConnectionFailed, ResourceInUse, TopicMoved
 from metadata.brokers import BrokerRegistration
@@ -162,6 +162,21 @@ async def test_only_the_leader_moves_and_only_topics_that_rested_and_lose_nothin
         await leader.broker.balancer.leader.balance()
 
         assert [one.name.rpartition("/")[2] for one in busy.broker.registry.all()] == ["volatile"]
+
+
+async def test_the_leader_lets_no_waiting_producer_overtake_shared_ones() -> None:
+    async with world() as made:
+        node, _ = await pair(made, rest_s=0)
+        shared, queued = await Publisher.open(node), asyncio.Event()
+        await shared.publish(b"a")
+        waiting = asyncio.ensure_future(Publisher.open(
+            node, "w", access=Access(AccessMode.WAIT_FOR_EXCLUSIVE, waiting=queued.set)))
+        await queued.wait()
+        assert not (await node.broker.balancer.load()).movable
+
+        shared.session.close()
+        await waiting
+        assert (await node.broker.balancer.load()).movable
 
 
 async def owners(node: Node, namespace: str) -> set[str]:
