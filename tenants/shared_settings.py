@@ -65,6 +65,10 @@ class SharedSettings:
             record, version = await self._read(path, empty if create else None)
             before = encode_record(record)
             settings = _stamped(record, changes or {}, own_name, self._clock.wall_ms())
+            if STAMPS not in record:  # its policies were stamped just now, but may be of any age
+                for one in offered:
+                    if one.key.startswith(POLICY):
+                        settings.pop(one.key, None)
             later = [one for one in offered if one > settings.get(one.key, ())]
             settings.update((one.key, one) for one in later)
             after = _checked(name, record, settings.values())

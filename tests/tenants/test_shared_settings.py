@@ -74,3 +74,14 @@ async def test_what_this_cluster_could_not_read_is_not_stored(clusters, key, val
     with pytest.raises((InvalidArgument, InvalidFrame)):
         await clusters[0].merge([Stamped(5, "other", key, value)])
     assert await clusters[0].merge() == []
+
+
+async def test_policies_that_were_never_shared_yield_to_the_cluster_that_starts_sharing(clusters):
+    _, starting, joining = clusters
+    await joining.set(message_ttl_ms=1_000, retention_minutes=5)
+    await starting.set(message_ttl_ms=9_000)
+
+    await starting.exchange(joining)
+
+    for one in (starting, joining):
+        assert await one.policies() == {"message_ttl_ms": 9_000, "retention_minutes": 5}

@@ -13,7 +13,9 @@ from broker.topic.topic import Topic
 from magnetar import Client, Message, MessageId
 from magnetar.admin.topic_values import ReplicationStats
 from magnetar.errors import TopicNotFound
+from magnetar.runtime.clock import SystemClock
 from tenants.policies import PolicyValue
+from tenants.shared_settings import SharedSettings
 from tests.broker.machine import Machine, machine
 
 TOPIC = "persistent://public/default/orders"
@@ -111,4 +113,8 @@ async def clusters(*names: str, **policies: PolicyValue) -> AsyncIterator[list[C
                     await one.connect(other)
         for one in made:
             await one.set(**{"replication_clusters": ",".join(names), **policies})
+            # Stamped now, or a round could date these policies after a change that the test makes.
+            session = one.machine.store.open_session()
+            await SharedSettings(session, SystemClock()).merge(one.name, "public/default")
+            await session.close()
         yield made
