@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from magnetar.runtime.clock import Clock
+from metadata.kazoo_lookups import KazooLookups
 
 SHARE: Final = 1 / 3
 """The part of the session timeout in which every server is tried once. The other two thirds are for
@@ -53,8 +54,8 @@ class KazooLinks:
         self._connection = connection = client._connection
         client.handler.select = _select
         self._servers = max(len(client.hosts), 1)
-        self._expand, connection._expand_client_hosts = (
-            connection._expand_client_hosts, self._expand_and_count)
+        self._lookups = KazooLookups(client)
+        connection._expand_client_hosts = self._expand_and_count
         self._loop, connection._connect_loop = connection._connect_loop, self._try_every_server
         self._invoke, connection._invoke = connection._invoke, self._invoke_and_tell
         self._connect, client.handler.create_connection = (
@@ -71,7 +72,7 @@ class KazooLinks:
 
     def _expand_and_count(self) -> list[tuple[str, str, int]]:
         """A name may resolve to several servers."""
-        found: list[tuple[str, str, int]] = self._expand()
+        found = self._lookups.resolve()
         self._servers = max(len(found), 1)
         return found
 

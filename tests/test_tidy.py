@@ -25,6 +25,7 @@ FUNCTION_LINES_MAX = 70
 
 EDGES = (
     "client/magnetar/runtime/", "client/magnetar/cli/", "server/",
+    "metadata/kazoo_lookups.py",
     "metadata/zookeeper.py", "metadata/rocks_backend.py", "bookie/rocks_index.py",
 )
 BANNED = {

@@ -6,6 +6,7 @@ import contextlib
 import errno
 import itertools
 import socket
+import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
 from typing import Any
@@ -13,9 +14,9 @@ from typing import Any
 import pytest
 from kazoo.client import KazooClient
 from kazoo.handlers.threading import SequentialThreadingHandler
-from kazoo.protocol import connection as kazoo_connection
 
 import metadata.zookeeper
+from metadata.kazoo_lookups import KazooLookups
 from metadata.store import SessionState
 from metadata.zookeeper import ZooKeeperStore
 from tests.metadata.waiting import States
@@ -65,6 +66,29 @@ async def test_a_dead_server_costs_neither_the_start_nor_the_session(
         await store.close()
 
 
+async def test_a_name_server_that_hangs_costs_neither_the_start_nor_the_session(
+    zookeeper: ZooKeeperServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    resolve, hanging, released = socket.getaddrinfo, {"stopped.test"}, threading.Event()
+
+    def look_up(host: str, *arguments: Any) -> Any:
+        if host in hanging:
+            released.wait(60)
+            raise socket.gaierror(socket.EAI_AGAIN, "no answer")
+        return resolve("127.0.0.1", *arguments)
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    store = await ZooKeeperStore.connect(f"stopped.test:1,running.test:{zookeeper.port}", "", 10)
+    states = States(store)
+    hanging.add("running.test")
+    store._drop_link()
+    await states.pass_by(SessionState.SUSPENDED)
+    await states.reach(SessionState.CONNECTED)
+    assert SessionState.LOST not in states.seen
+    released.set()
+    await store.close()
+
+
 async def test_an_only_server_that_ignores_the_first_connection_is_asked_again(
     zookeeper: ZooKeeperServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -111,8 +135,8 @@ async def test_another_session_is_opened_should_kazoos_thread_end_all_the_same(
 
 
 def fail_first(monkeypatch: pytest.MonkeyPatch, times: int, error: BaseException) -> None:
-    """Looking up a server's name fails so many times, as it needs a descriptor."""
-    look_up: Callable[..., Any] = socket.getaddrinfo
+    """Finding the servers fails so many times, in kazoo's thread."""
+    look_up: Callable[..., Any] = KazooLookups.resolve
     left = itertools.count(times, -1)
 
     def failing(*arguments: Any) -> Any:
@@ -120,5 +144,4 @@ def fail_first(monkeypatch: pytest.MonkeyPatch, times: int, error: BaseException
             raise error
         return look_up(*arguments)
 
-    fake = type("Sockets", (), {**vars(socket), "getaddrinfo": staticmethod(failing)})
-    monkeypatch.setattr(kazoo_connection, "socket", fake)
+    monkeypatch.setattr(KazooLookups, "resolve", failing)
