@@ -4,25 +4,32 @@
 # volume behind.
 ARG BASE=magnetar-base:bookworm
 
-FROM ${BASE} AS installed
+# Unpacked Debian packages have no bytecode, and a read-only container could not cache any.
+FROM ${BASE} AS compiled
+RUN python3 -m compileall -q /usr/lib/python3.11
+
+FROM compiled AS installed
 COPY wheels /wheels
 # pip runs from its own wheel, so that the image needs none.
 RUN PYTHONPATH=$(echo /wheels/pip-*.whl) python3 -m pip install --quiet --no-index \
         --no-cache-dir --disable-pip-version-check --root-user-action=ignore \
         --find-links /wheels --target /opt/magnetar 'magnetar[server]' \
-    && mkdir /empty && chown 1000:1000 /empty
+    && mkdir -p /folders/data /folders/secrets /folders/disks/1 /folders/disks/2 /folders/disks/3 \
+        /folders/disks/more
 
-FROM ${BASE} AS magnetar
-ENV PYTHONPATH=/opt/magnetar PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
+FROM compiled AS magnetar
+ENV PYTHONPATH=/opt/magnetar PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 \
+    PATH=/usr/local/bin:/usr/bin:/bin:/opt/magnetar/bin
 COPY --from=installed /opt/magnetar /opt/magnetar
-COPY --from=installed --chown=1000:1000 /empty /data
-COPY --from=installed --chown=1000:1000 /empty /secrets
+# A new volume takes its owner from the folder that it is mounted on.
+COPY --from=installed --chown=1000:1000 /folders /
+COPY probe start-replica create-secrets /usr/local/bin/
 USER 1000:1000
 ENTRYPOINT ["/usr/bin/python3", "-m", "magnetar"]
 
-FROM ${BASE} AS zookeeper
+FROM compiled AS zookeeper
 COPY zoo.cfg /etc/magnetar-zookeeper/zoo.cfg
-COPY --from=installed --chown=1000:1000 /empty /data
-COPY --from=installed --chown=1000:1000 /empty /secrets
+COPY --from=installed --chown=1000:1000 /folders /
+COPY probe start-zookeeper /usr/local/bin/
 USER 1000:1000
-ENTRYPOINT ["/usr/bin/java", "-Xmx256m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar", "org.apache.zookeeper.server.quorum.QuorumPeerMain", "/etc/magnetar-zookeeper/zoo.cfg"]
+ENTRYPOINT ["start-zookeeper"]

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Builds the images magnetar:latest and magnetar-zookeeper:latest.
+# Builds the images magnetar and magnetar-zookeeper.
 #
-# The base is debian:bookworm-slim where a registry is reachable, and otherwise the same Debian
-# made from its packages; it is made once and kept (BASE=new makes it again). Wheels are
-# collected outside the build, for the image's Python 3.11, so that the build needs no network;
-# both are fetched at the same time.
+#     MAGNETAR_TAG=T   their tag; the default is latest
+#     REGISTRY=none    ask no image registry: make the base from Debian's packages
+#     BASE=new         make the base again; otherwise it is made once and kept
+#
+# The base is debian:bookworm-slim where a registry is reachable. Wheels are collected outside the
+# build, for the image's Python 3.11, so that the build needs no network.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -20,10 +22,12 @@ trap 'rm -rf "$context"' EXIT
 
 make_base() {
     echo "images: making the base image $base" >&2
-    if timeout "$registry_limit_s" docker pull --quiet debian:bookworm-slim >/dev/null 2>&1; then
+    if [ "${REGISTRY:-}" != none ] \
+        && timeout "$registry_limit_s" docker pull --quiet debian:bookworm-slim >/dev/null 2>&1
+    then
         docker build --quiet --tag "$base" --file deploy/base.Dockerfile "$context" >/dev/null
     else
-        echo "images: no registry is reachable, so it is made from Debian packages" >&2
+        echo "images: without a registry, it is made from Debian packages" >&2
         deploy/debian-root.sh 2>"$context/log" | docker import - "$base" >/dev/null || {
             cat "$context/log" >&2
             return 1
@@ -61,11 +65,11 @@ fi
 echo "images: collecting wheels" >&2
 collect_wheels "$context/image/wheels"
 [ -z "$making" ] || wait "$making"
-cp deploy/zoo.cfg "$context/image"
+cp deploy/image/* "$context/image"
 echo "images: building" >&2
 for target in magnetar zookeeper; do
-    tag=magnetar:latest
-    [ "$target" = zookeeper ] && tag=magnetar-zookeeper:latest
+    tag=magnetar:${MAGNETAR_TAG:-latest}
+    [ "$target" = zookeeper ] && tag=magnetar-zookeeper:${MAGNETAR_TAG:-latest}
     # The classic builder is in every engine; its deprecation notice is of no use here.
     if ! DOCKER_BUILDKIT=0 docker build --build-arg BASE="$base" --target "$target" \
         --tag "$tag" --file deploy/Dockerfile "$context/image" >"$context/log" 2>&1

@@ -8,5 +8,6 @@ from typing import Any
 import yaml
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
-FILE = yaml.safe_load((DEPLOY / "docker-compose.yml").read_text())
+COMPOSE = DEPLOY / "docker-compose.yml"
+FILE = yaml.safe_load(COMPOSE.read_text())
 SERVICES: dict[str, dict[str, Any]] = FILE["services"]

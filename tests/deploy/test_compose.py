@@ -1,133 +1,138 @@
-"""The containers: publish and consume from the host while a bookie's container is killed.
-
-Needs root and Docker with docker-compose, both of which `deploy/ensure-docker.sh` sees to;
-where they cannot be had the test is skipped.
-"""
+"""docker-compose.yml in a real engine. Skipped where `deploy/ensure-docker.sh` cannot get one."""
 
 from __future__ import annotations
 
-import asyncio
-import os
-import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from demo.ports import free_port
-from magnetar import Client, Consumer, InitialPosition, __version__
+from magnetar import __version__
+from magnetar.errors import Unauthorized
+from tests.deploy.clients import connect, consume, numbered, publish, wait_until
+from tests.deploy.compose_file import COMPOSE, DEPLOY
+from tests.deploy.project import Project, output_of
 
-REPOSITORY = Path(__file__).resolve().parents[2]
-COMPOSE = REPOSITORY / "deploy/docker-compose.yml"
-TOPIC = "persistent://public/default/containers"
-MESSAGES = 20_000
-SPARE_PORTS = 50
-"""The engine takes free ones among these."""
+RELEASE = "558ad10"
+LOGIN = "--metadata-credentials=/secrets/metadata.login"
 
-START_LIMIT_S = 240.0
-
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.usefixtures("images")]
 
 
-class Containers:
-    """The cluster of docker-compose.yml under a project name and host ports of its own."""
-
-    def __init__(self) -> None:
-        self._project = f"magnetartest{os.getpid()}"
-        lowest = free_port()
-        self._environment = {**os.environ, "MAGNETAR_PORTS": f"{lowest}-{lowest + SPARE_PORTS}"}
-
-    @property
-    def ports(self) -> list[int]:
-        """Where the brokers are published."""
-        published = (
-            self.compose("port", "--index", str(number), "broker", "6650") for number in (1, 2)
-        )
-        return [int(address.rpartition(":")[2]) for address in published]
-
-    def compose(self, *arguments: str) -> str:
-        done = subprocess.run(
-            ["docker-compose", "--file", str(COMPOSE), "--project-name", self._project, *arguments],
-            env=self._environment, capture_output=True, text=True, timeout=START_LIMIT_S,
-            check=False,
-        )  # fmt: skip
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+@pytest.fixture
+def project() -> Iterator[Project]:
+    with Project(COMPOSE).up() as running:
+        yield running
 
 
-@pytest.fixture(scope="module")
-def images() -> None:
-    ready = subprocess.run(
-        [str(REPOSITORY / "deploy/ensure-docker.sh")], capture_output=True, text=True, check=False
-    )
-    if ready.returncode:
-        pytest.skip(f"no Docker here: {ready.stderr.strip()}")
-    subprocess.run([str(REPOSITORY / "deploy/build-images.sh")], check=True, timeout=600)
+def tool(project: Project, *arguments: str) -> str:
+    return project.compose("exec", "-T", "broker", "magnetar", *arguments)
 
 
-@pytest.fixture(scope="module")
-def containers(images: None) -> Iterator[Containers]:
-    cluster = Containers()
-    try:
-        cluster.compose("up", "--detach")
-        token = cluster.compose("exec", "-T", "broker", "cat", "/secrets/admin.token")
-        with pytest.MonkeyPatch.context() as patched:
-            patched.setenv("MAGNETAR_TOKEN", token)
-            yield cluster
-    finally:
-        cluster.compose("down", "--volumes", "--timeout", "5")
+def wait_until_healthy(project: Project, servers: int) -> None:
+    wait_until(lambda: project.compose("ps").count("(healthy)") == servers)
 
 
-def test_the_image_runs_the_command_line(images: None) -> None:
-    command = ["docker", "run", "--rm", "magnetar:latest", "--version"]
+def test_the_image_runs_the_command_line() -> None:
+    shown = output_of("docker", "run", "--rm", "magnetar:latest", "--version")
 
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-
-    assert (done.returncode, done.stdout) == (0, f"magnetar {__version__}\n"), done.stderr
+    assert shown == f"magnetar {__version__}\n"
 
 
-async def test_nothing_is_lost_when_a_bookie_container_is_killed(containers: Containers) -> None:
-    first, second = containers.ports
-    sent = [f"message {number}".encode() for number in range(MESSAGES)]
-
-    async with (
-        Client(f"magnetar://127.0.0.1:{first}", operation_timeout_seconds=120) as publishing,
-        Client(f"magnetar://127.0.0.1:{second}", operation_timeout_seconds=120) as consuming,
+def test_nothing_is_lost_when_a_bookie_and_a_zookeeper_are_killed(project: Project) -> None:
+    token, sent = project.token(), numbered(0, 20_000)
+    victims = [project.compose("ps", "-q", name).split()[0] for name in ("bookie", "zookeeper-2")]
+    with (
+        connect(project.url(), token) as first, connect(project.url(replica=2), token) as second,
+        second.subscribe("orders", "s") as consumer, ThreadPoolExecutor() as threads,
     ):
-        producer = await publishing.create_producer(TOPIC, "host")
-        consumer = await consuming.subscribe(
-            TOPIC, "host", initial_position=InitialPosition.Earliest
-        )
-        receiving = asyncio.create_task(_receive(consumer, len(sent)))
-        half = len(sent) // 2
-        await (await producer.send_many(sent[:half]))
-        killing = asyncio.create_task(asyncio.to_thread(containers.compose, "kill", "bookie-2"))
-        for at in range(half, len(sent), 100):
-            await producer.send_many(sent[at : at + 100])
-            await asyncio.sleep(0)
-        await producer.flush()
-        await killing
-        received = await receiving
+        publish(first, "orders", sent[:10_000])
+        killing = threads.submit(output_of, "docker", "kill", *victims)
+        for at in range(10_000, 19_000, 100):
+            publish(first, "orders", sent[at : at + 100])
+        killing.result()
+        publish(first, "orders", sent[19_000:])
 
-    assert producer.acknowledged_messages == len(sent)
-    assert received == sent
+        assert consume(consumer, len(sent)) == sent
 
 
-async def _receive(consumer: Consumer, count: int) -> list[bytes]:
-    received: list[bytes] = []
-    while len(received) < count:
-        messages = await consumer.receive_many(1000, 60_000)
-        received += [message.data for message in messages]
-    return received
+def test_bookies_and_brokers_scale_out_and_in(project: Project) -> None:
+    token, sent, topics = project.token(), numbered(0, 100), [f"t{n}" for n in range(10)]
+    project.compose("up", "--detach", "--scale", "bookie=4", "--scale", "broker=3")
+    wait_until_healthy(project, 3 + 4 + 3)
+    with connect(project.url(replica=3), token) as client:
+        assert [one.bookie_id for one in client.admin.bookies.list()][3:] == ["bookie-4"]
+        assert [one.broker_id for one in client.admin.brokers.list()][2:] == ["broker-3"]
+        for topic in topics:
+            client.subscribe(topic, "s").close()
+            publish(client, topic, sent)
+
+    tool(project, "cluster", "decommission", "bookie-4", LOGIN)
+    project.compose("up", "--detach", "--scale", "bookie=3", "--scale", "broker=2")
+    tool(project, "cluster", "decommission", "bookie-4", LOGIN)
+    project.compose("down")
+    project.compose("up", "--detach")
+
+    wait_until_healthy(project, 3 + 3 + 2)
+    tool(project, "fsck", LOGIN)
+    with connect(project.url(), token) as client:
+        for topic in topics:
+            assert consume(client.subscribe(topic, "s"), len(sent)) == sent
 
 
-async def test_both_brokers_serve_through_their_published_port(containers: Containers) -> None:
-    for number, port in enumerate(containers.ports):
-        topic = f"persistent://public/default/through-{number}"
-        async with Client(f"magnetar://127.0.0.1:{port}", operation_timeout_seconds=60) as client:
-            producer = await client.create_producer(topic)
-            await producer.send(b"hello")
-            reader = await client.create_reader(topic, InitialPosition.Earliest)
-            message = await reader.read_next(30_000)
+def test_prometheus_scrapes_every_replica(project: Project) -> None:
+    output_of(DEPLOY / "build-prometheus-image.sh")
+    project.variables |= {
+        "COMPOSE_PROFILES": "monitoring", "MAGNETAR_PROMETHEUS_IMAGE": "magnetar-prometheus:latest",
+        "MAGNETAR_PROMETHEUS_PORT": str(free_port())}
 
-        assert message.data == b"hello"
+    project.compose("up", "--detach", "prometheus")
+
+    wait_until_healthy(project, 3 + 3 + 2 + 1)
+    query = "promtool", "query", "instant", "http://127.0.0.1:9090", "sum(up)"
+    wait_until(lambda: "=> 5 " in project.compose("exec", "-T", "prometheus", *query))
+
+
+def released_compose_file(folder: Path) -> Path:
+    """Builds the images of the release under a tag of their own."""
+    output_of("git", "-C", DEPLOY.parent, "archive", f"--output={folder}/tree.tar", RELEASE)
+    output_of("tar", "--extract", f"--file={folder}/tree.tar", f"--directory={folder}")
+    (folder / ".venv").symlink_to(DEPLOY.parent / ".venv")
+    script, compose = folder / "deploy/build-images.sh", folder / "deploy/docker-compose.yml"
+    for file in (script, compose):
+        file.write_text(file.read_text().replace(":latest", f":{RELEASE}"))
+    if not output_of("docker", "images", "--quiet", f"magnetar-zookeeper:{RELEASE}"):
+        output_of(script)
+    return compose
+
+
+def test_the_data_of_the_released_file_opens_and_is_then_protected(tmp_path: Path) -> None:
+    ports = {f"MAGNETAR_PORT_{number}": str(free_port()) for number in (1, 2)}
+    with Project(released_compose_file(tmp_path), **ports).up() as project:
+        with connect(project.url("broker-1")) as client, client.subscribe("orders", "s") as old:
+            publish(client, "orders", numbered(0, 1_000))
+            consume(old, 400)
+        project.compose("down")
+
+        # The worst order: the two empty servers come first, and would be a majority.
+        project.files = (COMPOSE,)
+        project.compose("up", "--detach", "zookeeper-2", "zookeeper-3")
+        wait_until(lambda: project.compose("logs", "zookeeper-3").count("not currently serv") > 5)
+        project.compose("up", "--detach")
+        wait_until_healthy(project, 3 + 3 + 2)
+        project.compose("kill", "zookeeper")
+
+        with connect(project.url(), project.token()) as client:
+            publish(client, "orders", numbered(1_000, 1_100))
+            assert consume(client.subscribe("orders", "s"), 700) == numbered(400, 1_100)
+        tool(project, "fsck", LOGIN)
+        with connect(project.url()) as stranger, pytest.raises(Unauthorized):
+            stranger.create_producer("orders")
+        with pytest.raises(AssertionError, match="Unauthorized"):
+            tool(project, "cluster", "init")
+        for service in ("bookie", "broker"):
+            fetch = "import urllib.request as r; r.urlopen('http://127.0.0.1:8000/metrics')"
+            with pytest.raises(AssertionError, match="HTTP Error 401"):
+                project.compose("exec", "-T", service, "python3", "-c", fetch)

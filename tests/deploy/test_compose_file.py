@@ -11,10 +11,16 @@ from tests.deploy.compose_file import DEPLOY, FILE, SERVICES
 
 def test_all_are_stopped_before_zookeeper() -> None:
     """Those that depend on a service are stopped first; one that has ended ties nobody to it."""
-    untied = [name for name, service in SERVICES.items()
-              if "zookeeper" not in service.get("depends_on", {})]
+    for name in ("bookie", "broker"):
+        assert SERVICES[name]["depends_on"].keys() >= {"zookeeper", "zookeeper-2", "zookeeper-3"}
 
-    assert untied == ["secrets", "zookeeper"]
+
+@pytest.mark.parametrize("name", SERVICES)
+def test_a_service_is_confined_and_a_server_is_supervised(name: str) -> None:
+    service = SERVICES[name]
+
+    assert service.keys() >= {"mem_limit", "pids_limit", "logging", "read_only", "cap_drop"}
+    assert name in ("secrets", "initialize") or service.keys() >= {"restart", "healthcheck"}
 
 
 @pytest.mark.parametrize("name", SERVICES)
@@ -22,7 +28,7 @@ def test_a_service_has_nothing_that_only_one_container_of_a_machine_can_have(nam
     service = SERVICES[name]
 
     assert service.keys() & {"container_name", "networks", "network_mode", "hostname"} == set()
-    assert [port for port in service.get("ports", []) if "${MAGNETAR_PORTS:-" not in port] == []
+    assert [port for port in service.get("ports", []) if "127.0.0.1:${MAGNETAR_" not in port] == []
 
 
 def test_every_broker_has_a_port() -> None:
@@ -31,16 +37,16 @@ def test_every_broker_has_a_port() -> None:
 
     lowest, highest = re.findall(r"\d{4,}", ports.partition(":-")[2].partition("}")[0])
 
-    assert int(highest) - int(lowest) + 1 == broker["scale"]
+    assert broker["scale"].endswith(f":-{int(highest) - int(lowest) + 1}}}")
 
 
 def test_data_is_in_named_volumes() -> None:
     """Which `down` keeps, and `down --volumes` deletes; nameless ones would be left behind."""
     mounted = [volume.partition(":")[0] for service in SERVICES.values()
-               for volume in service.get("volumes", [])]
+               for volume in service.get("volumes", []) if not volume.startswith("./")]
 
     assert set(mounted) == set(FILE["volumes"])
-    assert [name for name in FILE["volumes"] if mounted.count(name) > 1] == ["secrets"]
+    assert all(name.endswith("secrets") for name in mounted if mounted.count(name) > 1)
     assert "\nVOLUME" not in (DEPLOY / "Dockerfile").read_text()
 
 

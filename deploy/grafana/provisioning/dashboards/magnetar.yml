@@ -1,0 +1,3 @@
+apiVersion: 1
+providers:
+  - { name: Magnetar, folder: Magnetar, type: file, options: { path: /dashboards } }

@@ -1,0 +1,17 @@
+{{- with dict "role" "broker" "Release" .Release "Values" .Values }}
+{{ include "magnetar.statefulSet" . }}
+      initContainers: {{- include "magnetar.initialize" . | nindent 8 }}
+      containers:
+        - name: broker
+          ports: [{ name: grpc, containerPort: 6650 }, { name: http, containerPort: 8000 }]
+          {{- with .Values.externalAccess }}
+          {{- if .host }}
+          command:
+            - sh
+            - -c
+            - exec magnetar "$@" "--listener=external={{ .host }}:$$(({{ .firstNodePort }} + ${POD##*-}))"
+            - sh
+          {{- end }}
+          {{- end }}
+          {{- include "magnetar.node" . | nindent 10 }}
+{{- end }}

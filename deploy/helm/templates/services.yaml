@@ -1,0 +1,20 @@
+{{- $labels := include "magnetar.labels" (dict "role" "broker" "Release" .Release) }}
+apiVersion: v1
+kind: Service
+metadata: { name: {{ quote .Release.Name }}, labels: {{ $labels }} }
+spec:
+  selector: {{ $labels }}
+  ports: [{ name: grpc, port: 6650 }, { name: http, port: 8080, targetPort: http }]
+{{- if .Values.externalAccess.host }}
+{{- range until (int .Values.broker.replicas) }}
+---
+apiVersion: v1
+kind: Service
+metadata: { name: {{ $.Release.Name }}-external-{{ . }}, labels: {{ $labels }} }
+spec:
+  type: NodePort
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: {{ $.Release.Name }}-broker-{{ . }} }
+  ports: [{ name: grpc, port: 6650, nodePort: {{ add $.Values.externalAccess.firstNodePort . }} }]
+{{- end }}
+{{- end }}

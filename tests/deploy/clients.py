@@ -1,0 +1,41 @@
+"""Clients that are patient enough for containers that are still starting."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from magnetar import AuthenticationToken
+from magnetar.sync import Client, Consumer
+
+PATIENCE_S: Final = 120
+
+
+def connect(url: str, token: str = "", listener: str = "") -> Client:
+    return Client(
+        url, operation_timeout_seconds=PATIENCE_S, listener_name=listener,
+        authentication=AuthenticationToken(token) if token else None)
+
+
+def numbered(start: int, stop: int) -> list[bytes]:
+    return [b"message %d" % number for number in range(start, stop)]
+
+
+def publish(client: Client, topic: str, payloads: list[bytes]) -> None:
+    with client.create_producer(topic, send_timeout_millis=PATIENCE_S * 1000) as producer:
+        producer.send_many(payloads)
+        producer.flush()
+
+
+def consume(consumer: Consumer, count: int) -> list[bytes]:
+    messages = [consumer.receive(PATIENCE_S * 1000) for _ in range(count)]
+    consumer.acknowledge_cumulative(messages[-1])
+    return [message.data for message in messages]
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline_s = time.monotonic() + PATIENCE_S
+    while not condition():
+        assert time.monotonic() < deadline_s, f"still false after {PATIENCE_S} s"
+        time.sleep(0.5)

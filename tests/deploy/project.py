@@ -1,0 +1,78 @@
+"""Builds the images, and runs compose files under a project name of their own."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from demo.ports import free_port
+from tests.deploy.compose_file import DEPLOY
+
+LIMIT_S: Final = 600.0
+SPARE_PORTS: Final = 50
+"""The engine takes free ones among these."""
+
+
+def output_of(*command: str | Path, **variables: str) -> str:
+    done = subprocess.run(
+        command, env=os.environ | variables, stdin=subprocess.DEVNULL, capture_output=True,
+        text=True, timeout=LIMIT_S, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def engine_problem() -> str:
+    """Why there is no Docker engine; empty if one runs."""
+    done = subprocess.run(DEPLOY / "ensure-docker.sh", capture_output=True, text=True, check=False)
+    return f"no Docker here: {done.stderr.strip()}" if done.returncode else ""
+
+
+def build_images() -> None:
+    """From this tree, unless MAGNETAR_IMAGES=built says to use the existing ones."""
+    if os.environ.get("MAGNETAR_IMAGES") != "built":
+        output_of(DEPLOY / "build-images.sh")
+
+
+class Project:
+    """`files` and `variables` may be changed between commands."""
+
+    def __init__(self, *files: Path, **variables: str) -> None:
+        self.name = f"magnetartest{secrets.token_hex(4)}"
+        self.files = files
+        lowest = free_port()
+        self.variables = {"MAGNETAR_PORTS": f"{lowest}-{lowest + SPARE_PORTS}", **variables}
+
+    def compose(self, *arguments: str) -> str:
+        program = ["docker-compose"] if shutil.which("docker-compose") else ["docker", "compose"]
+        return output_of(
+            *program, *(f"--file={file}" for file in self.files), f"--project-name={self.name}",
+            *arguments, **self.variables)
+
+    def published(self, service: str, port: int, replica: int = 1) -> str:
+        return self.compose("port", f"--index={replica}", service, str(port)).strip()
+
+    def url(self, service: str = "broker", replica: int = 1) -> str:
+        return f"magnetar://{self.published(service, 6650, replica)}"
+
+    def token(self, service: str = "broker") -> str:
+        return self.compose("exec", "-T", service, "cat", "/secrets/admin.token").strip()
+
+    def remove(self) -> None:
+        self.compose("down", "--volumes", "--remove-orphans", "--timeout=1")
+
+    @contextmanager
+    def up(self) -> Iterator[Project]:
+        try:
+            self.compose("up", "--detach")
+            yield self
+        except Exception:
+            print(self.compose("logs", "--no-color", "--tail=30"))
+            raise
+        finally:
+            self.remove()
