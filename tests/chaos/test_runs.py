@@ -1,5 +1,6 @@
 """Whole runs of the chaos suite, through its command."""
 
+import os
 import subprocess
 import sys
 from xml.etree import ElementTree
@@ -7,6 +8,7 @@ from xml.etree import ElementTree
 import pytest
 
 from demo.cluster import ROOT
+from tests.deploy.project import engine_problem
 from tests.zookeeper_server import missing_for_zookeeper
 
 pytestmark = [
@@ -44,4 +46,16 @@ def test_all_scenarios_pass_as_processes(tmp_path):
 
     if done.stdout.startswith("cannot create namespaces"):
         pytest.skip(done.stdout)
+    assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(3_600)
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_the_scenarios_pass_in_containers(tmp_path):
+    if problem := engine_problem():
+        pytest.skip(problem)
+
+    done = chaos(tmp_path, "--form=compose", "--scenario=1,2,3,4,5,6,7,8,9,13,15,16,20")
+
     assert done.returncode == 0, done.stdout
