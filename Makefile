@@ -48,8 +48,9 @@ sim-mutants: $(installed) ## Check that the simulator finds each known defect
 
 FORM ?= processes
 MINUTES ?= 0
+SITES ?= 1
 chaos: bytecode ## Break a real cluster under load (make chaos SEED=1 MINUTES=30 FORM=processes SCENARIO=1,2+6)
-	@$(python) -m tests.chaos --form $(FORM) --seed $(SEED) --minutes $(MINUTES) --scenario "$(SCENARIO)"
+	@$(python) -m tests.chaos --form $(FORM) --seed $(SEED) --minutes $(MINUTES) --sites $(SITES) --scenario "$(SCENARIO)"
 
 bench: bytecode ## Measure Magnetar and a bare data path on the same disk
 	@$(python) -m bench

@@ -11,6 +11,7 @@ import signal
 import sys
 import tempfile
 import time
+from dataclasses import replace
 from pathlib import Path
 
 from demo.cluster import ROOT
@@ -18,26 +19,30 @@ from tests.chaos import forms
 from tests.chaos.cluster import Feature, Layout
 from tests.chaos.report.pages import summary, write_report
 from tests.chaos.run import Plan, run
-from tests.chaos.scenarios import DROP, LIBRARY, Scenario
+from tests.chaos.scenarios import DROPS, LIBRARY, Scenario
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         "python -m tests.chaos", description=__doc__,
-        epilog="scenarios:\n" + "\n".join(f"{one.key:>9}  {one.title}" for one in (*LIBRARY, DROP)),
+        epilog="scenarios:\n" + "\n".join(f"{one.key:>9}  {one.title}" for one in LIBRARY + DROPS),
         formatter_class=argparse.RawDescriptionHelpFormatter)
     names = [one.name for one in pkgutil.iter_modules(forms.__path__) if not one.ispkg]
     parser.add_argument("--form", choices=names, default="processes")
     parser.add_argument("--scenario", default="", help="such as 1,2+6; default: all of the form")
     parser.add_argument("--seed", type=int, default=1, help="chooses the order and the victims")
     parser.add_argument("--minutes", type=float, default=0, help="play at random for so long")
+    parser.add_argument("--sites", type=int, choices=(1, 2), default=1, help="2 replicate")
     parser.add_argument("--rate", type=float, default=30, help="messages a second; default: 30")
     parser.add_argument("--folder", type=Path, default=ROOT / "build/chaos", help="for reports")
     return parser
 
 
 def _chosen(options: argparse.Namespace, features: Feature) -> list[Scenario]:
-    offered = {one.key: one for one in (*LIBRARY, DROP) if one.needs in features}
+    layout = Layout(sites=options.sites)
+    offered = {
+        one.key: replace(one, layout=layout) if one.layout == Layout() else one
+        for one in LIBRARY + DROPS if one.needs in features}
     keys = options.scenario.lower().replace(",", " ").split()
     if unknown := [key for key in keys if key not in offered]:
         _parser().error(
@@ -45,8 +50,8 @@ def _chosen(options: argparse.Namespace, features: Feature) -> list[Scenario]:
     if keys:
         return [offered[key] for key in keys]
     if options.minutes:
-        return [one for one in offered.values() if one.is_basic and one.layout == Layout()]
-    return [one for one in offered.values() if one is not DROP]
+        return [one for one in offered.values() if one.is_basic and one.layout == layout]
+    return [offered[one.key] for one in LIBRARY if one.key in offered]
 
 
 def main() -> int:

@@ -8,7 +8,7 @@ import time
 import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -21,6 +21,7 @@ from tests.chaos.site import Fault, Site
 from tests.chaos.waiting import Failure, FaultMissed
 from tests.chaos.workload.checkers import Check, check
 from tests.chaos.workload.history import Event, Kind
+from tests.chaos.workload.replication import REPLICATED, is_replicated, owed
 
 ATTEMPTS: Final = 3
 SCENARIO_LIMIT_S: Final = 600.0
@@ -102,13 +103,15 @@ async def run(form: Form, plan: Plan, folder: Path) -> Result:
                 stack.callback(sites[-1].workload.close)
             for site in sites:
                 site.peers = [other for other in sites if other is not site]
-                await _start_workload(site, plan.layout)
+                await _prepare(site, plan.layout)
+            await _start_workloads(sites)
             result.start_s = time.monotonic()
             for number, scenario in enumerate(plan.sequence()):
                 random = Random(f"{plan.seed} {number}")
                 site = random.choice(sites)
                 site.random = random
                 await _play(scenario, site, result)
+            await _drain(sites)
             for site in sites:
                 await _judge(site, result)
         except Failure as failure:
@@ -123,14 +126,33 @@ async def run(form: Form, plan: Plan, folder: Path) -> Result:
     return result
 
 
-async def _start_workload(site: Site, layout: Layout) -> None:
+async def _prepare(site: Site, layout: Layout) -> None:
     trees = {site.cluster.name: ROOT}
     if layout.release:
         trees["released"] = site.cluster.tree
     await site.until_whole()
     async with site.client() as client:
-        await site.workload.start(client, trees)
-    await site.workload.progress()
+        await site.workload.prepare(client, trees)
+
+
+async def _start_workloads(sites: list[Site]) -> None:
+    if len(sites) > 1:
+        await _join(sites)
+    for site in sites:
+        site.workload.start()
+    for site in sites:
+        await site.workload.progress()
+
+
+async def _join(sites: list[Site]) -> None:
+    for site in sites:
+        async with site.client() as client:
+            await client.admin.clusters.rename(site.cluster.name)
+            for peer in site.peers:
+                await client.admin.clusters.create(peer.cluster.name, peer.url())
+    await sites[0].replicate(*REPLICATED)
+    for site in sites:
+        await site.observe("replication begins", is_replicated)
 
 
 async def _play(scenario: Scenario, site: Site, result: Result) -> None:
@@ -167,16 +189,30 @@ def _faults_since(site: Site, start_s: float) -> list[Fault]:
         fault for one in (site, *site.peers) for fault in one.faults if fault.start_s >= start_s]
 
 
+async def _drain(sites: list[Site]) -> None:
+    for site in sites:
+        await site.workload.stop_producing()
+        if site.peers:
+            await site.observe(f"{site.cluster.name} has replicated everything", is_replicated)
+    for site in sites:
+        async with site.client() as client:
+            await site.workload.drain(client)
+
+
 async def _judge(site: Site, result: Result) -> None:
-    async with site.client() as client:
-        await site.workload.drain(client)
-    wrong_clocks = [(one.start_s, one.end_s) for one in site.faults if one.kind == WRONG_CLOCK]
-    result.checks += check(site.workload.history.events(), site.workload.consumers, wrong_clocks)
+    wrong_clocks = [
+        (one.start_s, one.end_s) for one in _faults_since(site, 0) if one.kind == WRONG_CLOCK]
+    events = site.workload.history.events() + [
+        event for peer in site.peers for event in owed(peer.workload.history.events())]
+    checks = check(events, site.workload.consumers, wrong_clocks)
+    where = f" at {site.cluster.name}" if site.peers else ""
+    result.checks += [replace(one, name=one.name + where) for one in checks]
     output = await site.until_clean("fsck", "-o", "json")
     counts, _ = json.JSONDecoder().raw_decode(output, output.index("{"))
     claim = "`fsck` is clean: {intact_copies} of {copies} copies of {ledgers} ledgers are intact."
     complete = counts["intact_copies"] == counts["copies"] > 0
-    result.checks.append(Check("copies", claim.format(**counts), [] if complete else [output]))
+    result.checks.append(
+        Check("copies" + where, claim.format(**counts), [] if complete else [output]))
     await site.until_clean("cluster", "health")
 
 

@@ -86,6 +86,12 @@ class Site:
             self.url(*brokers), operation_timeout_seconds=timeout_s,
             authentication=AuthenticationToken(token) if token else None)
 
+    async def replicate(self, *topics: str) -> None:
+        names = ",".join(one.cluster.name for one in (self, *self.peers))
+        async with self.client() as client:
+            for topic in topics:
+                await client.admin.policies.set({"replication_clusters": names}, topic=topic)
+
     async def observe(self, what: str, question: Callable[[Admin], Awaitable[Any]]) -> Any:
         """Ask the unharmed brokers until the answer is true."""
         async with self.client(*self.unharmed(self.brokers), timeout_s=ASK_TIMEOUT_S) as client:

@@ -1,6 +1,7 @@
 """Whole runs of the chaos suite, through its command."""
 
 import os
+import re
 import subprocess
 import sys
 from xml.etree import ElementTree
@@ -37,6 +38,14 @@ def test_a_run_in_which_one_message_is_dropped_fails(tmp_path):
 
     assert done.returncode == 1
     assert "lost: delayed: dropped 0\nunseen: delayed: dropped 0 by site-1\nFAILED" in done.stdout
+
+
+@pytest.mark.slow
+def test_a_run_in_which_one_message_misses_the_other_site_fails(tmp_path):
+    done = chaos(tmp_path, "--form=loopback", "--scenario=drop-copy")
+
+    assert done.returncode == 1
+    assert len(re.findall(r"lost at site-\d: ordered: dropped 0", done.stdout)) == 1, done.stdout
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from tests.chaos.cluster import Feature, Layout
-from tests.chaos.scenarios import clients, crashes, disks, links, metadata, operations
+from tests.chaos.scenarios import clients, crashes, disks, links, metadata, operations, sites
 from tests.chaos.site import Site
 
 RELEASE: Final = "558ad10ba77e6a3a2f3628c9410763c5c64adc21"
@@ -53,6 +53,7 @@ LIBRARY: Final = (
     Scenario("19", operations.clock_jumps, Feature.HOOKS),
     Scenario("20", operations.rolling_restart),
     Scenario("21", clients.consumer_trouble),
+    Scenario("22", sites.lose_site, Feature.HOOKS, Layout(sites=2)),
     Scenario("23", operations.decommission, Feature.HOOKS),
     Scenario("24", crashes.starve_bookie),
     Scenario("2+6", links.isolate_paused_owner, Feature.FIREWALL),
@@ -61,5 +62,8 @@ LIBRARY: Final = (
     Scenario("load", operations.restarts_under_load),
     Scenario("upgrade", operations.rolling_upgrade, Feature.HOOKS, Layout(release=RELEASE)),
 )
-DROP: Final = Scenario("drop", clients.drop_one_message)
-"""Tests the suite itself, and runs only when it is named."""
+DROPS: Final = (
+    Scenario("drop", clients.drop_one_message),
+    Scenario("drop-copy", sites.drop_one_copy, layout=Layout(sites=2)),
+)
+"""These test the suite itself, and run only when they are named."""

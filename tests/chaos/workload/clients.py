@@ -21,17 +21,21 @@ class Workload:
     def __init__(self, url: str, token: str, folder: Path, rate: float) -> None:
         self._url, self._token, self._folder, self._rate = url, token, folder, rate
         self.history = History(folder / "history.jsonl")
+        self._trees: dict[str, Path] = {}
         self.producers: dict[str, Child] = {}
         self.consumers: dict[str, Child] = {}
 
-    async def start(self, client: Client, trees: dict[str, Path]) -> None:
+    async def prepare(self, client: Client, trees: dict[str, Path]) -> None:
         """`trees` has the source of the SDK for each pair."""
+        self._trees = trees
         for topic, kind in TOPICS.items():
             await client.admin.topics.create(topic)
             await client.admin.policies.set(kind.policies, topic=topic)
             for name in trees:
                 await client.admin.subscriptions.create(topic, name, InitialPosition.Earliest)
-        for name, tree in trees.items():
+
+    def start(self) -> None:
+        for name, tree in self._trees.items():
             self.start_consumers(name, tree)
             self.producers[name] = self._launch("produce", name, tree)
 
@@ -74,12 +78,14 @@ class Workload:
         except Failure as failure:
             raise Failure(f"{failure} (stalled: {', '.join(sorted(waiting))})") from None
 
-    async def drain(self, client: Client) -> None:
-        """Stop producing, let the consumers finish, and record what the bookies have."""
+    async def stop_producing(self) -> None:
         for child in self.producers.values():
             child.signal(signal.SIGTERM)
             await until(f"{child.name} exits", lambda child=child: not child.alive)
             require(child.process.returncode == 0, f"{child.name} failed:\n{child.log_end()}")
+
+    async def drain(self, client: Client) -> None:
+        """Let the consumers finish, and record what the bookies have."""
         for topic in TOPICS:
             await until(f"{topic} has no backlog", lambda topic=topic: _is_drained(client, topic))
         self._kill()

@@ -1,0 +1,96 @@
+"""A whole site fails, or the link between two sites."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from typing import Final
+
+from magnetar import Client, Consumer, ConsumerType
+from magnetar.admin.admin import Admin
+from tests.chaos.faults.firewall import hosts, rules
+from tests.chaos.faults.signals import killed
+from tests.chaos.site import Site
+from tests.chaos.waiting import LIMIT_S, require
+from tests.chaos.workload.history import Kind, payload_of
+from tests.chaos.workload.replication import is_replicated
+
+OUTAGE_S: Final = 30.0
+"""The clients of the dead site must outlast it, and the restart, without an error."""
+MESSAGES: Final = 200
+
+
+async def lose_site(site: Site) -> None:
+    """A whole site dies, a subscription goes on at the other; then the link between them flaps."""
+    [peer] = site.peers
+    topic = f"roaming-{time.monotonic_ns()}"
+    await _acknowledge_even_messages(site, topic)
+    async with killed(site, *site.cluster.nodes):
+        await peer.workload.progress()
+        await _consume_odd_messages(peer, topic)
+        await peer.observe("the lag shows the outage", _lags)
+    for _ in range(5):
+        async with _deaf(*site.random.sample([site, peer], 2)):
+            await asyncio.sleep(site.random.uniform(2, 6))
+        await asyncio.sleep(site.random.uniform(0.5, 3))
+
+    async def is_consumed(admin: Admin) -> bool:
+        return not (await admin.subscriptions.stats(topic, "roaming")).backlog_messages
+
+    await site.observe("the acknowledgements of the other site arrive", is_consumed)
+
+
+async def _subscribe(client: Client, topic: str) -> Consumer:
+    return await client.subscribe(
+        topic, "roaming", consumer_type=ConsumerType.Shared,
+        replicate_subscription_state_enabled=True)
+
+
+async def _acknowledge_even_messages(site: Site, topic: str) -> None:
+    async with site.client() as client, await _subscribe(client, topic) as consumer:
+        await site.replicate(topic)
+        producer = await client.create_producer(topic)
+        await (await producer.send_many([b"%d" % number for number in range(MESSAGES)]))
+        messages = [await consumer.receive(int(LIMIT_S * 1000)) for _ in range(MESSAGES)]
+        await consumer.acknowledge_many([one for one in messages if int(one.data) % 2 == 0])
+    await site.observe("the acknowledgements have crossed", partial(is_replicated, topics=[topic]))
+
+
+async def _consume_odd_messages(site: Site, topic: str) -> None:
+    async with site.client() as client, await _subscribe(client, topic) as consumer:
+        messages = [await consumer.receive(int(LIMIT_S * 1000)) for _ in range(MESSAGES // 2)]
+        numbers = sorted(int(one.data) for one in messages)
+        require(numbers == [*range(1, MESSAGES, 2)], f"the other site delivered {numbers}")
+        await consumer.acknowledge_many(messages)
+
+
+async def _lags(admin: Admin) -> bool:
+    links = (await admin.topics.stats("ordered")).replication
+    return any(one.backlog_seconds >= OUTAGE_S and one.waiting for one in links)
+
+
+@asynccontextmanager
+async def _deaf(site: Site, peer: Site) -> AsyncIterator[None]:
+    """Drop the packets from the peer's brokers to those of `site`."""
+    chain = {"filter hook input priority 0": f"ip saddr {hosts(peer.brokers)} counter drop"}
+    with site.fault("sites cut") as fault:
+        async with AsyncExitStack() as stack:
+            counters = [await stack.enter_async_context(rules(one, chain)) for one in site.brokers]
+            yield
+            if dropped := sum([await packets() for packets in counters]):
+                fault.proof = f"{dropped} packets from {peer.cluster.name} dropped"
+
+
+async def drop_one_copy(site: Site) -> None:
+    """One confirmed message is kept from the other site on purpose. The run must fail."""
+    topic, message = "ordered", "dropped 0"
+    with site.fault("drop") as fault:
+        async with site.client() as client:
+            producer = await client.create_producer(topic)
+            site.workload.history.record(Kind.SENT, topic, message)
+            await producer.send(payload_of(message), replication_clusters=[site.cluster.name])
+            site.workload.history.record(Kind.CONFIRMED, topic, message)
+            fault.proof = "it was sent to its own site only"
