@@ -57,6 +57,7 @@ from metadata.tree import check_version
 HEARTBEATS_PER_TIMEOUT: Final = 6
 MIN_CALL_TIMEOUT_S: Final = 2.0
 STOP_PATIENCE_S: Final = 3.0
+LOGIN_RETRIES: Final = 6
 MAX_SASL_ROUNDS: Final = 4
 ANY_VERSION: Final = -1
 
@@ -102,14 +103,30 @@ def translate(error: BaseException, path: str) -> MagnetarError:
 
 def _use_sasl(connection: Any, login: Login) -> None:
     """Log in on each connection. A server without SASL gives empty answers, to which kazoo would
-    reply for ever."""
-    submit = connection._submit
+    reply for ever.
+
+    ZooKeeper refuses a login by closing the connection, as it does when an election begins. So a
+    login that has worked counts as refused only after several failures in a row."""
+    submit, authenticate = connection._submit, connection._authenticate_with_sasl
+    retries_left = 0
+
+    def authenticate_or_retry(host: str, timeout: float) -> None:
+        nonlocal retries_left
+        try:
+            authenticate(host, timeout)
+        except kazoo_errors.AuthFailedError as error:
+            if not retries_left:
+                raise
+            retries_left -= 1
+            raise kazoo_errors.ConnectionDropped("the login was interrupted") from error
+        retries_left = LOGIN_RETRIES
 
     def submit_or_give_up(request: Any, timeout: float, xid: int | None = None) -> None:
         if type(request).__name__ == "SASL" and (xid or 0) > MAX_SASL_ROUNDS:
             raise kazoo_errors.AuthFailedError("the server has no SASL configuration")
         submit(request, timeout, xid)
 
+    connection._authenticate_with_sasl = authenticate_or_retry
     connection._submit = submit_or_give_up
     connection.sasl_options = {
         "mechanism": "DIGEST-MD5", "username": login.user, "password": login.password}

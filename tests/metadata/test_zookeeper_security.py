@@ -18,6 +18,7 @@ from metadata.store import SessionState
 from metadata.zookeeper import ZooKeeperStore
 from metadata.zookeeper_acls import restrict_all
 from tests.certificates import Authority
+from tests.metadata.waiting import Signal, States
 from tests.zookeeper_server import ZooKeeperServer, running_zookeeper
 
 pytestmark = pytest.mark.slow
@@ -89,6 +90,27 @@ async def test_a_running_cluster_is_protected_and_opened_again(server: ZooKeeper
 async def test_a_wrong_password_is_named(server: ZooKeeperServer) -> None:
     with pytest.raises(Unauthorized, match="refused the user or password"):
         await ZooKeeperStore.connect(server.address, "/x", logins=(Login(OURS.user, "wrong"),))
+
+
+async def test_a_connection_that_breaks_during_a_login_costs_no_session(
+    server: ZooKeeperServer,
+) -> None:
+    async with session(server.address, "/interrupted", OURS) as store:
+        states, connection = States(store), store._client._connection
+        submit, breaks = connection._submit, [store._drop_link]
+
+        def break_instead_of_login(request: object, *rest: object) -> None:
+            is_login = type(request).__name__ == "SASL"
+            breaks.pop()() if is_login and breaks else submit(request, *rest)
+
+        connection._submit = break_instead_of_login
+        store._drop_link()
+        changed = Signal()
+        store.on_session(lambda _state: changed())
+        await changed.until(lambda: states.seen.count(SessionState.CONNECTED) == 2)
+
+        await store.get("/")
+        assert not breaks and SessionState.LOST not in states.seen
 
 
 async def test_a_server_without_sasl_is_named(tmp_path: Path) -> None:
