@@ -67,7 +67,7 @@ services:
     scale: 3
     entrypoint: [start-replica, bookie]
     networks: [east]
-    volumes: ["east-bookies:/disks/more", "secrets:/secrets:ro"]
+    volumes: ["east-bookies:/disks", "secrets:/secrets:ro"]
     depends_on: { east-zookeeper: *healthy, east-initialize: *completed }
 
   east-broker:
@@ -92,7 +92,7 @@ services:
     scale: 3
     entrypoint: [start-replica, bookie]
     networks: [west]
-    volumes: ["west-bookies:/disks/more", "secrets:/secrets:ro"]
+    volumes: ["west-bookies:/disks", "secrets:/secrets:ro"]
     depends_on: { west-zookeeper: *healthy, west-initialize: *completed }
 
   west-broker:

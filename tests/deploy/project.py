@@ -33,10 +33,10 @@ def engine_problem() -> str:
     return f"no Docker here: {done.stderr.strip()}" if done.returncode else ""
 
 
-def build_images() -> None:
-    """From this tree, unless MAGNETAR_IMAGES=built says to use the existing ones."""
+def build_images(script: Path = DEPLOY / "build-images.sh") -> None:
+    """MAGNETAR_IMAGES=built says to use the existing ones."""
     if os.environ.get("MAGNETAR_IMAGES") != "built":
-        output_of(DEPLOY / "build-images.sh")
+        output_of(script)
 
 
 class Project:

@@ -13,7 +13,7 @@ from magnetar import __version__
 from magnetar.errors import Unauthorized
 from tests.deploy.clients import connect, consume, numbered, publish, wait_until
 from tests.deploy.compose_file import COMPOSE, DEPLOY
-from tests.deploy.project import Project, output_of
+from tests.deploy.project import Project, build_images, output_of
 
 RELEASE = "558ad10"
 LOGIN = "--metadata-credentials=/secrets/metadata.login"
@@ -83,7 +83,7 @@ def test_bookies_and_brokers_scale_out_and_in(project: Project) -> None:
 
 
 def test_prometheus_scrapes_every_replica(project: Project) -> None:
-    output_of(DEPLOY / "build-prometheus-image.sh")
+    build_images(DEPLOY / "build-prometheus-image.sh")
     project.variables |= {
         "COMPOSE_PROFILES": "monitoring", "MAGNETAR_PROMETHEUS_IMAGE": "magnetar-prometheus:latest",
         "MAGNETAR_PROMETHEUS_PORT": str(free_port())}
@@ -103,8 +103,7 @@ def released_compose_file(folder: Path) -> Path:
     script, compose = folder / "deploy/build-images.sh", folder / "deploy/docker-compose.yml"
     for file in (script, compose):
         file.write_text(file.read_text().replace(":latest", f":{RELEASE}"))
-    if not output_of("docker", "images", "--quiet", f"magnetar-zookeeper:{RELEASE}"):
-        output_of(script)
+    build_images(script)
     return compose
 
 
