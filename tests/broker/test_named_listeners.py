@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import aiohttp
+import grpc
 import pytest
 
 from broker.conversation import Principal
@@ -14,6 +15,10 @@ from demo.ports import LOOPBACK, free_port
 from magnetar import Client
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.network import Address
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.broker_pb2_grpc import BrokerStub
+from magnetar.wire.listener_name import LISTENER_HEADER
+from magnetar.wire.options import CLIENT_OPTIONS
 from tests.broker.machine import machine
 
 TOPIC = "persistent://public/default/orders"
@@ -70,6 +75,21 @@ async def test_a_wrong_listener_name_is_refused() -> None:
             await relays_used(node, "extern")
         with pytest.raises(InvalidArgument, match="invalid listener name"):
             await relays_used(node, "außen")
+
+
+async def test_a_hand_off_names_the_new_owner_by_its_listener() -> None:
+    async with (
+        machine() as made, made.broker("new", listeners={"external": Address("gate", 1)}),
+        made.broker("old") as old, Client(f"magnetar://{old.address}") as operator,
+        grpc.aio.insecure_channel(str(old.address), CLIENT_OPTIONS) as channel,
+    ):
+        stream = BrokerStub(channel).Produce(metadata=[(LISTENER_HEADER, "external")])
+        await stream.write(pb.ProduceRequest(open=pb.OpenProducer(topic=TOPIC)))
+        assert (await stream.read()).HasField("opened")
+
+        await operator.admin.brokers.drain("old")
+
+        assert (await stream.read()).error.owner_address == "gate:1"
 
 
 async def test_the_lookup_over_http_takes_a_listener_name() -> None:
