@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from bookie.server import BookieServer
-from metadata.cluster import CLUSTER_NAME
+from magnetar.cluster_names import DEFAULT_CLUSTER
 from metadata.histogram import quantiles_ms
 from metadata.metric_table import MetricTable, Value
 
@@ -28,7 +28,7 @@ BOOKKEEPER_METRICS: Final = MetricTable("", {"BookKeeper's names": {
             ("_count{success}", f"The same as `magnetar_bookie_{ours}_seconds_count`."),
         )
     },
-}}, {"cluster": CLUSTER_NAME})
+}}, {"cluster": DEFAULT_CLUSTER})
 
 
 def bookkeeper_values(server: BookieServer) -> dict[str, Value]:

@@ -23,8 +23,6 @@ from metadata.tenants import (
 
 CLUSTER_ID_BYTES: Final = 8
 CLUSTER_KEY_BYTES: Final = 32
-CLUSTER_NAME: Final = "standalone"
-"""The name of a cluster until it is renamed."""
 CLUSTER_FORMAT_VERSION: Final = 1
 DEFAULT_TENANT: Final = "public"
 DEFAULT_NAMESPACE: Final = "default"

@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from magnetar.cluster_names import DEFAULT_CLUSTER
 from magnetar.errors import NotFound
 from metadata import paths
 from metadata.cas import create_settled, put_settled
-from metadata.cluster import CLUSTER_NAME
 from metadata.records import Json, RecordReader, encode_record
 from metadata.store import Cancel, MetadataStore
 
@@ -35,7 +35,7 @@ class Peer:
 class PeersRecord:
     """`name_fixed` is set with the first peer, because copied entries keep their origin's name."""
 
-    own_name: str = CLUSTER_NAME
+    own_name: str = DEFAULT_CLUSTER
     name_fixed: bool = False
     peers: Mapping[str, Peer] = field(default_factory=dict)
     unknown: Mapping[str, Json] = field(default_factory=dict, repr=False)

@@ -285,9 +285,11 @@ class TenantAdministration:
             allowed = (await self.get_tenant(tenant)).allowed_clusters or known
             for name in names:
                 if name not in known:
+                    first = "" if registry.name_fixed else (
+                        "name this cluster with `magnetar admin clusters rename`, then ")
                     raise PolicyError(
-                        policy, f"there is no cluster {name}, only {', '.join(known)}; register it"
-                        " with `magnetar admin clusters create`")
+                        policy, f"there is no cluster {name}, only {', '.join(known)}; {first}"
+                        "register peers with `magnetar admin clusters create`")
                 if name not in (*allowed, registry.own_name):
                     raise PolicyError(
                         policy, f"tenant {tenant} may use only {', '.join(allowed)}; add {name} to"

@@ -11,7 +11,7 @@ from typing import Final
 from broker.http.topic_metrics import BY_SUBSCRIPTION, BY_TOPIC, Labels, TopicSnapshot
 from broker.meters import Meters
 from magnetar import __version__
-from metadata.cluster import CLUSTER_NAME
+from magnetar.cluster_names import DEFAULT_CLUSTER
 from metadata.histogram import Histogram, quantiles_ms
 from metadata.metric_table import MetricTable, Value
 
@@ -65,7 +65,7 @@ PULSAR_METRICS: Final = MetricTable("pulsar_", {"Pulsar's names": {
         name + (BY_SUBSCRIPTION if name.startswith("subscription_") else BY_TOPIC): text
         for name, text in _TEXTS.items()
     },
-}}, {"cluster": CLUSTER_NAME})
+}}, {"cluster": DEFAULT_CLUSTER})
 
 
 def pulsar_values(snapshot: TopicSnapshot, now_s: float) -> dict[str, Value]:

@@ -72,7 +72,7 @@ class Sharing:
         if request.to_cluster != own_name:
             raise Unauthorized(
                 f"the cluster at this address is called {own_name}, not {request.to_cluster};"
-                " register it under that name")
+                " check the address, rename that cluster, or register it under its name")
         peer_of(self._directory.record, request.from_cluster)
         name, theirs = request.name, _read(request.settings)
         if "/" not in name:

@@ -7,7 +7,7 @@ from typing import Final
 
 from broker.peers.links import PeerLinks
 from broker.replication.link import OutboundLink, TopicShape
-from magnetar.errors import InvalidArgument, ResourceExists, TopicNotFound
+from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound, TopicNotFound
 from magnetar.links.connection import SERVICE
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
@@ -28,8 +28,13 @@ class SdkDialer:
         try:
             found = await topics.get(shape.name)
         except TopicNotFound:
-            with suppress(ResourceExists):
-                await topics.create(*shape)
+            try:
+                with suppress(ResourceExists):
+                    await topics.create(*shape)
+            except (ResourceNotFound, TopicNotFound) as error:
+                raise TopicNotFound(
+                    "the namespace has not arrived there; if this lasts, check that `magnetar"
+                    " admin clusters list` shows both names at both sites") from error
             found = await topics.get(shape.name)
         if bool(found.partitions) != bool(shape.partitions):
             raise InvalidArgument(

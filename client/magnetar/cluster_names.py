@@ -8,6 +8,8 @@ from typing import Final
 
 from magnetar.errors import InvalidArgument
 
+DEFAULT_CLUSTER: Final = "standalone"
+"""A cluster's name until it is renamed, as in a standalone Pulsar."""
 CLUSTERS_PROPERTY: Final = "magnetar.replication_clusters"
 """The property of a message that goes only to some clusters."""
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")

@@ -41,6 +41,11 @@ def test_semicolons_separate_sites(text):
     assert ServiceUrl.parse(text).sites == (("a:6650", "b:1"), ("c:6650",))
 
 
+def test_urls_joined_by_a_comma_are_refused_with_the_right_form():
+    with pytest.raises(InvalidArgument, match="semicolons between sites"):
+        ServiceUrl.parse("magnetar://a,magnetar://b")
+
+
 @pytest.mark.parametrize("text", ["magnetar://a;", "magnetar://a;magnetar+tls://b"])
 def test_a_site_that_is_empty_or_has_another_scheme_is_refused(text):
     with pytest.raises(InvalidArgument, match="in the service URL"):

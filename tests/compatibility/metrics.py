@@ -14,7 +14,8 @@ from magnetar import Client, InitialPosition
 from magnetar.runtime.network import Address
 from server.cluster_commands import initialize_metadata
 from server.security import Security
-from tests.broker.replication.clusters import clusters, eventually
+from tests.broker.peers.sites import eventually
+from tests.broker.replication.clusters import clusters
 
 LOOPBACK = "127.0.0.1"
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 
 import aiohttp
 import pytest
+from typer.testing import CliRunner
 
 from magnetar import Client
+from magnetar.cli.admin.clusters import app
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceInUse, ResourceNotFound
 from magnetar.links.connection import LinkLost
 from tests.broker.peers.sites import eventually, sites
@@ -59,6 +62,31 @@ async def test_mistakes_are_refused_and_change_nothing():
             with pytest.raises(kind, match=text):
                 await call
         assert await clusters.list() == before
+
+
+async def test_the_command_asks_before_the_default_name_becomes_permanent():
+    async with sites("standalone") as (site,):
+        async def create(*words):
+            return await asyncio.to_thread(
+                CliRunner().invoke, app, ["create", *words, site.url, "--url", site.url])
+
+        with pytest.raises(InvalidArgument, match="clusters rename"):
+            await site.admin.namespaces.create("public/shop", BOTH)
+        assert "clusters rename" in str((await create("west")).exception)
+        assert (await create("west", "--yes")).exit_code == 0
+        assert (await create("north")).exit_code == 0
+
+
+async def test_statistics_point_to_a_registration_at_one_site_only():
+    async with sites("east", "west", joined=False) as (east, west):
+        async def is_explained():
+            links = (await east.admin.topics.stats("public/shop/t")).replication
+            return any("both names at both sites" in one.waiting for one in links)
+
+        await east.admin.clusters.create("west", west.url)
+        await east.admin.namespaces.create("public/shop", BOTH)
+        await east.client.create_producer("public/shop/t")
+        await eventually(is_explained)
 
 
 async def test_only_registered_addresses_are_contacted():

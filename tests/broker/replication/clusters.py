@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 
@@ -12,27 +12,16 @@ from broker.settings import BrokerLimits, ReplicationLimits
 from broker.topic.topic import Topic
 from magnetar import Client, Message, MessageId
 from magnetar.admin.topic_values import ReplicationStats
-from magnetar.errors import TopicNotFound
 from magnetar.runtime.clock import SystemClock
 from tenants.policies import PolicyValue
 from tenants.shared_settings import SharedSettings
 from tests.broker.machine import Machine, machine
+from tests.broker.peers.sites import eventually
 
 TOPIC = "persistent://public/default/orders"
 WAIT_MS = 30_000
 LIMITS = BrokerLimits(replication=ReplicationLimits(
     acknowledgement_delay_s=0.001, heartbeat_s=0.05, retry_most_s=0.05, round_interval_s=0.1))
-
-
-async def eventually(holds: Callable[[], Awaitable[object]]) -> None:
-    async with asyncio.timeout(WAIT_MS / 1000):
-        while True:
-            try:
-                if await holds():
-                    return
-            except TopicNotFound:
-                pass
-            await asyncio.sleep(0.005)
 
 
 @dataclass

@@ -9,7 +9,8 @@ import pytest
 from magnetar.errors import InvalidArgument, ResourceInUse
 from magnetar.runtime.clock import SystemClock
 from metadata.levels import REPLICATION
-from tests.broker.replication.clusters import LIMITS, TOPIC, WAIT_MS, Cluster, clusters, eventually
+from tests.broker.peers.sites import eventually
+from tests.broker.replication.clusters import LIMITS, TOPIC, WAIT_MS, Cluster, clusters
 
 
 async def complete_until_ms(cluster: Cluster, origin: str) -> int:

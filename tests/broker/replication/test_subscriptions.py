@@ -11,7 +11,8 @@ import pytest
 from broker.http.topic_metrics import TopicSnapshot
 from magnetar import Consumer, ConsumerType, DeadLetterPolicy, InitialPosition, Message
 from magnetar.cli.admin.topic_report import report
-from tests.broker.replication.clusters import TOPIC, WAIT_MS, Cluster, clusters, eventually
+from tests.broker.peers.sites import eventually
+from tests.broker.replication.clusters import TOPIC, WAIT_MS, Cluster, clusters
 
 
 async def subscribe(cluster: Cluster, **options: Any) -> Consumer:

@@ -7,11 +7,12 @@ from typing import Annotated, Final
 
 import typer
 
-from magnetar.cli.admin.arguments import Namespace, administration
+from magnetar.cli.admin.arguments import Namespace, Yes, administration, confirm
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.token import token_in
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, plain, table, when
+from magnetar.cluster_names import DEFAULT_CLUSTER
 from magnetar.errors import OperationTimeout
 
 STEP_S: Final = 0.2
@@ -49,10 +50,15 @@ def rename(name: Name, url: ServiceUrl = DEFAULT_URL) -> None:
 def create(
     name: Name, peer_url: Annotated[str, _PEER_URL], admin_url: AdminUrl = None,
     peer_token_file: TokenFile = None, peer_trust_certs: TlsFile = None,
-    peer_certificate: TlsFile = None, peer_key: TlsFile = None, url: ServiceUrl = DEFAULT_URL,
+    peer_certificate: TlsFile = None, peer_key: TlsFile = None, yes: Yes = False,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Register a peer, under the name that it has given itself."""
     with administration(url) as admin:
+        if [one.name for one in admin.clusters.list()] == [DEFAULT_CLUSTER]:
+            confirm(
+                yes, f"makes {DEFAULT_CLUSTER} the permanent name of this cluster (to choose"
+                " another, run `magnetar admin clusters rename` first)", DEFAULT_CLUSTER)
         admin.clusters.create(
             name, peer_url, admin_url=admin_url,
             token=peer_token_file and token_in(peer_token_file), tls_trust_certs=peer_trust_certs,
