@@ -9,7 +9,7 @@ The state is in two policies of the namespace, so any broker of any cluster can 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from broker.broker import Broker
@@ -24,6 +24,7 @@ from tenants.administration import TenantAdministration
 from tenants.shared_settings import POLICY
 from tenants.topic_administration import TopicOperations
 
+MAX_GAPS: Final = 100
 TOPICS_AT_ONCE: Final = 64
 ACKNOWLEDGEMENT_WAITS_S: Final = (0.1, 0.4, 1.5)
 
@@ -53,12 +54,11 @@ class Failover:
             return FailoverStatus(target, waiting)
         await self._share(namespace, [target], target)
         topics = await self._statistics(target, namespace, target)
-        dropped = 0 if force else sum([
-            link.dropped_messages for source in sources
-            for topic in await self._statistics(source, namespace, target)
-            for link in topic.replication if link.cluster == target])
+        gaps = [
+            f"{topic.topic} in {source}: {gap}" for source in (() if force else sources)
+            for topic in await self._statistics(source, namespace, target) for gap in _gaps(topic)]
         origins = tuple(_complete_until(one, topics) for one in sources)
-        return FailoverStatus(target, "", origins, dropped)
+        return FailoverStatus(target, "", origins, tuple(gaps[:MAX_GAPS]))
 
     async def _drain(self, namespace: str, sources: Sequence[str], target: str) -> str:
         """What a planned failover waits for; empty once the target is active."""
@@ -199,6 +199,15 @@ def _not_drained(topic: TopicStats) -> str:
                 f"has {link.backlog_messages:,} messages left for {link.cluster}"
                 f"{link.waiting and ': '}{link.waiting}")
     return _broken_link(topic)
+
+
+def _gaps(topic: TopicStats) -> Iterator[str]:
+    """What a peer lacks although the backlog is empty."""
+    for link in topic.replication:
+        if link.dropped_messages:
+            yield f"messages removed before {link.cluster} got them: {link.dropped_messages:,}"
+        if link.waiting:
+            yield link.waiting
 
 
 def _complete_until(source: str, topics: Sequence[TopicStats]) -> OriginStats:

@@ -85,6 +85,7 @@ class Replicator:
         replica, site = self._replica, self._replica.site
         self._advance(Progress(await replica.first_ordinal()))
         await self._survey()
+        await self.look_for_missed()
         # A topic that was deleted at the peer comes back only for new messages.
         if not self.cursor.topic_created_ms or self.backlog_messages:
             await site.dialer.create_topic(self._peer, await self._shape())

@@ -40,7 +40,7 @@ class FailoverStep(Model):
 
     waiting: str
     complete_until: dict[str, int]
-    dropped_messages: int
+    gaps: list[str]
 
 
 def check_own_name(call: Call) -> None:
@@ -96,7 +96,7 @@ async def _fail_over(call: Call) -> FailoverStep:
     status = await call.administration.failover.step(
         call.namespace, call.query.to, force=call.query.force)
     return FailoverStep(
-        waiting=status.waiting, dropped_messages=status.dropped_messages,
+        waiting=status.waiting, gaps=[*status.gaps],
         complete_until={one.cluster: one.complete_until_ms for one in status.origins})
 
 

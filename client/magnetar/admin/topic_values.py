@@ -262,8 +262,8 @@ class FailoverStatus:
     active_cluster: str
     waiting: str = ""
     origins: tuple[OriginStats, ...] = ()
-    dropped_messages: int = 0
-    """What quotas or truncations removed before it could cross; not known with `force`."""
+    gaps: tuple[str, ...] = ()
+    """What could not cross, in words; at most 100, and not known with `force`."""
 
 
 @dataclass(frozen=True, slots=True)

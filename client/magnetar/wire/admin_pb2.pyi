@@ -310,23 +310,24 @@ class FailoverStatus(_message.Message):
     ACTIVE_CLUSTER_FIELD_NUMBER: _builtins.int
     WAITING_FIELD_NUMBER: _builtins.int
     ORIGINS_FIELD_NUMBER: _builtins.int
-    DROPPED_MESSAGES_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
     active_cluster: _builtins.str
     waiting: _builtins.str
-    dropped_messages: _builtins.int
     @_builtins.property
     def origins(self) -> _containers.RepeatedCompositeFieldContainer[Global___OriginStats]: ...
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
         active_cluster: _builtins.str = ...,
         waiting: _builtins.str = ...,
         origins: _abc.Iterable[Global___OriginStats] | None = ...,
-        dropped_messages: _builtins.int = ...,
+        gaps: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_cluster", b"active_cluster", "dropped_messages", b"dropped_messages", "origins", b"origins", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_cluster", b"active_cluster", "gaps", b"gaps", "origins", b"origins", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

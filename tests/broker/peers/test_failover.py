@@ -133,8 +133,9 @@ async def test_setting_the_active_cluster_ends_an_interrupted_failover():
         assert "failover_pending" not in policies
 
 
-async def test_a_planned_failover_counts_what_was_dropped_before_it_could_cross():
+async def test_a_planned_failover_says_what_could_not_cross():
     async with sites("east", "west") as (east, west):
+        await (await east.client.create_producer("later")).send(b"x", deliver_after=3_600)
         await west.admin.clusters.delete("east")
         await west.node.broker.peers.refresh()
         await replicate(east)
@@ -143,4 +144,6 @@ async def test_a_planned_failover_counts_what_was_dropped_before_it_could_cross(
         await west.admin.clusters.create("east", east.url)
         await west.node.broker.peers.refresh()
         await fail_over(east, "west")
-        assert (await east.admin.clusters.failover(NAMESPACE, "west")).dropped_messages == 1
+        delayed, dropped = (await east.admin.clusters.failover(NAMESPACE, "west")).gaps
+        assert "/later in east" in delayed and "delayed" in delayed
+        assert dropped.endswith("/t in east: messages removed before west got them: 1")

@@ -118,5 +118,5 @@ def failover(
         until = when(origin.complete_until_ms) or "an unknown time"
         typer.echo(f"it has all messages of {origin.cluster}" + (
             f" up to {until}; the rest follows when {origin.cluster} is back" if force else ""))
-    if status.dropped_messages:
-        typer.echo(f"except {status.dropped_messages:,} that a quota or a truncation removed first")
+    for gap in status.gaps:
+        typer.echo(f"except: {gap}")
