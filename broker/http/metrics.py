@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Final
 
 from prometheus_client.core import Metric
@@ -135,7 +135,8 @@ class BrokerMetrics(Collector):
         snapshot = TopicSnapshot(topics, broker.settings.metrics.subscriptions)
         yield from BROKER_METRICS.families(values)
         yield from TOPIC_METRICS.families(snapshot.values)
-        yield from PULSAR_METRICS.families(pulsar_values(snapshot, broker.clock.monotonic_s()))
+        named = replace(PULSAR_METRICS, labels={"cluster": broker.peers.own_name})
+        yield from named.families(pulsar_values(snapshot, broker.clock.monotonic_s()))
         for other in self._others:
             yield from other.collect()
 

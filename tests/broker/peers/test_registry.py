@@ -31,6 +31,9 @@ async def test_a_token_is_used_but_never_shown(caplog):
         await east.node.broker.peers.refresh()
         sent = await east.node._peer_links.connections("west").settings.authentication.header()
         assert await (await http.get(path)).json() == ["east", "west"]
+        await east.client.create_producer("t")
+        metrics = await http.get(f"http://{east.node.admin_address}/metrics")
+        assert 'cluster="east"' in await metrics.text()
 
     assert sent == "Bearer s3cret2"
     assert (shown["brokerServiceUrl"], shown["serviceUrlTls"]) == (west.url, "https://west.example")
