@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import os
 import shutil
 import subprocess
 import sys
-import tarfile
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -101,8 +99,8 @@ class LocalCluster:
 async def _install(commit: str, folder: Path) -> Path:
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True)
     require(archive.returncode == 0, f"commit {commit} is missing; use a complete Git clone")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(folder, filter="data")
+    folder.mkdir()
+    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=folder, check=True)
     installed = folder / "installed"
     projects = [str(one) for one in (folder, folder / "client") if any(one.glob("pyproject.toml"))]
     status, output = await execute([
