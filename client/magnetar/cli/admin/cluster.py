@@ -44,7 +44,7 @@ def list_brokers(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_
 @brokers.command("load")
 @with_json_switch
 def show_load(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Show each broker's topics and load: messages plus KiB per second, in and out."""
+    """Show each broker's load. It is messages plus KiB per second, in and out."""
     with administration(url) as admin:
         found = [admin.brokers.load(one.broker_id) for one in admin.brokers.list()]
     rows = [

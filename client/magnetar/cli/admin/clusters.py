@@ -99,7 +99,7 @@ def failover(
     wait_s: Annotated[float, typer.Option(help="Seconds to wait for backlogs.")] = 300,
     output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Move a namespace's producers to one cluster, after it has all messages."""
+    """Make one cluster active for a namespace. It first gets all messages."""
     deadline_s, shown = time.monotonic() + wait_s, ""
     with administration(url) as admin:
         while (status := admin.clusters.failover(namespace, to, force=force)).waiting:

@@ -39,7 +39,7 @@ app = typer.Typer(cls=LoadedWhenUsed, no_args_is_help=True, rich_markup_mode=Non
 
 @app.callback()
 def _admin() -> None:
-    """Administer topics, subscriptions, policies and the cluster.
+    """Administer topics, subscriptions, policies and clusters.
 
     Any broker takes any command. Each prints a table for people, or JSON or YAML with -o.
     Commands that delete or skip messages ask for confirmation, unless --yes is given.

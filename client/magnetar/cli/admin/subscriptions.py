@@ -81,7 +81,7 @@ def stats(
 
 @app.command()
 def replicate(topic: Topic, subscription: Subscription, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Share a subscription's acknowledgements with the topic's other clusters."""
+    """Share its acknowledgements with the other clusters."""
     with administration(url) as admin:
         admin.subscriptions.replicate(topic, subscription)
 

@@ -29,7 +29,7 @@ def inspect(
     context: typer.Context, ledger: Ledger, metadata: MetadataUrl,
     output: OutputFormat = Format.TABLE,
 ) -> None:
-    """Show a ledger's topic, state and length, and which bookies have its fragments."""
+    """Show a ledger's topic, state, length and bookies."""
     open_rooms()
     from server.tools import ledgers
 
@@ -70,7 +70,7 @@ def read(
     first: Annotated[int, typer.Option(min=0, help="First entry.")] = 0,
     last: Annotated[int | None, typer.Option(min=0, help="Last entry.")] = None,
 ) -> None:
-    """Print a line of JSON for each message, or for each entry that holds something else.
+    """Print each message as a line of JSON. An entry without messages gets one line.
 
     An open ledger is read as far as its bookies know it to be confirmed."""
     if last is not None and last < first:
