@@ -25,7 +25,7 @@ demo: bytecode ## Send flights through a cluster, kill a bookie and a broker, co
 
 test: bytecode lint types ## Run what every change must pass: style, types, architecture, tests
 	@scripts/system-packages
-	@$(python) -m pytest -n 2 --dist loadfile -m "not slow"
+	@$(python) -m pytest -n 3 --dist loadfile -m "not slow"
 
 test-all: bytecode lint types ## Run all tests, including the slow ones
 	@scripts/system-packages all

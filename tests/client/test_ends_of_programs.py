@@ -37,6 +37,7 @@ service.client = client
 """
 INTERRUPTED = """
 assert consumer.receive(5000).data == b"x"
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
 threading.Timer(0.2, os.kill, (os.getpid(), signal.SIGINT)).start()
 try:
     consumer.receive()

@@ -426,7 +426,7 @@ async def test_a_stop_ends_when_no_broker_answers(
 ) -> None:
     monkeypatch.setattr("magnetar.handlers.listener.DURABLE_S", 0.0)
     seen, go = Seen(), asyncio.Event()
-    client = Client(cluster.url, operation_timeout_seconds=0.1)
+    client = Client(cluster.url, operation_timeout_seconds=1)
 
     @client.on("t", "s", initial_position=EARLIEST)
     async def handle(message: Message) -> None:

@@ -259,7 +259,8 @@ async def test_a_deleted_ledger_is_not_found() -> None:
 
 async def test_metadata_out_of_reach_delays_changes_and_not_adds() -> None:
     async with cluster("k1", "k2", "k3", "k4") as made:
-        writer = await made.store.create(THREE)
+        limits = replace(LIMITS, quarantine_min_s=60, quarantine_max_s=60)
+        writer = await made.new_store(limits=limits).create(THREE)
         await fill(writer, 1)
         spare = outsider(made, writer)
         made.session.suspend()  # type: ignore[attr-defined]

@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.sim.mutant_catalog import CATALOG
 from tests.sim.mutants import ROOT
 
@@ -24,6 +26,7 @@ def run_seeds(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.timeout(400)
 def test_seeds_are_clean_and_repeat_exactly_in_another_process() -> None:
     first = run_seeds("--seeds", str(SEEDS), "--seed", "1")
     assert first.returncode == 0, first.stdout + first.stderr

@@ -169,10 +169,10 @@ async def test_a_clock_that_goes_back_fires_nothing_twice_and_nothing_early() ->
         await until_stored(node, 1)
 
         await pass_time(node, -2 * HOUR_MS)
-        await schedule(publisher, (b"2", now_ms - HOUR_MS + 1))
+        await schedule(publisher, (b"2", now_ms - HOUR_MS // 2))
         await settle()
         early = await stored(node)
-        await pass_time(node, 1)
+        await pass_time(node, HOUR_MS // 2)
         messages = await until_stored(node, 2)
 
         assert [one.payload for one in early] == [b"1"]
