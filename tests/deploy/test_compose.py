@@ -82,6 +82,23 @@ def test_bookies_and_brokers_scale_out_and_in(project: Project) -> None:
             assert consume(client.subscribe(topic, "s"), len(sent)) == sent
 
 
+def test_a_bookie_that_lost_its_disk_returns_once_the_loss_is_accepted(project: Project) -> None:
+    wait_until_healthy(project, 3 + 3 + 2)
+    project.compose("exec", "-T", "--index=1", "bookie", "mv", "/disks/2/log", "/disks/2/lost")
+    project.compose("restart", "bookie")
+    wait_until(lambda: "--accept-loss" in project.compose("logs", "bookie"))
+
+    [lost] = output_of("docker", "ps", "-aq", f"--filter=name={project.name}.bookie.2").split()
+    output_of("docker", "stop", lost)
+    once = project.compose(
+        "run", "--detach", "--no-deps", "-e", "REPLICA=2", "bookie", "--accept-loss").strip()
+    wait_until(lambda: "bookie-2 ready" in output_of("sh", "-c", f"docker logs {once} 2>&1"))
+    output_of("docker", "rm", "--force", once)
+    output_of("docker", "start", lost)
+
+    wait_until_healthy(project, 3 + 3 + 2)
+
+
 def test_prometheus_scrapes_every_replica(project: Project) -> None:
     build_images(DEPLOY / "build-prometheus-image.sh")
     project.variables |= {
