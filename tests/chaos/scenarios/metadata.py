@@ -12,7 +12,7 @@ from tests.chaos.scenarios.operations import unload_storm
 from tests.chaos.site import Site
 from tests.chaos.waiting import require, until
 from tests.chaos.workload.history import Kind
-from tests.chaos.workload.pinned import pinned
+from tests.chaos.workload.pinned import TOPIC, pinned
 
 NO_QUORUM_S: Final = 30.0
 
@@ -36,7 +36,9 @@ async def two_owners(site: Site) -> None:
     """The owner's session ends unnoticed, so two brokers believe that they own a topic."""
     owner = await site.owner()
     rival = next(node for node in site.brokers if node is not owner)
-    access = site.cluster.token, site.workload.history
+    # The rival loads replicated topics by itself, before the old owner could confirm anything.
+    topic = f"local-{len(site.faults)}" if site.peers else TOPIC
+    access = site.cluster.token, site.workload.history, topic
     async with pinned(owner, *access) as old, pinned(rival, *access) as new:
         await old.open_at_owner()
         async with proxied(site, owner, site.zookeepers, FalseSession()):

@@ -22,8 +22,8 @@ TOPIC: Final = "ordered"
 class PinnedProducer:
     """Publishes beside the workload, so the checkers judge its receipts too."""
 
-    def __init__(self, stub: BrokerStub, token: str, history: History) -> None:
-        self._stub, self._history = stub, history
+    def __init__(self, stub: BrokerStub, token: str, history: History, topic: str) -> None:
+        self._stub, self._history, self._topic = stub, history, topic
         self._options = {
             "timeout": 3 * LIMIT_S,
             "metadata": [("authorization", f"Bearer {token}")] if token else []}
@@ -32,7 +32,7 @@ class PinnedProducer:
 
     async def open(self) -> bool:
         self._call = self._stub.Produce(**self._options)
-        opening = pb.OpenProducer(topic=TOPIC, producer_name=self._name)
+        opening = pb.OpenProducer(topic=self._topic, producer_name=self._name)
         await self._call.write(pb.ProduceRequest(open=opening))
         return (await self._call.read()).HasField("opened")
 
@@ -46,7 +46,7 @@ class PinnedProducer:
         batch = encode_batch(
             self._name, self._sent, [payload_of(message)], publish_time_ms=int(time.time() * 1000))
         self._sent += 1
-        self._history.record(Kind.SENT, TOPIC, message)
+        self._history.record(Kind.SENT, self._topic, message)
         if self._call.done():
             return False
         try:
@@ -56,7 +56,7 @@ class PinnedProducer:
                     if receipt.HasField("error"):
                         return False
                     place = receipt.ledger_id, receipt.entry_id, 0
-                    self._history.record(Kind.CONFIRMED, TOPIC, message, place)
+                    self._history.record(Kind.CONFIRMED, self._topic, message, place)
                     return True
         except grpc.aio.AioRpcError:
             pass
@@ -64,7 +64,9 @@ class PinnedProducer:
 
 
 @asynccontextmanager
-async def pinned(broker: Node, token: str, history: History) -> AsyncIterator[PinnedProducer]:
+async def pinned(
+    broker: Node, token: str, history: History, topic: str = TOPIC
+) -> AsyncIterator[PinnedProducer]:
     options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
     async with grpc.aio.insecure_channel(f"{broker.host}:{broker.port}", options) as channel:
-        yield PinnedProducer(BrokerStub(channel), token, history)
+        yield PinnedProducer(BrokerStub(channel), token, history, topic)
