@@ -146,6 +146,8 @@ class LedgerChain:
         self.error: LedgerError | None = None
         self.state = ChainState.IDLE
         self.writer: LedgerWriterHandle | None = None
+        self.last_ended: EndedLedger | None = None
+        """The record may not have its end yet."""
         self.reserved_id: ReservedId | None = None
         """For the next ledger."""
         self.pending_bytes = 0
@@ -368,9 +370,8 @@ class LedgerChain:
         invariant(self._sent == 0, "M3", "a closed ledger leaves nothing in flight")
         self.writer = None
         self._roll_wanted = self._stuck = False
-        self._ended.append(
-            EndedLedger(writer.ledger_id, last_entry + 1, writer.length_bytes)
-        )
+        self.last_ended = EndedLedger(writer.ledger_id, last_entry + 1, writer.length_bytes)
+        self._ended.append(self.last_ended)
         self._move(ChainState.IDLE)
 
     async def _drained(self, writer: LedgerWriterHandle) -> None:

@@ -180,6 +180,8 @@ class ManagedLog(LogPositions):
         writer = self._chain.writer
         if writer is not None and writer.ledger_id == info.ledger_id:
             return writer.length_bytes
+        if (ended := self._chain.last_ended) is not None and ended.ledger_id == info.ledger_id:
+            return ended.size_bytes
         return info.size_bytes or self._learned_bytes.get(info.ledger_id, 0)
 
     def note_first_ordinal(self, ledger_id: LedgerId, ordinal: int) -> None:

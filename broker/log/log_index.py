@@ -139,7 +139,7 @@ class LogIndex:
             if end <= ordinal:
                 break
             if first is not None and first <= ordinal:
-                return found + size_bytes - self._bytes_before(info, ordinal, first, end)
+                return found + max(size_bytes - self._bytes_before(info, ordinal, first, end), 0)
             found += size_bytes
             end = first if first is not None else end
         return found

@@ -511,3 +511,17 @@ async def test_state_is_written_to_bookies_that_are_full_for_messages() -> None:
         await until(lambda: log.blocked_reason is not None)
         assert "3 bytes are free" in str(log.blocked_reason)
         assert {request.state for _, request in made.bookies.adds} == {True}
+
+
+async def test_a_ledger_keeps_its_size_while_its_end_is_being_recorded() -> None:
+    async with cluster("k1", "k2", "k3") as made:
+        await made.create_topic()
+        log, _ = await made.open_log()
+        await append(log, b"abc")
+        before = log.size_bytes
+        async with log._owned._lock:
+            closing = asyncio.create_task(log.close())
+            await until(lambda: log._chain.writer is None)
+            meanwhile = log.size_bytes
+        await closing
+        assert meanwhile == before > 0
