@@ -90,12 +90,11 @@ class Selection:
             case Cancelled():
                 frame.cancelled.extend(self._spans(*record.targets))
             case Moved():
-                latest = self._replica.topic.schedule.core.history.moved_to(record.target.place)
+                due_ms = self._replica.topic.schedule.core.history.moved_to_ms(record.target.place)
                 for span in self._spans(record.target):
                     copy = self._add_copy(frame, copied)
                     copy.moved.CopyFrom(span)
-                    copy.deliver_at_ms = (
-                        latest.due_ms if latest else EntryView(record.batch).deliver_at_ms(0))
+                    copy.deliver_at_ms = due_ms or EntryView(record.batch).deliver_at_ms(0)
         return 0
 
     def _up_to_date(self, at: Position, record: BatchScheduled) -> tuple[Buffer, int]:
@@ -112,8 +111,8 @@ class Selection:
                 times_ms[index] = _NEVER_MS  # in a ring, the peer must pass the cancellation on
             elif history.was_cancelled(place):
                 mask ^= 1 << index
-            elif mark := history.moved_to(place):
-                times_ms[index] = mark.due_ms
+            elif due_ms := history.moved_to_ms(place):
+                times_ms[index] = due_ms
         return with_delivery_times(batch, times_ms), mask
 
     def _spans(self, *targets: Target) -> list[pb.Span]:

@@ -295,7 +295,8 @@ class ScheduleCore:
     ) -> None:
         self._changing.discard(target.place)
         self._withdraw(target, record)
-        self.history.moved(target.place, batch.least, record)
+        self.history.moved(
+            target.place, batch.least, record, batch.asked_ms[0] if batch.asked_ms else None)
 
     def _drop(self, batch: PendingBatch) -> None:
         """Free a batch without pending messages; it leaves the heap lazily."""

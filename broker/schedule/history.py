@@ -26,6 +26,8 @@ class History:
     def __init__(self) -> None:
         self._changes: dict[SchedulePlace, ScheduleMark | None] = {}
         self._fresh: dict[SchedulePlace, Record] = {}
+        self._asked_ms: dict[SchedulePlace, int] = {}
+        """The requested time of a move whose mark was raised to the floor."""
 
     def __len__(self) -> int:
         return len(self._changes)
@@ -33,22 +35,35 @@ class History:
     def cancelled(self, place: SchedulePlace, record: Record) -> None:
         self._change(place, None, record)
 
-    def moved(self, place: SchedulePlace, mark: ScheduleMark, record: Record) -> None:
+    def moved(
+        self, place: SchedulePlace, mark: ScheduleMark, record: Record, asked_ms: int | None = None
+    ) -> None:
         self._change(place, mark, record)
+        if asked_ms is not None:
+            self._asked_ms[place] = asked_ms
 
     def _change(
         self, place: SchedulePlace, mark: ScheduleMark | None, record: Record
     ) -> None:
-        self._changes.pop(place, None)
+        self._remove(place)
         self._changes[place] = mark
         self._fresh.pop(place, None)
         self._fresh[place] = record
+
+    def _remove(self, place: SchedulePlace) -> None:
+        self._changes.pop(place, None)
+        self._asked_ms.pop(place, None)
 
     def was_cancelled(self, place: SchedulePlace) -> bool:
         return self._changes.get(place, _UNCHANGED) is None
 
     def moved_to(self, place: SchedulePlace) -> ScheduleMark | None:
         return self._changes.get(place)
+
+    def moved_to_ms(self, place: SchedulePlace) -> int | None:
+        """The time that the latest move asked for. The floor means nothing to other clusters."""
+        mark = self.moved_to(place)
+        return None if mark is None else self._asked_ms.get(place, mark.due_ms)
 
     @property
     def size_bytes(self) -> int:
@@ -81,12 +96,12 @@ class History:
         """Drop fresh changes that are not needed, and written ones beyond `REMEMBERED`."""
         for place in [place for place in self._fresh if not is_needed(place)]:
             del self._fresh[place]
-            self._changes.pop(place, None)
+            self._remove(place)
         surplus = len(self._changes) - len(self._fresh) - REMEMBERED
         if surplus > 0:
             old = [place for place in self._changes if place not in self._fresh]
             for place in old[:surplus]:
-                del self._changes[place]
+                self._remove(place)
 
 
 _UNCHANGED: Final = ScheduleMark(-2, -2)

@@ -268,3 +268,23 @@ async def test_non_persistent_topics_stay_local() -> None:
         await (await east.client.create_producer(name)).send(b"one")
 
         assert not (await east.client.admin.topics.stats(name)).replication
+
+
+async def test_a_move_crosses_with_its_own_time_after_a_clock_ran_ahead(monkeypatch) -> None:
+    async with clusters("east", "west") as (east, west):
+        clock, hour_ms = east.node.broker.clock, 3_600_000
+        now_ms = clock.wall_ms()
+        consumer = await east.client.subscribe(TOPIC, "s")
+        producer = await east.client.create_producer(TOPIC)
+        moved = await producer.send(b"moved", deliver_at=now_ms + 3 * hour_ms)
+        await producer.send(b"raises the floor", deliver_at=now_ms + hour_ms)
+        with monkeypatch.context() as ahead:
+            ahead.setattr(clock, "wall_ms", lambda: now_ms + hour_ms)
+            (await east.topic()).schedule.fire()
+            await consumer.receive(WAIT_MS)
+
+        await east.client.admin.schedule.move(TOPIC, moved, now_ms + hour_ms // 2)
+        await east.drained()
+
+        first, _ = (await west.client.admin.schedule.list(TOPIC)).messages
+        assert first.deliver_at_ms == now_ms + hour_ms // 2

@@ -21,6 +21,7 @@ from tests.chaos.site import Site
 from tests.chaos.waiting import require, until
 from tests.chaos.workload.flood import Flood, flooding
 from tests.chaos.workload.history import Kind
+from tests.chaos.workload.replication import is_replicated
 from tests.chaos.workload.topics import TOPICS
 
 JUMP_S: Final = 600
@@ -80,7 +81,11 @@ async def clock_jumps(site: Site) -> None:
             await set_clock(owner, offset_s)
             await site.workload.progress()
         fault.proof = f"its HTTP responses were dated {JUMP_S} s ahead and behind"
-        await site.observe("late messages are moved", partial(_bring_forward, int(time.time())))
+        bring_forward = partial(_bring_forward, int(time.time()))
+        await site.observe("late messages are moved", bring_forward)
+        for peer in site.peers:  # what the fast clock has fired here still waits there
+            await site.observe("they have crossed", partial(is_replicated, topics=["delayed"]))
+            await peer.observe("late copies are moved", bring_forward)
 
 
 async def _bring_forward(now_s: int, admin: Admin) -> bool:
