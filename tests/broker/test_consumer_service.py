@@ -17,6 +17,7 @@ from magnetar import (
     Message,
 )
 from magnetar.errors import ConsumerBusy, OperationTimeout
+from tests.broker.peers.sites import eventually
 from tests.broker.served import served
 from tests.broker.world import TOPIC, until, world
 
@@ -82,12 +83,15 @@ async def test_keys_stay_in_order_while_consumers_join_and_leave() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         seen: list[str] = []
         one = await subscribe(client, ConsumerType.KeyShared)
-        working = [asyncio.create_task(drain(one, seen, 1000))]
+        working = [asyncio.create_task(drain(one, seen, 90_000))]
         await publish(client, names(KEYS, 50), batching=False)
         others = [await subscribe(client, ConsumerType.KeyShared) for _ in range(2)]
-        working += [asyncio.create_task(drain(other, seen, 1000)) for other in others]
+        working += [asyncio.create_task(drain(other, seen, 90_000)) for other in others]
         await publish(client, [f"{key}{50 + number}" for number in range(50) for key in KEYS])
-        await asyncio.gather(*working)
+        await eventually(lambda: len(seen) >= 100 * len(KEYS))
+        for task in working:
+            assert task.cancel()
+        await asyncio.wait(working)
 
         for key in KEYS:
             assert [name for name in seen if name[0] == key] == names(key, 100)
