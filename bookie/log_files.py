@@ -98,9 +98,9 @@ class LogFiles:
         self.usage.drop_file(file_id)
         self.stated.pop(file_id, None)
         self.listed.discard(file_id)
-        await self.disk.unlink(file_name(file_id))
         if file is not None:
-            file.close()
+            file.close()  # first, since the last close of a deleted file waits for the device
+        await self.disk.unlink(file_name(file_id))
 
     def ids(self) -> tuple[FileId, ...]:
         """All existing files, ascending."""

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from magnetar.errors import DiskFailure
+from magnetar.runtime import file_disk
 from magnetar.runtime.disk import DiskFull
-from magnetar.runtime.file_disk import FileDisk
+from magnetar.runtime.file_disk import FREED_AT_ONCE_BYTES, FileDisk
 
 
 async def test_appends_are_read_back_across_a_reopen(tmp_path: Path) -> None:
@@ -156,4 +159,35 @@ async def test_a_file_that_cannot_be_made_leaves_nothing(
                 await disk.create("log-1")
     assert len(os.listdir("/proc/self/fd")) == opened
     assert disk.names("log-") == ["log-0"]
+    disk.close()
+
+
+async def test_appends_go_on_while_a_large_file_is_freed_in_steps(tmp_path, monkeypatch):
+    disk, path = FileDisk(tmp_path), tmp_path / "old"
+    log, loop, steps = await disk.create("log"), asyncio.get_running_loop(), []
+    with path.open("wb") as old:
+        old.truncate(3 * FREED_AT_ONCE_BYTES)
+
+        def between_steps(_seconds):
+            steps.append((path.exists(), os.fstat(old.fileno()).st_size // FREED_AT_ONCE_BYTES))
+            asyncio.run_coroutine_threadsafe(log.append_and_sync([b"x"]), loop).result(30)
+
+        monkeypatch.setattr(file_disk, "time", SimpleNamespace(sleep=between_steps))
+        await disk.unlink("old")
+
+    assert steps == [(False, 2), (False, 1)]
+    assert log.read_at(0, 9) == b"xx"
+    disk.close()
+
+
+@pytest.mark.parametrize("link", [os.link, os.symlink])
+async def test_removing_a_file_leaves_its_other_name_whole(tmp_path, link):
+    disk, backup = FileDisk(tmp_path / "disk"), tmp_path / "backup"
+    with backup.open("wb") as file:
+        file.truncate(3 * FREED_AT_ONCE_BYTES)
+    link(backup, disk.root / "log")
+
+    await disk.unlink("log")
+
+    assert (disk.names(), backup.stat().st_size) == ([], 3 * FREED_AT_ONCE_BYTES)
     disk.close()

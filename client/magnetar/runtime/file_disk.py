@@ -2,7 +2,8 @@
 
 One thread does everything that may wait for the device: `pwritev`, `fdatasync`, folder sync.
 Its result returns to the loop in one `call_soon_threadsafe`. `os.fdatasync` and `os.pwritev`
-release the GIL, so the loop goes on meanwhile.
+release the GIL, so the loop goes on meanwhile. A second thread removes files, so that appends do
+not wait for that.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import fcntl
 import os
 import queue
 import threading
+import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -29,6 +31,8 @@ _NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 _SHORT: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 OPEN_FILES: Final = 256
 """Files of one disk that are open at once."""
+FREED_AT_ONCE_BYTES: Final = 8 << 20
+_FREEING_PAUSE_S: Final = 0.01
 
 T = TypeVar("T")
 
@@ -246,6 +250,7 @@ class FileDisk:
         root.mkdir(parents=True, exist_ok=True)
         self._lock = _locked(root / _LOCK_NAME)
         self._thread = _DiskThread(f"disk-{root.name}")
+        self._remover = _DiskThread(f"unlink-{root.name}")
 
     @property
     def root(self) -> Path:
@@ -289,14 +294,9 @@ class FileDisk:
         return FileAppendFile(name, path, descriptor, self._thread, self._descriptors)
 
     async def unlink(self, name: str) -> None:
-        """Remove, and make the removal durable."""
+        """Remove, make the removal durable, and free the space."""
         path = self._path(name)
-
-        def remove() -> None:
-            path.unlink(missing_ok=True)
-            _sync_folder(path.parent)
-
-        await self._thread.run(lambda: _translated(f"unlink {name}", remove))
+        await self._remover.run(lambda: _translated(f"unlink {name}", lambda: _remove(path)))
 
     async def replace(self, name: str, content: bytes) -> None:
         """Write a small file atomically and durably."""
@@ -321,8 +321,9 @@ class FileDisk:
         return state.f_blocks * state.f_frsize
 
     def close(self) -> None:
-        """Wait for what was begun, end the thread and give the folder free."""
+        """Wait for what was begun, end the threads and give the folder free."""
         self._thread.stop()
+        self._remover.stop()
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
@@ -344,6 +345,24 @@ def write_durably(path: Path, content: bytes) -> None:
         os.fsync(file.fileno())
     draft.replace(path)
     _sync_folder(path.parent)
+
+
+def _remove(path: Path) -> None:
+    """Freeing a large file at once holds up the syncs of all others, above all on a file system
+    that discards blocks. So it is freed in steps, once no crash can bring back its name."""
+    with contextlib.ExitStack() as stack:
+        file = None
+        with contextlib.suppress(OSError):  # then the unlink frees it
+            file = stack.enter_context(path.open("r+b", buffering=0))
+        path.unlink(missing_ok=True)
+        _sync_folder(path.parent)
+        if file is None or os.fstat(file.fileno()).st_nlink:  # a backup may have linked it
+            return
+        size_bytes = file.seek(0, os.SEEK_END)
+        with contextlib.suppress(OSError):  # then closing frees the rest
+            while (size_bytes := size_bytes - FREED_AT_ONCE_BYTES) > 0:
+                file.truncate(size_bytes)
+                time.sleep(_FREEING_PAUSE_S)
 
 
 def _locked(path: Path) -> int:
