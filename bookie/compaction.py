@@ -26,6 +26,7 @@ from typing import Final
 from bookie.index import IndexBatch
 from bookie.log import LogRecord, files_record, place_records
 from bookie.log_files import file_name, is_run
+from bookie.pace import PATIENCE_S, Pace
 from bookie.record import (
     COMMIT_HEADER_BYTES,
     FILE_HEADER_BYTES,
@@ -104,6 +105,12 @@ class Compactor:
         self._unmovable: set[FileId] = set()
         self._turn = asyncio.Lock()
 
+    def _new_pace(self) -> Pace:
+        """Writers come first, unless they may soon need the space."""
+        storage = self._storage
+        urgent = storage.space.is_short or self._room() < storage.files.total_bytes() // 2
+        return Pace(storage.clock, lambda: storage.log.commits, 0 if urgent else PATIENCE_S)
+
     def _candidates(self) -> list[FileId]:
         """Files that may be rewritten, emptiest first; never the current file or one that is not
         fully indexed."""
@@ -154,7 +161,7 @@ class Compactor:
             storage.indexer.write_all()
             self._unmovable.discard(file_id)
             if file_id in self._candidates() and storage.files.live_bytes(file_id) <= self._room():
-                await self._compact([file_id])
+                await self._compact([file_id], self._new_pace())
             return file_id not in storage.files
 
     async def compact(self) -> CompactionResult:
@@ -165,14 +172,14 @@ class Compactor:
     async def _round(self) -> CompactionResult:
         if self._storage.space.is_short:
             await self._end_file_in_use()
-        done = CompactionResult()
+        done, pace = CompactionResult(), self._new_pace()
         tried: set[FileId] = set()
         while len(tried) < self._max_victims:
             batch, short_of = self._next_batch(tried)
             if not batch:
                 return replace(done, short_of_bytes=short_of)
             tried |= {file_id for file_id in batch if self._storage.files.live_bytes(file_id)}
-            result = await self._compact(batch)
+            result = await self._compact(batch, pace)
             if not result.victims:
                 if not tried.issuperset(batch):
                     return done  # the log takes no records now, so no file can be removed
@@ -241,13 +248,13 @@ class Compactor:
         disk = self._storage.disk
         return disk.free_bytes() - self._storage.limits.reserve_at(disk.total_bytes())
 
-    async def _compact(self, batch: list[FileId]) -> CompactionResult:
+    async def _compact(self, batch: list[FileId], pace: Pace) -> CompactionResult:
         storage, files = self._storage, self._storage.files
         live: list[bytes] = []
         ledgers: set[LedgerId] = set()
         victims: list[FileId] = []
         for file_id in batch:
-            found = await self._live_of(file_id, ledgers)
+            found = await self._live_of(file_id, ledgers, pace)
             if found is None:
                 self._unmovable.add(file_id)
                 continue
@@ -256,7 +263,7 @@ class Compactor:
         if not victims:
             return CompactionResult()
         live.sort()
-        if live and not await self._move(live):
+        if live and not await self._move(live, pace):
             return CompactionResult()
         freed = sum(files[file_id].size_bytes for file_id in victims)
         if not await storage.states.carry_states(sorted(ledgers)):
@@ -271,7 +278,9 @@ class Compactor:
         _log.info("compacted %s", ", ".join(map(file_name, victims)))
         return CompactionResult(tuple(victims), len(live), freed)
 
-    async def _live_of(self, file_id: FileId, ledgers: set[LedgerId]) -> list[bytes] | None:
+    async def _live_of(
+        self, file_id: FileId, ledgers: set[LedgerId], pace: Pace
+    ) -> list[bytes] | None:
         """Entries of this file that are in the index, or None if one of them is damaged. Adds the
         ledgers whose states may be in the file to `ledgers`."""
         storage = self._storage
@@ -293,7 +302,7 @@ class Compactor:
                 location = Location(file_id, record.offset, header.length)
                 if self._is_live(header.ledger_id, header.entry_id, location):
                     live.append(_live(header.ledger_id, header.entry_id, location))
-            await asyncio.sleep(0)
+            await pace.step()
         return live
 
     async def _live_of_damaged(self, file_id: FileId, ledgers: set[LedgerId]) -> list[bytes] | None:
@@ -312,11 +321,11 @@ class Compactor:
     def _is_live(self, ledger_id: LedgerId, entry_id: EntryId, location: Location) -> bool:
         return self._storage.index.locate(ledger_id, entry_id, 1, 0) == [location]
 
-    async def _move(self, live: list[bytes]) -> bool:
+    async def _move(self, live: list[bytes], pace: Pace) -> bool:
         storage, files = self._storage, self._storage.files
         run_id, run = await files.create(run=True)
         try:
-            moved = await self._write_run(run_id, run, live)
+            moved = await self._write_run(run_id, run, live, pace)
         except StorageError:
             # A run that no list names is a leftover and only takes space.
             await files.unlink(run_id)
@@ -327,12 +336,12 @@ class Compactor:
             return False
         for start in range(0, len(live), 256):
             self._point(run_id, live[start : start + 256], moved[start : start + 256])
-            await asyncio.sleep(0)
+            await pace.step()
         storage.index.flush()
         return True
 
     async def _write_run(
-        self, run_id: FileId, run: AppendFile, live: list[bytes]
+        self, run_id: FileId, run: AppendFile, live: list[bytes], pace: Pace
     ) -> list[Location]:
         nonce = self._random.getrandbits(64)
         await run.append_and_sync([encode_file_header(FileHeader(run_id, nonce))])
@@ -362,6 +371,7 @@ class Compactor:
                 )
             )
             await run.append_and_sync(parts)
+            await pace.step()
             sequence += 1
             moved += [Location(run_id, record.offset, len(record.body)) for record in batch]
         return moved

@@ -74,7 +74,7 @@ class BookieStorage:
         """`on_fatal` must end the process, because the contents of the disk are then unknown."""
         self._disk = disk
         self.index = index
-        self._clock = clock
+        self.clock = clock
         self._random = random_
         self.limits = self._limits = (limits or BookieLimits()).fitted(disk.total_bytes())
         self.files = LogFiles(disk)
@@ -111,7 +111,7 @@ class BookieStorage:
             carried.insert(0, told)
         self._table.set_node_state(node_state)
         log = self.pending.log = Log(
-            self.files, self.pending, self._clock, self._random, self._limits,
+            self.files, self.pending, self.clock, self._random, self._limits,
             sequence=outcome.next_sequence, mark=outcome.mark,
         )
         await log.begin(carried)
@@ -307,7 +307,7 @@ class BookieStorage:
 
     async def _watch_space(self) -> None:
         for check in count(1):
-            await self._clock.sleep(self._limits.space_check_interval_s)
+            await self.clock.sleep(self._limits.space_check_interval_s)
             await self.indexer.retry()
             try:
                 if check % _CHECKS_A_LISTING == 0:

@@ -1,0 +1,40 @@
+"""Keeps background work from taking the disk and the processor away from writers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from magnetar.runtime.clock import Clock
+
+SLICE_S: Final = 0.002
+PAUSE_PER_WORK: Final = 9
+"""The work gets a tenth of the time."""
+LONGEST_PAUSE_S: Final = 0.2
+PATIENCE_S: Final = 15.0
+
+
+class Pace:
+    """For one round of work. It pauses only while `commits` grows, and for `patience_s` in all, so
+    that work which piles up is done at full speed."""
+
+    def __init__(self, clock: Clock, commits: Callable[[], int], patience_s: float) -> None:
+        self._clock = clock
+        self._commits = commits
+        self._patience_s = patience_s
+        self._seen = commits()
+        self._resumed_s = clock.monotonic_s()
+
+    async def step(self) -> None:
+        """Call between short pieces of work."""
+        await asyncio.sleep(0)
+        worked_s = self._clock.monotonic_s() - self._resumed_s
+        if worked_s < SLICE_S:
+            return
+        seen, self._seen = self._seen, self._commits()
+        if seen != self._seen and self._patience_s > 0:
+            pause_s = min(worked_s * PAUSE_PER_WORK, LONGEST_PAUSE_S)
+            self._patience_s -= pause_s
+            await self._clock.sleep(pause_s)
+        self._resumed_s = self._clock.monotonic_s()
