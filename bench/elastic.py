@@ -30,7 +30,9 @@ PEAK_S: Final = 5.0
 SPREAD_AFTER_S: Final = 30.0
 PAUSE_S: Final = 2.0
 STOP_LIMIT_S: Final = 30.0
-LOOPS: Final = 2
+LOOPS: Final = 5
+"""Over 100 hand-offs, so that their p99 is not simply the worst."""
+SLOW_GAP_S: Final = 0.1
 STEADY: Final = "steady"
 
 
@@ -152,6 +154,7 @@ def _gaps(cluster: ProcessCluster, broker_logs: str) -> Figures:
             gaps_s.append(at_s - paused_s.pop(topic))
     return {
         "hand_offs": len(gaps_s), "other_moves": len(resumed) - len(gaps_s),
+        "slow_gaps": sum(gap_s >= SLOW_GAP_S for gap_s in gaps_s),
         **{f"gap_{name}": value for name, value in latencies_ms(gaps_s).items()}}
 
 

@@ -133,6 +133,7 @@ class LedgerChain:
         self._ended: list[EndedLedger] = []
         self._for_record: list[asyncio.Future[None]] = []
         """Called when the ends of ledgers are recorded."""
+        self._open_wanted = False
         self._roll_wanted = False
         self._stuck = False
         self._close_wanted = False
@@ -211,6 +212,11 @@ class LedgerChain:
         return (
             self._roll_wanted or self._stuck or self._close_wanted or self._snapshot is not None
         )
+
+    def open_ahead(self) -> None:
+        """Try once to open a ledger for appends that are expected soon."""
+        self._open_wanted = True
+        self._kick()
 
     async def roll(self) -> None:
         """End the open ledger, if it has entries, once pending entries are stored."""
@@ -314,7 +320,7 @@ class LedgerChain:
             return False
         if self.writer is not None:
             return self._must_end
-        return self._must_end or bool(self._pending) or bool(self._ended)
+        return self._must_end or self._open_wanted or bool(self._pending or self._ended)
 
     async def _run(self) -> None:
         try:
@@ -331,11 +337,12 @@ class LedgerChain:
             self._task = None
 
     async def _step(self) -> None:
+        ahead, self._open_wanted = self._open_wanted, False
         if self.writer is not None:
             await self._end_ledger(self.writer)
         elif self._snapshot is not None:
             await self._write_snapshot(self._snapshot)
-        elif self._pending and not self._gives_up:
+        elif (self._pending or ahead) and not self._gives_up:
             await self._open_ledger()
         elif self._ended:
             await self._record_ends()
@@ -457,6 +464,8 @@ class LedgerChain:
             try:
                 writer = await self._ledgers.create(self._quorums(), self._properties, reserved)
             except (NotEnoughBookies, ConnectionLoss) as error:
+                if not self._pending and self._snapshot is None:
+                    break
                 self._waiting_for = f"{self._name} cannot open a ledger: {error}"
                 if self._ended and isinstance(error, NotEnoughBookies):
                     await self._record_ends()

@@ -118,7 +118,7 @@ class ManagedLog(LogPositions):
         """
         warm = warm or WarmStart()
         owned = await OwnedTopic.claim(
-            topics, topic, broker_id, incarnation, clock, ledgers.limits, may_take, warm.epoch
+            topics, topic, broker_id, incarnation, clock, ledgers.limits, may_take, warm.grant
         )
         recovered, state_records, schedule_readers = await asyncio.gather(
             _recover(owned.record, ledgers),
@@ -132,6 +132,8 @@ class ManagedLog(LogPositions):
         # The old owner may have rolled since the id was reserved.
         if warm.ledger_id is not None and warm.ledger_id.ledger_id > owned.record.last_ledger_id:
             log._chain.reserved_id = warm.ledger_id
+        if warm.being_written and not (owned.record.terminated or owned.record.deleting):
+            log._chain.open_ahead()  # while the producers reconnect
         return log
 
     # -- what is known -------------------------------------------------------------------------

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from ledger.limits import LedgerLimits
@@ -32,6 +32,20 @@ MayTake = Callable[[Owner | None], Awaitable[bool]]
 async def from_anybody(_owner: Owner | None) -> bool:
     """From any owner."""
     return True
+
+
+@dataclass(slots=True)
+class Grant:
+    """The epoch under which a hand-off will name this broker, and the record as last read."""
+
+    epoch: int
+    record: TopicRecord
+    version: TopicVersion
+
+    async def refresh(self, topics: TopicRepository) -> TopicRecord:
+        """Raises NotFound."""
+        self.record, self.version = await topics.get(self.record.name, self.version.bucket)
+        return self.record
 
 
 class OwnedTopic:
@@ -69,18 +83,22 @@ class OwnedTopic:
         clock: Clock,
         limits: LedgerLimits,
         may_take: MayTake = from_anybody,
-        granted_epoch: int | None = None,
+        grant: Grant | None = None,
     ) -> OwnedTopic:
         """Become the owner, with a higher epoch than all before. That takes no write if a hand-off
-        named this broker with `granted_epoch`.
+        named this broker as `grant` expects.
 
         Raises NotFound without such a topic, LedgerFenced when it may not be taken or another
         broker took it meanwhile, ConnectionLoss, SessionExpired.
         """
+        if grant is not None:
+            owner = Owner(broker_id, incarnation, grant.epoch)
+            if grant.record.owner != owner:
+                await grant.refresh(topics)
+            if grant.record.owner == owner:
+                return cls(topics, grant.record, grant.version, owner, clock, limits)
         record, version = await topics.get(topic)
         found = record.owner
-        if granted_epoch is not None and found == Owner(broker_id, incarnation, granted_epoch):
-            return cls(topics, record, version, found, clock, limits)
         if not await may_take(found):
             raise LedgerFenced(f"{topic} is owned by {found}")
         for _ in range(MAX_CLAIM_ATTEMPTS):

@@ -302,9 +302,12 @@ class LedgerWriterHandle:
             self.on_stuck()
 
     async def _step(self) -> None:
-        self._record_changed = False
-        metadata, version = await self._records.read(self.ledger_id)
         core = self._core
+        if self._close_wanted and not self._record_changed:
+            metadata, version = core.metadata, core.version  # the write fails if they are stale
+        else:
+            self._record_changed = False
+            metadata, version = await self._records.read(self.ledger_id)
         if self._close_wanted:
             effects = core.begin_close(metadata, version)
         else:

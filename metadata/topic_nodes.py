@@ -39,9 +39,10 @@ class TopicNodes:
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
-    async def get(self, name: str) -> tuple[bytes, TopicVersion]:
-        """Raises NotFound."""
-        bucket = (await self._store.get(paths.topic_bucket(name))).version
+    async def get(self, name: str, bucket: int | None = None) -> tuple[bytes, TopicVersion]:
+        """The `bucket` of any earlier version saves a request. Raises NotFound."""
+        if bucket is None:
+            bucket = (await self._store.get(paths.topic_bucket(name))).version
         record = await self._store.get(paths.topic(name))
         return record.value, TopicVersion(record.version, bucket, _digest(record.value))
 

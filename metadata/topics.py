@@ -248,11 +248,11 @@ class TopicRepository:
         """Raises AlreadyExists."""
         await self._nodes.create(record.name, encode_topic(record))
 
-    async def get(self, name: str) -> tuple[TopicRecord, TopicVersion]:
-        """The record and its version, by full name; raises NotFound."""
+    async def get(self, name: str, bucket: int | None = None) -> tuple[TopicRecord, TopicVersion]:
+        """The record and its version, by full name; see `TopicNodes.get`. Raises NotFound."""
         incomplete = b""
         while True:
-            value, version = await self._nodes.get(name)
+            value, version = await self._nodes.get(name, bucket)
             record = decode_topic(value)
             if not record.pages:
                 return record, version

@@ -15,11 +15,12 @@ from broker.ownership.topic_registry import TopicRegistry
 from broker.settings import BalanceLimits
 from ledger.driver import LedgerStore
 from ledger.quorum import Quorums
+from ledger.topic_record import Grant
 from ledger.warm_start import WarmStart
 from magnetar.errors import InvalidArgument, MagnetarError, NotFound, ResourceInUse
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
-from metadata.topics import Owner, TopicRepository
+from metadata.topics import TopicRepository
 from tenants.resolver import PolicyResolver
 
 KEPT_S: Final = 30.0
@@ -54,7 +55,7 @@ class Arrivals:
         # A load in the meantime takes the placeholder, and may use up the epoch.
         self._warm[name] = placeholder = WarmStart()
         try:
-            former, warm = await self._prepare(name)
+            grant, warm = await self._prepare(name)
         finally:
             untouched = self.take_warm_start(name) is placeholder
         if untouched:
@@ -62,30 +63,32 @@ class Arrivals:
         if name in self.tasks:
             self.tasks[name].cancel()
         self.tasks[name] = asyncio.create_task(
-            self._receive(name, former), name=f"arrival of {name}")
+            self._receive(name, grant), name=f"arrival of {name}")
 
     def take_warm_start(self, name: str) -> WarmStart | None:
         """Every load of the topic must call this."""
         return self._warm.pop(name, None)
 
-    async def _prepare(self, name: str) -> tuple[Owner | None, WarmStart]:
+    async def _prepare(self, name: str) -> tuple[Grant, WarmStart]:
         policies = await self._resolver.resolve(TopicName.parse(name))
         quorums = Quorums(policies.ensemble_size, policies.write_quorum, policies.ack_quorum)
-        record, warm = await self._topics.look(name), WarmStart()
+        record, version = await self._topics.get(name)
+        grant = Grant(record.owner.epoch + 1 if record.owner else 1, record, version)
+        warm = WarmStart(grant)
         with suppress(TimeoutError):  # the rest is done when the topic is loaded
             async with asyncio.timeout(self._limits.call_timeout_s / 2):
                 await warm.prepare(record, self._ledgers, quorums)
-        return record.owner, warm
+        return grant, warm
 
-    async def _receive(self, name: str, former: Owner | None) -> None:
-        changed = asyncio.Event()
+    async def _receive(self, name: str, grant: Grant) -> None:
+        former, changed = grant.record.owner, asyncio.Event()
         stop_watching = self._topics.watch(name, changed.set)
         expiry = asyncio.get_running_loop().call_later(KEPT_S, self.take_warm_start, name)
         try:
             while True:
                 changed.clear()
                 try:
-                    record = await self._topics.look(name)
+                    record = await grant.refresh(self._topics)
                     owner = None if record.deleting else record.owner
                     if owner == former:
                         await changed.wait()

@@ -66,6 +66,8 @@ class HandOffs:
         topic.refuse_if_closing()
         if topic.guarded_dispatch_blocked():  # the target would not know that it has to wait (I17)
             raise ResourceInUse(f"another broker may still serve {topic.name}; try again")
+        if topic.state.checkpoint_is_due:
+            topic.state.checkpoint(lambda _error: None)  # leaves little for the one at closing
         if topic.state.outgrew(REPLAYED_BYTES):
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._limits.call_timeout_s):

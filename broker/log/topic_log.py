@@ -29,6 +29,10 @@ from magnetar.runtime.network import Buffer
 
 OnStored = Callable[[StoredEntry | MagnetarError], None]
 
+NEAR_END_ENTRIES = 4
+"""A search looks this far before a ledger's end first: that is where a change of owner leaves the
+consumers that keep up."""
+
 
 class _Appended(NamedTuple):
     """An append that is not confirmed yet."""
@@ -267,14 +271,15 @@ class TopicLog:
         if low == 0:
             return BEFORE_FIRST
         ledger_id, size = sizes[low - 1]
+        middle = max(size - NEAR_END_ENTRIES, 1)
         low, high = 1, size
         while low < high:
-            middle = (low + high) // 2
             entry = await self._entry(ledger_id, middle)
             if entry is not None and earlier(entry):
                 low = middle + 1
             else:
                 high = middle
+            middle = (low + high) // 2
         return Position(LedgerId(ledger_id), EntryId(low - 1))
 
     def _entries_of(self, ledger_id: int, closed_entries: int) -> int:

@@ -211,10 +211,10 @@ class Deduplication:
         source.idle_since_ms = progress.idle_since_ms
         for batch in progress.batches:
             if batch.last_sequence_id > source.last_stored:
-                source.store(
-                    batch.first_sequence_id, batch.last_sequence_id, batch.ledger_id,
-                    batch.entry_id, self._keep,
-                )
+                source.confirmed.append(batch)
+                source.last_stored = batch.last_sequence_id
+        while len(source.confirmed) > self._keep:
+            source.confirmed.popleft()
         if len(source.confirmed) >= min(self._keep, CERTAIN_BATCHES):
             source.forgetful = True
         source.last_stored = max(source.last_stored, progress.last_sequence_id)

@@ -72,6 +72,26 @@ class Reader:
                 return value
             shift += 7
 
+    def numbers(self, count: int) -> list[int]:
+        """Several times faster than as many calls of `number`."""
+        found: list[int] = []
+        value = shift = 0
+        if not count:
+            return found
+        for end, byte in enumerate(memoryview(self.data)[self.at :], self.at + 1):
+            if byte < 0x80:
+                found.append(value | byte << shift)
+                if len(found) == count:
+                    self.at = end
+                    return found
+                value = shift = 0
+            elif shift < 70:
+                value |= (byte & 0x7F) << shift
+                shift += 7
+            else:
+                break
+        raise CorruptRecord("a state record ends within a number")
+
     def blob(self) -> bytes:
         return self._take(self.number())
 

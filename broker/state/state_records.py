@@ -426,11 +426,11 @@ def _write_source(out: Writer, source: SourceProgress) -> None:
 
 def _read_source(data: Reader) -> SourceProgress:
     name = data.text()
-    automatic, epoch, last, idle_since_ms, count = (data.number() for _ in range(5))
-    batches = []
-    for _ in range(count):
-        first, more, ledger_id, entry_id = (data.number() for _ in range(4))
-        batches.append(StoredBatch(first, first + more, ledger_id, entry_id))
+    automatic, epoch, last, idle_since_ms, count = data.numbers(5)
+    fields = iter(data.numbers(4 * count))
+    batches = [
+        StoredBatch(first, first + more, ledger_id, entry_id)
+        for first, more, ledger_id, entry_id in zip(fields, fields, fields, fields, strict=True)]
     return SourceProgress(name, bool(automatic), epoch, last - 1, idle_since_ms, tuple(batches))
 
 

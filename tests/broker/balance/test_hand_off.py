@@ -76,6 +76,22 @@ async def test_a_reserved_ledger_id_is_dropped_if_the_owner_has_rolled_since() -
         assert (await (await Publisher.open(new)).publish(b"b")).ledger_id > before.ledger_id
 
 
+async def test_the_successor_opens_a_ledger_ahead_and_drops_it_if_nobody_writes() -> None:
+    async with world() as made:
+        old, new = await pair(made)
+        await Subscriber.open(old, permits=0)
+        await (await Publisher.open(old)).publish(b"a")
+
+        await old.broker.balancer.hand_off(TOPIC, "b2")
+
+        log = (await new.topic()).log.managed
+        await until(lambda: [one.entries for one in log.record.ledgers] == [1, -1])
+        await new.broker.balancer.hand_off(TOPIC, "b1")
+        assert [one.entries for one in log.record.ledgers] == [1]
+        await (await Publisher.open(old)).publish(b"b")
+        assert await (await Subscriber.open(old)).receive(2) == [b"a", b"b"]
+
+
 async def test_the_epoch_of_a_hand_off_serves_one_load() -> None:
     async with world() as made:
         old, new = await pair(made)
