@@ -103,6 +103,7 @@ async def run(form: Form, plan: Plan, folder: Path) -> Result:
                 stack.callback(sites[-1].workload.close)
             for site in sites:
                 site.peers = [other for other in sites if other is not site]
+                site.workload.patience_s += max(one.outage_s for one in plan.scenarios)
                 await _prepare(site, plan.layout)
             await _start_workloads(sites)
             result.start_s = time.monotonic()
@@ -161,7 +162,7 @@ async def _play(scenario: Scenario, site: Site, result: Result) -> None:
         result.played.append(played)
         print(f"{time.strftime('%T')} {scenario.key:>7}  {scenario.title}", end=" ", flush=True)
         try:
-            async with asyncio.timeout(SCENARIO_LIMIT_S):
+            async with asyncio.timeout(SCENARIO_LIMIT_S + scenario.outage_s):
                 played.outcome = await _attempt(scenario, site, played.start_s)
         finally:
             played.faults = _faults_since(site, played.start_s)

@@ -20,6 +20,8 @@ class Scenario:
     play: Callable[[Site], Awaitable[None]]
     needs: Feature = Feature.NONE
     layout: Layout = field(default_factory=Layout)
+    outage_s: float = 0.0
+    """Added to the time limits of the scenario and of its clients."""
 
     @property
     def title(self) -> str:
@@ -56,6 +58,8 @@ LIBRARY: Final = (
     Scenario("22", sites.lose_site, Feature.HOOKS, Layout(sites=2)),
     Scenario("23", operations.decommission, Feature.HOOKS),
     Scenario("24", crashes.starve_bookie),
+    Scenario(
+        "22-long", sites.lose_site_for_long, Feature.HOOKS, Layout(sites=2), sites.LONG_OUTAGE_S),
     Scenario("2+6", links.isolate_paused_owner, Feature.FIREWALL),
     Scenario("3+15", disks.damage_and_kill),
     Scenario("16+20", metadata.restart_during_elections),

@@ -19,19 +19,26 @@ from tests.chaos.workload.history import Kind, payload_of
 from tests.chaos.workload.replication import is_replicated
 
 OUTAGE_S: Final = 30.0
-"""The clients of the dead site must outlast it, and the restart, without an error."""
+LONG_OUTAGE_S: Final = 600.0
 MESSAGES: Final = 200
 
 
-async def lose_site(site: Site) -> None:
+async def lose_site_for_long(site: Site) -> None:
+    """As 22, but the site stays down for ten minutes."""
+    await lose_site(site, LONG_OUTAGE_S)
+
+
+async def lose_site(site: Site, outage_s: float = OUTAGE_S) -> None:
     """A whole site dies, a subscription goes on at the other; then the link between them flaps."""
     [peer] = site.peers
     topic = f"roaming-{time.monotonic_ns()}"
     await _acknowledge_even_messages(site, topic)
     async with killed(site, *site.cluster.nodes):
-        await peer.workload.progress()
+        back_s = time.monotonic() + outage_s
         await _consume_odd_messages(peer, topic)
-        await peer.observe("the lag shows the outage", _lags)
+        while time.monotonic() < back_s:
+            await peer.workload.progress()
+        await peer.observe("the lag shows the outage", partial(_lags, outage_s))
     for _ in range(5):
         async with _deaf(*site.random.sample([site, peer], 2)):
             await asyncio.sleep(site.random.uniform(2, 6))
@@ -67,9 +74,9 @@ async def _consume_odd_messages(site: Site, topic: str) -> None:
         await consumer.acknowledge_many(messages)
 
 
-async def _lags(admin: Admin) -> bool:
+async def _lags(outage_s: float, admin: Admin) -> bool:
     links = (await admin.topics.stats("ordered")).replication
-    return any(one.backlog_seconds >= OUTAGE_S and one.waiting for one in links)
+    return any(one.backlog_seconds >= outage_s and one.waiting for one in links)
 
 
 @asynccontextmanager

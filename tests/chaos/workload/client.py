@@ -1,6 +1,6 @@
 """A client process. It also runs on the SDK of the previous release.
 
-    python -m tests.chaos.workload.client produce|consume URL HISTORY NAME RATE
+    python -m tests.chaos.workload.client produce|consume URL HISTORY NAME RATE PATIENCE_S
 
 At SIGTERM a producer waits for the outcome of all that it sent.
 """
@@ -19,7 +19,6 @@ from typing import Final
 
 import magnetar
 from magnetar.errors import BacklogQuotaExceeded, MagnetarError
-from tests.chaos.waiting import LIMIT_S
 from tests.chaos.workload.history import KEYS, History, Kind, message_in, payload_of, place_of
 from tests.chaos.workload.topics import TOPICS
 
@@ -30,14 +29,17 @@ SLOW_S: Final = 1.5
 
 
 class Program:
-    def __init__(self, client: magnetar.Client, history: History, name: str, rate: float) -> None:
+    def __init__(
+        self, client: magnetar.Client, history: History, name: str, rate: float, patience_s: float
+    ) -> None:
         self._client, self._record, self._name, self._rate = client, history.record, name, rate
+        self._patience_s = patience_s
         self.tasks = asyncio.TaskGroup()
         self.stopping = asyncio.Event()
 
     async def produce(self, topic: str) -> None:
         producer = await self._client.create_producer(
-            topic, self._name, send_timeout_millis=int(LIMIT_S * 1000))
+            topic, self._name, send_timeout_millis=int(self._patience_s * 1000))
         chance, due_s = random.Random(topic), time.monotonic()
         for number in itertools.count():
             if number % BURST == 0:
@@ -89,10 +91,10 @@ class Program:
             self._record(Kind.ACKNOWLEDGED, *fields)
 
 
-async def main(action: str, url: str, path: str, name: str, rate: str) -> None:
+async def main(action: str, url: str, path: str, name: str, rate: str, patience_s: str) -> None:
     history = History(Path(path))
-    async with magnetar.Client(url, operation_timeout_seconds=LIMIT_S) as client:
-        program = Program(client, history, name, float(rate))
+    async with magnetar.Client(url, operation_timeout_seconds=float(patience_s)) as client:
+        program = Program(client, history, name, float(rate), float(patience_s))
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, program.stopping.set)
         history.record(Kind.STARTED, text=magnetar.__file__)
         async with program.tasks:

@@ -10,7 +10,7 @@ from pathlib import Path
 from demo.cluster import ROOT
 from demo.processes import Child, start
 from magnetar import Client, InitialPosition
-from tests.chaos.waiting import Failure, require, until
+from tests.chaos.waiting import LIMIT_S, Failure, require, until
 from tests.chaos.workload.history import History, Kind, message_in, place_of
 from tests.chaos.workload.topics import TOPICS
 
@@ -21,6 +21,8 @@ class Workload:
     def __init__(self, url: str, token: str, folder: Path, rate: float) -> None:
         self._url, self._token, self._folder, self._rate = url, token, folder, rate
         self.history = History(folder / "history.jsonl")
+        self.patience_s = LIMIT_S
+        """The time limit of the clients' calls."""
         self._trees: dict[str, Path] = {}
         self.producers: dict[str, Child] = {}
         self.consumers: dict[str, Child] = {}
@@ -45,7 +47,7 @@ class Workload:
     def _launch(self, action: str, name: str, tree: Path) -> Child:
         command = [
             sys.executable, "-m", "tests.chaos.workload.client", action, self._url,
-            str(self.history.path), name, str(self._rate)]
+            str(self.history.path), name, str(self._rate), str(self.patience_s)]
         path = f"{tree}:{ROOT}:{ROOT / 'client'}"
         environment = {"PYTHONPATH": path, "MAGNETAR_TOKEN": self._token}
         title = f"{action}-{name}"
