@@ -4,7 +4,7 @@ compare-and-set."""
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 
@@ -104,8 +104,9 @@ class TenantAdministration:
         self, name: str, *, admin_roles: Sequence[str] | None = None,
         allowed_clusters: Sequence[str] | None = None,
     ) -> TenantInfo:
-        """Change the tenant; None leaves a field as it is. Raises ResourceNotFound, and BadVersion
-        when somebody else changed it meanwhile."""
+        """Change the tenant; None leaves a field as it is. Raises ResourceNotFound, ResourceInUse
+        for a peer that it would lose and replicates to, and BadVersion when somebody else changed
+        it meanwhile."""
         check_name(name, "tenant")
         try:
             record, version = await self._tenants.get(name)
@@ -116,6 +117,7 @@ class TenantAdministration:
                     record.allowed_clusters if allowed_clusters is None
                     else tuple(allowed_clusters)),
             )
+            await self._refuse_losing_peers(record, changed)
             await self._tenants.update(changed, version)
         except NotFound:
             raise no_tenant(name) from None
@@ -123,6 +125,27 @@ class TenantAdministration:
             raise BadVersion(
                 f"tenant {name} was changed meanwhile; look at it, then change it again") from None
         return _tenant_info(changed)
+
+    async def _refuse_losing_peers(self, before: TenantRecord, after: TenantRecord) -> None:
+        """Replication follows the policies alone, so it would go on to a forbidden cluster."""
+        peers = {*(await self._peers.get())[0].peers}
+        allowed = peers.intersection(before.allowed_clusters or peers)
+        lost = allowed.difference(after.allowed_clusters or peers)
+        if not lost:
+            return
+        async for name, policies in self._own_policies(before.name):
+            if used := lost & {*cluster_names(policies.get("replication_clusters", ""))}:
+                raise ResourceInUse(
+                    f"{name} is replicated to {min(used)}, so tenant {before.name} must be allowed"
+                    " to use it; remove it from the policy replication_clusters first")
+
+    async def _own_policies(self, tenant: str) -> AsyncIterator[tuple[str, Mapping[str, object]]]:
+        """What is set for each of the tenant's namespaces and topics."""
+        for namespace in await self._namespaces.list(tenant):
+            record, _ = await self._namespace_record(tenant, namespace)
+            yield f"{tenant}/{namespace}", record.policies
+            for topic in await self._policies.topics(tenant, namespace):
+                yield topic, (await self._topic_record(topic))[0].policies
 
     async def delete_tenant(self, name: str) -> None:
         """Raises ResourceInUse while it has namespaces, and ResourceNotFound."""

@@ -41,6 +41,20 @@ async def test_a_token_is_used_but_never_shown(caplog):
     assert "s3cret" not in f"{shown}{listed}{caplog.text}"
 
 
+@pytest.mark.parametrize("scope", [{"namespace": "public/default"}, {"topic": "orders"}])
+async def test_a_tenant_keeps_a_cluster_while_it_replicates_there(scope):
+    async with sites("east", "west") as (east, _), aiohttp.ClientSession() as http:
+        path = f"http://{east.node.admin_address}/admin/v2/tenants/public"
+        await east.admin.policies.set(BOTH, **scope)
+
+        refused = await http.post(path, json={"allowedClusters": ["east"]})
+
+        assert refused.status == 412
+        assert f"{min(scope.values())} is replicated to west" in await refused.text()
+        await east.admin.policies.set({"replication_clusters": "east"}, **scope)
+        assert (await http.post(path, json={"allowedClusters": ["east"]})).status == 204
+
+
 async def test_mistakes_are_refused_and_change_nothing():
     async with sites("east", "west") as (east, west):
         admin, clusters = east.admin, east.admin.clusters
