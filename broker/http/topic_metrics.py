@@ -10,7 +10,7 @@ from typing import Final, Generic, TypeVar
 from broker.meters import Meters
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
-from magnetar.admin.topic_values import ReplicationStats
+from magnetar.admin.topic_values import ReplicationStats, SubscriptionLag
 from metadata.histogram import Histogram
 from metadata.metric_table import MetricTable, Value
 
@@ -128,9 +128,16 @@ _ORIGIN: Final[Mapping[str, _Line[list[int]]]] = {
         "Unix time, by the peer's clock, up to which its messages have arrived here; 0 if unknown.",
         lambda times_ms: min(times_ms) / 1000),
 }
-_LAG: Final[Mapping[str, _Line[int]]] = {
+_LAG: Final[Mapping[str, _Line[SubscriptionLag]]] = {
     "subscription_replication_pending_acknowledgements": _Line(
-        "Acknowledgements of the subscription that the peer has not confirmed.", float),
+        "Acknowledgements of the subscription that the peer has not confirmed.",
+        lambda lag: lag.pending_acknowledgements),
+    "subscription_replication_pending_bytes": _Line(
+        "Estimated size of the messages whose acknowledgements the peer has not confirmed.",
+        lambda lag: lag.pending_bytes),
+    "subscription_replication_pending_seconds": _Line(
+        "Age of the subscription's oldest acknowledgement that the peer has not confirmed.",
+        lambda lag: lag.pending_seconds),
 }
 
 TOPIC_METRICS: Final = MetricTable("magnetar_", {
@@ -168,7 +175,7 @@ class TopicSnapshot:
         shown = {(one.topic_name, one.name): labels for labels, one in self.subscriptions.items()}
         links: dict[Labels, list[ReplicationStats]] = {}
         origins: dict[Labels, list[int]] = {}
-        lags: dict[Labels, int] = {}
+        lags: dict[Labels, SubscriptionLag] = {}
         for labels, series in self.series.items():
             for topic in series.topics:
                 for one in topic.replication.origins():
@@ -176,7 +183,7 @@ class TopicSnapshot:
                 for link in topic.replication.peers():
                     links.setdefault((*labels, link.cluster), []).append(link)
                     lags |= {
-                        (*shown[topic.name, lag.name], link.cluster): lag.pending_acknowledgements
+                        (*shown[topic.name, lag.name], link.cluster): lag
                         for lag in link.subscriptions if (topic.name, lag.name) in shown}
         return _read(_PEER, links) | _read(_ORIGIN, origins) | _read(_LAG, lags)
 

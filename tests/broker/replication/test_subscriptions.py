@@ -9,6 +9,7 @@ import aiohttp
 import pytest
 
 from broker.http.topic_metrics import TopicSnapshot
+from broker.meters import Meters
 from magnetar import Consumer, ConsumerType, DeadLetterPolicy, InitialPosition, Message
 from magnetar.cli.admin.topic_report import report
 from tests.broker.peers.sites import eventually
@@ -151,6 +152,11 @@ async def test_acknowledgements_are_counted_and_cross_after_their_messages_are_d
         assert [*metrics["replication_disconnected_topics"].values()] == [1]
         [lag] = (await east.client.admin.topics.stats(TOPIC)).replication[0].subscriptions
         assert lag.pending_bytes > 0 and lag.pending_seconds > 0
+        topic.meters = Meters("public/default", TOPIC, 0)  # as with the setting metrics.topics
+        metrics = TopicSnapshot([topic], 10).values
+        assert [*metrics["subscription_replication_pending_bytes"].values()] == [lag.pending_bytes]
+        [age_s] = metrics["subscription_replication_pending_seconds"].values()
+        assert age_s >= lag.pending_seconds
         topic.abandon()
         await east.reconnect(west)
         await east.drained()
