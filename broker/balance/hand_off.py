@@ -73,8 +73,12 @@ class HandOffs:
                 async with asyncio.timeout(self._limits.call_timeout_s):
                     await topic.state.compact()
         await self._connect(target).expect(topic.name)
-        await all_done(self._settle(one) for one in topic.durable_subscriptions() if one.consumers)
+        await all_done(
+            self._settle(one) for one in topic.durable_subscriptions()
+            if one.consumers or one.absences)
         topic.refuse_if_closing()
+        for subscription in topic.durable_subscriptions():
+            subscription.absences.give_up_all()  # the target would not know of these losses (I30)
         _log.info("handing %s over to %s", topic.name, target.broker_id)
         await self._registry.unload(topic, target)
         await self._clock.sleep(ROUND_TRIPS_S)  # let clients resume before the next move competes
@@ -83,7 +87,7 @@ class HandOffs:
         """The target could give a message that one consumer is working on to another. A sole
         consumer drops what it gets twice, so it only gets the time to send what it has finished."""
         subscription.recall()
-        shared = len(subscription.consumers) > 1
+        shared = len(subscription.consumers) + len(subscription.absences) > 1
         with suppress(TimeoutError, MagnetarError):  # closing finds a failed log too
             async with asyncio.timeout(self._limits.settle_s if shared else ROUND_TRIPS_S):
                 while subscription.dispatcher.in_flight:

@@ -148,7 +148,7 @@ class Subscription:
         self._notice = BoundNotice(self, clock)
         self.dead_letter_recovery = DeadLetterRecovery(
             self, self.dispatcher.returns, log, limits, clock)
-        self._absences = Absences(self)
+        self.absences = Absences(self)
         self._start = asyncio.Lock()
         self._started = False
         self.deleted = False
@@ -294,7 +294,7 @@ class Subscription:
     ) -> ConsumerSession:
         """Add a consumer. Raises ConsumerBusy or InvalidArgument."""
         async with self._start:
-            self._absences.replace(request.return_token)
+            self.absences.replace(request.return_token)
             self._refuse_if_busy(request.kind)
             changes = [
                 change for change in (
@@ -310,7 +310,7 @@ class Subscription:
                 for change in changes:
                     await self.write(change)
             if not self._started:
-                self._absences.clear()
+                self.absences.clear()
                 self.dispatcher.change_mode(mode)
                 self.dispatcher.restart(await self._log.before_ordinal(self.cursor.floor))
                 self._started = True
@@ -323,7 +323,7 @@ class Subscription:
                 self, number, request.consumer_name or f"consumer-{number}", deliver, ended,
                 backlog_bytes, on_event, self._limits.frame_bytes,
             )
-            self._absences.admit(session, request, self._log.epoch)
+            self.absences.admit(session, request, self._log.epoch)
             return session
 
     def _refuse_if_busy(self, kind: SubscriptionKind) -> None:
@@ -358,7 +358,7 @@ class Subscription:
         if self._closed or not session.tells_beginnings or session not in self.consumers:
             self.detach(session)
             return
-        self._absences.begin(session)
+        self.absences.begin(session)
         if not self.consumers:
             self._host.subscription_idle(self)
 
@@ -400,7 +400,7 @@ class Subscription:
     def close(self) -> None:
         """Stop all work; the topic goes away or the subscription is deleted."""
         self._closed = True
-        self._absences.clear()
+        self.absences.clear()
         self.dead_letter_recovery.close()
         self.dispatcher.close()
         self._acknowledging.close()
@@ -615,7 +615,7 @@ class Subscription:
             raise SubscriptionNotFound(f"subscription {self.name!r} was deleted meanwhile")
         self.epoch += 1
         self.start = min(self.start, floor)
-        self._absences.give_up_all()
+        self.absences.give_up_all()
         self.dispatcher.paused = True
         self.dispatcher.restart(after)
         self.cursor.reset(floor)

@@ -139,6 +139,22 @@ async def test_a_consumer_that_never_finishes_neither_blocks_nor_counts_as_faile
         assert not again.deliveries[0].redelivery_count and not again.deliveries[0].suspects
 
 
+async def test_a_worker_that_died_just_before_leaves_its_messages_as_suspects() -> None:
+    async with world() as made:
+        old, new = await pair(made, settle_s=0.01)
+        options = {"shared": True, "tells_beginnings": True, "max_deliveries": 2}
+        dead = await Subscriber.open(old, **options)
+        await (await Publisher.open(old)).publish(b"a")
+        await dead.receive(1)
+        dead.session.cut()
+
+        await old.broker.balancer.hand_off(TOPIC, "b2")
+
+        again = await Subscriber.open(new, **options)
+        assert await again.receive(1) == [b"a"]
+        assert again.deliveries[0].suspects and not again.deliveries[0].redelivery_count
+
+
 async def test_a_topic_stays_undisturbed_if_the_target_refuses_or_is_down() -> None:
     async with world() as made:
         old, new = await pair(made)
