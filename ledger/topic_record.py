@@ -41,10 +41,19 @@ class Grant:
     epoch: int
     record: TopicRecord
     version: TopicVersion
+    changes: int = 0
+    """Counted by whoever watches the record."""
+    _changes_read: int = 0
+
+    @property
+    def is_stale(self) -> bool:
+        return self._changes_read != self.changes
 
     async def refresh(self, topics: TopicRepository) -> TopicRecord:
         """Raises NotFound."""
+        changes = self.changes
         self.record, self.version = await topics.get(self.record.name, self.version.bucket)
+        self._changes_read = changes
         return self.record
 
 
@@ -93,7 +102,7 @@ class OwnedTopic:
         """
         if grant is not None:
             owner = Owner(broker_id, incarnation, grant.epoch)
-            if grant.record.owner != owner:
+            if grant.is_stale or grant.record.owner != owner:
                 await grant.refresh(topics)
             if grant.record.owner == owner:
                 return cls(topics, grant.record, grant.version, owner, clock, limits)

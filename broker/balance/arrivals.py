@@ -82,7 +82,12 @@ class Arrivals:
 
     async def _receive(self, name: str, grant: Grant) -> None:
         former, changed = grant.record.owner, asyncio.Event()
-        stop_watching = self._topics.watch(name, changed.set)
+
+        def on_change() -> None:
+            grant.changes += 1
+            changed.set()
+
+        stop_watching = self._topics.watch(name, on_change)
         expiry = asyncio.get_running_loop().call_later(KEPT_S, self.take_warm_start, name)
         try:
             while True:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
@@ -102,6 +103,25 @@ async def test_the_epoch_of_a_hand_off_serves_one_load() -> None:
         first.abandon()
 
         assert (first.log.epoch, (await new.topic()).log.epoch) == (2, 3)
+
+
+async def test_a_grant_lapses_if_another_broker_took_the_topic_before_the_load() -> None:
+    async with world() as made:
+        old, new = await pair(made)
+        await Publisher.open(old)
+        await new.broker.balancer.expect(TOPIC)
+        with patch.object(
+            new.broker.registry, "check_room", side_effect=ConnectionFailed("full")
+        ) as refusal:
+            await old.broker.registry.unload(await old.topic(), new.broker.directory.all()[1])
+            await until(lambda: refusal.called)
+        await old.take()
+        await (await Publisher.open(old)).publish(b"a")
+
+        await new.take()
+
+        topic = new.broker.registry.get(TOPIC)
+        assert topic is not None and (topic.log.epoch, topic.log.end_ordinal) == (4, 1)
 
 
 async def test_producers_go_on_while_shared_consumers_finish_their_messages() -> None:
