@@ -219,9 +219,9 @@ class LedgerChain:
         self._kick()
 
     async def roll(self) -> None:
-        """End the open ledger, if it has entries, once pending entries are stored."""
+        """End the open ledger once pending entries are stored."""
         writer = self.writer
-        if writer is None or writer.last_add_pushed < 0:
+        if writer is None:
             return
         while self.error is None and not self._ledgers.metadata_answers:
             await self._ledgers.clock.sleep(self._ledgers.limits.bookies_retry_s)
@@ -305,7 +305,7 @@ class LedgerChain:
         metadata = writer.metadata
         if metadata.ensemble_size < min(
             metadata.wanted_ensemble_size, self._ledgers.writable_bookies
-        ) and writer.last_add_pushed >= 0:
+        ):
             self._roll_wanted = True  # the next ledger gets the copies that this one lacks
             self._kick()
 

@@ -148,6 +148,8 @@ class LogIndex:
         """Estimate the lowest ordinal that is at most `size_bytes` from the end of the log."""
         left, end = size_bytes, self.end_ordinal
         for info in reversed(self._log.record.ledgers):
+            if not self._log.entries_of(info):
+                continue
             in_ledger = self._log.bytes_of(info)
             first = self.first_ordinal_of(info.ledger_id)
             if first is None or in_ledger > left:

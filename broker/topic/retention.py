@@ -86,7 +86,7 @@ class Retention:
             return
         first: int | None = self._log.end_ordinal
         ledgers = self._log.managed.record.ledgers
-        if ledgers:
+        if ledgers and self._log.managed.entries_of(ledgers[0]):
             await self._log.first_ordinal_of(ledgers[0].ledger_id)
             # Use only the exact ordinal, so that lost entries are never skipped silently.
             first = self._log.index.first_ordinal_of(ledgers[0].ledger_id)
