@@ -49,6 +49,8 @@ from magnetar.runtime.disk import AppendFile
 from magnetar.runtime.network import Buffer
 
 _COMMIT_BYTES: Final = 1 << 20  # short, for the log's commits wait behind them
+_LOOKUP_BYTES: Final = 2 << 10
+"""Reading this much of a file costs about as much as one entry of the index."""
 _DEAD_AT_ONCE: Final = 16
 _SMALL_PART: Final = 16
 _MANY_SMALL: Final = 32
@@ -286,13 +288,16 @@ class Compactor:
         storage = self._storage
         live: list[bytes] = []
         stated = storage.files.stated.get(file_id)
-        if stated is not None and not storage.files.live_bytes(file_id):
+        if stated is not None and await self._index_is_faster(file_id):
             # The whole file was written and indexed since the start, so nothing in it is unknown.
             ledgers |= stated
-            return live
+            return await self._live_by_index(file_id, pace)
         for found in scan_file(storage.files[file_id], file_id):
             if isinstance(found, Damage) or not found.whole:
-                return await self._live_of_damaged(file_id, ledgers)
+                # Only the index knows what the damage hides. It has all of that, or else the replay
+                # that built it declared a limbo (R17).
+                ledgers.update([one async for one, _ in in_turns(storage.index.states())])
+                return await self._live_by_index(file_id, pace)
             async for record in in_turns(found.records):
                 header = record.header
                 if header.kind in (RecordKind.ADD, RecordKind.LEDGER_STATE):
@@ -305,9 +310,14 @@ class Compactor:
             await pace.step()
         return live
 
-    async def _live_of_damaged(self, file_id: FileId, ledgers: set[LedgerId]) -> list[bytes] | None:
-        """Only the index knows what the damage hides. It has all of that, or else the replay that
-        built it declared a limbo (R17)."""
+    async def _index_is_faster(self, file_id: FileId) -> bool:
+        """A scan reads the dead bytes too; the index is read for whole ledgers."""
+        files, index = self._storage.files, self._storage.index
+        ledgers = in_turns([*files.usage.in_file(file_id)])
+        entries = sum([index.last_entry(one) + 1 async for one in ledgers])
+        return entries * _LOOKUP_BYTES <= files[file_id].size_bytes - files.live_bytes(file_id)
+
+    async def _live_by_index(self, file_id: FileId, pace: Pace) -> list[bytes] | None:
         storage = self._storage
         live: list[bytes] = []
         async for ledger_id, entry_id, location in storage.indexed_in(file_id):
@@ -315,7 +325,7 @@ class Compactor:
                 _log.error("%s contains a damaged entry and is kept", file_name(file_id))
                 return None
             live.append(_live(ledger_id, entry_id, location))
-        ledgers.update([ledger_id async for ledger_id, _ in in_turns(storage.index.states())])
+            await pace.step()
         return live
 
     def _is_live(self, ledger_id: LedgerId, entry_id: EntryId, location: Location) -> bool:

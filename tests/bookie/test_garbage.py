@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import random
+from unittest.mock import Mock
 
 import pytest
 
@@ -339,6 +340,28 @@ async def test_files_in_which_nothing_lives_go_without_any_room() -> None:
         assert await it.bodies(0, 1, ledger=2) == [request(0, ledger=2).body]
 
 
+async def test_a_few_live_entries_are_moved_without_reading_the_dead_ones() -> None:
+    async with house(dataclasses.replace(SMALL_FILES, file_bytes=200_000)) as it:
+        await it.read(0, ledger=3, fence=True)
+        for entry in range(9):
+            await it.add(request(2 * entry, ledger=2))  # striped: every other entry
+            await it.add(request(entry, bytes(50_000), ledger=1))
+        await it.indexed()
+        reads = []
+        for file in it.storage.files._open.values():
+            file.read_at = Mock(wraps=file.read_at)
+            reads.append(file.read_at.call_args_list)
+
+        result = await collector(it, Metadata(2, 3)).collect()
+
+        assert result.compaction.moved_entries == 8
+        assert sum(call.args[1] for calls in reads for call in calls) < 50_000
+        await it.crash(kept_batches=-1)
+        for entry in range(0, 18, 2):
+            assert await it.bodies(entry, 1, ledger=2) == [request(entry, ledger=2).body]
+        assert await it.add(request(0, ledger=3)) is Status.FENCED
+
+
 async def test_files_in_which_nothing_lives_are_not_read() -> None:
     async with house(SMALL_FILES) as it:
         await it.read(0, ledger=3, fence=True)
@@ -411,8 +434,13 @@ async def test_a_list_of_files_made_before_a_new_file_began_does_not_unlink_it()
 
 
 @pytest.mark.parametrize("seed", range(30))
-async def test_crashes_between_many_rounds_lose_neither_entries_nor_fences(seed: int) -> None:
+@pytest.mark.parametrize("by_index", [False, True])
+async def test_crashes_between_many_rounds_lose_neither_entries_nor_fences(
+    seed: int, by_index: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Files that are dead, half dead and alive, of before and after the last start."""
+    if by_index:
+        monkeypatch.setattr("bookie.compaction._LOOKUP_BYTES", 0)
     chance = random.Random(seed)
     limits = dataclasses.replace(SMALL_FILES, file_bytes=4_000)
     async with house(limits) as it:
