@@ -32,16 +32,23 @@ PAUSE_S: Final = 2.0
 STOP_LIMIT_S: Final = 30.0
 LOOPS: Final = 5
 """Over 100 hand-offs, so that their p99 is not simply the worst."""
+LIGHT_PER_S: Final = 10_000
 SLOW_GAP_S: Final = 0.1
 STEADY: Final = "steady"
 
 
-def brokers_come_and_go(outer: ProcessCluster, quick: bool) -> Figures:
+def hand_offs(outer: ProcessCluster, quick: bool) -> Figures:
+    """At a fixed rate that leaves processor time to spare, so that the gap is the protocol's."""
+    return brokers_come_and_go(outer, quick, LIGHT_PER_S)
+
+
+def brokers_come_and_go(outer: ProcessCluster, quick: bool, rate: float = 0) -> Figures:
     """1 → 4 → 1 brokers; the oldest leave, by `drain` and by SIGTERM."""
     with _cluster(outer, brokers=4, bookies=3) as (cluster, _):
         peak, names, spreads, logs = _peak(cluster), cluster.broker_names, [], ""
         _stop(cluster, names[1:])
-        with _load(cluster, STEADY, peak / 2) as figures, Client(cluster.service_url) as client:
+        rate = rate or peak / 2
+        with _load(cluster, STEADY, rate) as figures, Client(cluster.service_url) as client:
             for _loop in range(1 if quick else LOOPS):
                 cluster.start_again(*names[1:])
                 spreads.append(_spread(cluster))

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from bench.children import answer
-from bench.elastic import bookies_come_and_go, brokers_come_and_go, rolling_restart
+from bench.elastic import bookies_come_and_go, brokers_come_and_go, hand_offs, rolling_restart
 from bench.load import Paced
 from bench.magnetar_rows import in_loop, new_topic, next_number, resident_mb
 from bench.many_topics import many_topics
@@ -278,6 +278,7 @@ MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "replication": replication,
     "site-outage": site_outage,
     "elastic-brokers": brokers_come_and_go,
+    "hand-offs": hand_offs,
     "elastic-bookies": bookies_come_and_go,
     "rolling-restart": rolling_restart,
     "backlog": backlog,

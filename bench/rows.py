@@ -206,6 +206,10 @@ ROWS: Final = (
         "elastic-brokers", "1 → 4 → 1 brokers in a loop, at half load", Kind.FEATURE,
         (*UNNOTICED, Target("gap_p99_ms", most=100), Target("spread", most=1.3)), runs=1,
     ),
+    Row(
+        "hand-offs", "1 → 4 → 1 brokers in a loop, at 10,000/s", Kind.FEATURE,
+        (*UNNOTICED, Target("gap_p99_ms", most=100)), runs=1,
+    ),
     Row("elastic-bookies", "3 → 6 → 3 bookies, at half load", Kind.FEATURE, UNNOTICED, runs=1),
     Row(
         "rolling-restart", "every process restarted in turn, at half load", Kind.FEATURE,
