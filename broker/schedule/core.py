@@ -354,6 +354,22 @@ class ScheduleCore:
         due = source.current()
         return not now_ms < due.view.deliver_at_ms(due.batch_index) < head[0]
 
+    def in_the_way(self, now_ms: int) -> Late | None:
+        """The first message, if it is at the floor but no longer due, because the clock went back.
+        All that become due would queue behind it."""
+        head = self._head()
+        if head is None or not now_ms < head[0] <= self.floor_ms:
+            return None
+        source = self._heap[0][3]
+        if isinstance(source, Run):
+            return None
+        due = source.current()
+        asked_ms = due.view.deliver_at_ms(due.batch_index)
+        if not now_ms + LATE_MS < asked_ms < head[0]:
+            return None
+        assert due.place is not None, "a batch in memory knows the places of its messages"
+        return Late(asked_ms, ScheduleMark(*head), due.place)
+
     def _head(self) -> tuple[int, int] | None:
         """The lowest pending mark. Updates heap items that have become stale."""
         heap = self._heap

@@ -74,9 +74,13 @@ class Hastening:
         """When to call `look` next; None while a group is being moved, or if nothing is late."""
         return None if self._task is not None else self._messages.next_ms
 
-    def look(self, now_ms: int) -> None:
-        """Start moving the messages whose requested time has come."""
-        if self._task is None and (found := self._messages.take(now_ms, MOVED_AT_ONCE)):
+    def look(self, now_ms: int, in_the_way: Late | None = None) -> None:
+        """Start moving the messages whose requested time has come. The same move puts one that is
+        `in_the_way` back after the present mark."""
+        if self._task is not None:
+            return
+        found = [in_the_way] if in_the_way else self._messages.take(now_ms, MOVED_AT_ONCE)
+        if found:
             self._task = asyncio.get_running_loop().create_task(self._move(found))
 
     def stop(self) -> None:

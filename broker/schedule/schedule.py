@@ -488,7 +488,7 @@ class Schedule:
             if taken is not None:
                 self._append(taken)
                 self._collect(now_ms)
-        self._hastening.look(now_ms)
+        self._hastening.look(now_ms, self.core.in_the_way(now_ms))
         self._arm()
 
     def _collect(self, now_ms: int) -> None:

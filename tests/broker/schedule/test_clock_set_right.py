@@ -100,3 +100,23 @@ async def test_what_went_to_a_run_comes_in_time() -> None:
 
         await pass_time(node, 11 * MINUTE_MS)
         assert await payloads(node, 2) == [b"fast", b"10"]
+
+
+async def test_a_message_that_is_no_longer_due_does_not_hold_up_the_others() -> None:
+    async with world() as made:
+        node = await made.broker()
+        publisher = await Publisher.open(node)
+        now_ms = node.clock.wall_ms()
+        await schedule(publisher, (b"ahead", now_ms + HOUR_MS))
+        await pass_time(node, HOUR_MS)
+        await until_stored(node, 1)
+        await pass_time(node, -HOUR_MS)
+        async with (await node.topic()).schedule._quiet():  # the clock steps back before it fires
+            await schedule(publisher, (b"was due", now_ms))
+            await pass_time(node, -HOUR_MS)
+
+        await schedule(publisher, (b"due", now_ms - HOUR_MS))
+
+        assert [one.payload for one in await until_stored(node, 2)] == [b"ahead", b"due"]
+        await pass_time(node, HOUR_MS)
+        assert (await until_stored(node, 3))[-1].payload == b"was due"
