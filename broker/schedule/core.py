@@ -367,8 +367,7 @@ class ScheduleCore:
         asked_ms = due.view.deliver_at_ms(due.batch_index)
         if not now_ms + LATE_MS < asked_ms < head[0]:
             return None
-        assert due.place is not None, "a batch in memory knows the places of its messages"
-        return Late(asked_ms, ScheduleMark(*head), due.place)
+        return Late(asked_ms, ScheduleMark(*head), due.name)
 
     def _head(self) -> tuple[int, int] | None:
         """The lowest pending mark. Updates heap items that have become stale."""
