@@ -64,11 +64,11 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     options.folder.mkdir(parents=True, exist_ok=True)
     passed = True
-    for layout in dict.fromkeys(one.layout for one in scenarios):
+    for layout, outage_s in dict.fromkeys((one.layout, one.outage_s) for one in scenarios):
         prefix = time.strftime(f"%Y%m%d-%H%M%S-{options.form}-")
         folder = Path(tempfile.mkdtemp(prefix=prefix, dir=options.folder)).resolve()
         print(f"logs and history: {folder}", flush=True)
-        fitting = [one for one in scenarios if one.layout == layout]
+        fitting = [one for one in scenarios if (one.layout, one.outage_s) == (layout, outage_s)]
         plan = Plan(fitting, layout, options.seed, options.minutes, options.rate)
         result = asyncio.run(run(form, plan, folder))
         report = write_report(result, f"python -m tests.chaos {shlex.join(sys.argv[1:])}", folder)
