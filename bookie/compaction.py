@@ -50,7 +50,7 @@ from magnetar.runtime.network import Buffer
 
 _COMMIT_BYTES: Final = 1 << 20  # short, for the log's commits wait behind them
 _LOOKUP_BYTES: Final = 2 << 10
-"""Reading this much of a file costs about as much as one entry of the index."""
+"""The assumed cost of one entry of the index, in bytes read from a file."""
 _DEAD_AT_ONCE: Final = 16
 _SMALL_PART: Final = 16
 _MANY_SMALL: Final = 32

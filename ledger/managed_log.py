@@ -1,9 +1,9 @@
 """A topic's log: a chain of ledgers that its record names, with one owner at a time.
 
 Opening takes the record by CAS, recovers what the last owner left open, writes the list by CAS,
-and only then serves (M1). The first append opens a ledger. Nothing above the last confirmed
-entry is ever read; ledgers leave the list by CAS before they are deleted (M6); the first sign
-of another owner fences the log and its state for good (M2).
+and only then serves (M1). The first append, or a hand-off, opens a ledger. Nothing above the last
+confirmed entry is ever read; ledgers leave the list by CAS before they are deleted (M6); the first
+sign of another owner fences the log and its state for good (M2).
 """
 
 from __future__ import annotations

@@ -73,7 +73,7 @@ class Reader:
             shift += 7
 
     def numbers(self, count: int) -> list[int]:
-        """Several times faster than as many calls of `number`."""
+        """Like `count` calls of `number`, in one loop."""
         found: list[int] = []
         value = shift = 0
         if not count:
