@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from magnetar.sending.ticket import Ticket, Tickets
     from magnetar.topic import TopicName
 
-__version__ = "0.2.0"
+__version__ = "0.3.0.dev0"
 
 __all__ = [
     "Acknowledgement",
