@@ -25,7 +25,11 @@ HAND_OFF: Final = 6
 """Adds brokers that hand topics over, and that respect draining and placement policies."""
 REPLICATION: Final = 7
 """Adds copies from other clusters to logs and schedules, and the state records about them."""
-LEVEL: Final = REPLICATION
+TOPIC_SUBSCRIPTIONS: Final = 8
+"""Adds subscriptions that are stored once for all partitions of a topic."""
+VERIFIED_REPLICATION: Final = 9
+"""Adds the state with which a replication link compares what its two ends hold."""
+LEVEL: Final = VERIFIED_REPLICATION
 """The newest formats that this release reads."""
 
 NO_BOUND: Final = 1 << 30
