@@ -428,8 +428,8 @@ class Client(Handling, Closable):
 
     @where_it_lives
     async def close(self) -> None:
-        """Stop all handlers, then close all producers, consumers, readers and connections. Closing
-        twice is fine."""
+        """Stop all handlers, then close all producers, consumers, readers and connections. Raises
+        what a producer's `close` raises, also of one that has ended. Closing twice is fine."""
         if self._closing:
             return
         self._closing = True
@@ -474,8 +474,12 @@ class Client(Handling, Closable):
             with suppress(MagnetarError):
                 await part.close()
             raise
-        self._parts = [*(known for known in self._parts if not known.closed), part]
+        self._parts = [*(known for known in self._parts if _needs_closing(known)), part]
         return part
+
+
+def _needs_closing(part: AnyProducer | Consumer | AnyReader | PullConsumer) -> bool:
+    return not part.closed or (isinstance(part, AnyProducer) and part._has_unreported_failure)
 
 
 def _producer_limits(

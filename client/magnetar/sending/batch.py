@@ -19,6 +19,7 @@ from magnetar.errors import MagnetarError
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.scheduled_id import ScheduledId
+from magnetar.sending.failures import Failure
 
 OVERHEAD_BYTES = 32
 """Added to the size of each message, so that even empty messages fill the queue."""
@@ -47,9 +48,9 @@ class Batch:
     """
 
     __slots__ = (
-        "already_stored", "count", "created_s", "delayed", "due_ms", "encoded",
-        "first_sequence_id", "observers", "options", "outcome", "payloads", "sequence_ids",
-        "size_bytes", "told", "waiter",
+        "already_stored", "count", "created_s", "delayed", "due_ms", "encoded", "failure",
+        "first_sequence_id", "observers", "options", "outcome", "payloads", "reported",
+        "sequence_ids", "size_bytes", "waiter",
     )
 
     def __init__(
@@ -70,8 +71,10 @@ class Batch:
         """Set when the batch is encoded."""
         self.encoded: bytes | None = None
         self.outcome: tuple[int, int] | MagnetarError | None = None
-        self.told = False
-        """Whether its error was raised somewhere."""
+        self.failure: Failure | None = None
+        """Where its messages are counted, once it has failed."""
+        self.reported = 0
+        """A bit for each message whose error was raised by its ticket."""
         self.already_stored = 0
         self.waiter: Any = None
         """The future of the outcome, if anybody awaits it."""
@@ -170,8 +173,15 @@ class Batch:
                 return kind(partition, *outcome, index - self.already_stored)
             return kind(partition, 0, -1, index)
         assert outcome is not None
-        self.told = True
+        self.report(index, 1)
         raise outcome
+
+    def report(self, first: int, count: int) -> None:
+        """Record that the program gets the error of these messages, if they failed."""
+        if self.failure is not None:
+            new = (((1 << count) - 1) << first) & ~self.reported
+            self.reported |= new
+            self.failure.unreported -= new.bit_count()
 
     def _columns(self) -> Columns:
         if not self.options:

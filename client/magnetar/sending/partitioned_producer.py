@@ -157,6 +157,10 @@ class PartitionedProducer(Closable):
         """Whether it is connected to every partition."""
         return all(one.is_connected for one in self._producers)
 
+    @property
+    def _has_unreported_failure(self) -> bool:
+        return any(one._has_unreported_failure for one in self._producers)
+
     # What it does.
 
     def send(
@@ -310,7 +314,7 @@ class PartitionedProducer(Closable):
     async def flush(self) -> None:
         """Wait until all messages sent so far are durable.
 
-        Raises the first error among those messages of which no ticket has been awaited.
+        Raises what `Producer.flush` raises, for all partitions.
         """
         await all_done([one.flush() for one in self._producers])
 

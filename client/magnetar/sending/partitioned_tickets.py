@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
-from magnetar.message_id import MessageId
-from magnetar.scheduled_id import ScheduledId
-from magnetar.sending.ticket import Ticket, Tickets
+from magnetar.sending.ticket import Located, Ticket, Tickets
 
 
 class PartitionedTickets(Tickets):
@@ -32,11 +30,6 @@ class PartitionedTickets(Tickets):
             else:
                 yield from piece
 
-    def __await__(self) -> Generator[object, None, list[MessageId | ScheduledId]]:
-        found: list[MessageId | ScheduledId] = []
+    def _located(self) -> Iterator[Located]:
         for piece in self._pieces:
-            if isinstance(piece, Ticket):
-                found.append((yield from piece.__await__()))
-            else:
-                found += yield from piece.__await__()
-        return found
+            yield from piece._located()

@@ -30,6 +30,7 @@ from magnetar.links.connection import PRODUCE, Connections, Stream
 from magnetar.links.kept_link import KeptLink
 from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.batch import Batch, Options
+from magnetar.sending.failures import Failures
 from magnetar.sending.producer_core import ProducerCore, because
 from magnetar.sending.send_options import options_of
 from magnetar.sending.ticket import Ticket, Tickets, announce, settled
@@ -40,7 +41,6 @@ from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.frames import encode_batches
 
 _log = logging.getLogger(__name__)
-_FAILED_KEPT = 64
 
 
 class Producer(KeptLink, Closable):
@@ -70,8 +70,7 @@ class Producer(KeptLink, Closable):
         self._held_up: NotEnoughBookies | None = None
         """Why the broker cannot store messages at the moment."""
         self._for_room = Waiters()
-        self._failed: list[Batch] = []
-        """The first failed batches that nobody awaited; `flush` raises their errors."""
+        self._failures = Failures()
         self._leaving = self._goodbye_sent = False
         self.on_settled: Callable[[], None] | None = None
         """Called when messages were settled, so that there may be room in the queue."""
@@ -123,6 +122,10 @@ class Producer(KeptLink, Closable):
     def partitions(self) -> int:
         """Always 0, because the topic is not partitioned; see `PartitionedProducer.partitions`."""
         return 0
+
+    @property
+    def _has_unreported_failure(self) -> bool:
+        return self._failures.first is not None
 
     # What it does.
 
@@ -275,16 +278,13 @@ class Producer(KeptLink, Closable):
     async def flush(self) -> None:
         """Wait until all messages sent so far are durable.
 
-        Raises the first error of a message whose ticket was not awaited.
+        Raises the first error of a message whose ticket did not raise it, also after the producer
+        has ended. That error stands for all failures so far; the tickets tell which messages
+        failed.
         """
         self._connections.enter()
-        if (last := self._core.last_batch) is not None:
-            await asyncio.shield(settled(last))
-            self._failed.append(last)
-        failed, self._failed = self._failed, []
-        for batch in failed:
-            if isinstance(batch.outcome, MagnetarError) and not batch.told:
-                raise batch.outcome
+        await self._all_settled()
+        self._failures.raise_first()
 
     @where_it_lives
     async def close(self) -> None:
@@ -293,24 +293,31 @@ class Producer(KeptLink, Closable):
         Without a send timeout, pending messages fail with OperationTimeout after the client's
         operation timeout, and this raises it.
         """
-        if self._task is None or self._end is not None:
-            await self._stop()
-            return
-        limit_s = self._connections.settings.operation_timeout_s
         try:
-            try:
-                async with asyncio.timeout(None if self._core.send_timeout_s else limit_s):
-                    await self.flush()
-            except TimeoutError:
-                error = OperationTimeout(
-                    f"closed with messages that were not acknowledged within {limit_s:g} s; they"
-                    " may or may not be stored" + because(self._held_up))
-                self._tell(self._core.fail_all(error))
-                raise error from self._busy or self._held_up
-            if self._end is None and self._stream is not None:
-                await self._say_goodbye()
+            if self._task is not None and self._end is None:
+                await self._drain()
         finally:
             await self._stop()
+        self._failures.raise_first()
+
+    async def _all_settled(self) -> None:
+        if (last := self._core.last_batch) is not None:
+            await asyncio.shield(settled(last))
+
+    async def _drain(self) -> None:
+        limit_s = self._connections.settings.operation_timeout_s
+        try:
+            async with asyncio.timeout(None if self._core.send_timeout_s else limit_s):
+                await self._all_settled()
+        except TimeoutError:
+            error = OperationTimeout(
+                f"closed with messages that were not acknowledged within {limit_s:g} s; they"
+                " may or may not be stored" + because(self._held_up))
+            error.__cause__ = self._busy or self._held_up
+            self._tell(self._core.fail_all(error))
+            return
+        if self._end is None and self._stream is not None:
+            await self._say_goodbye()
 
     # How it keeps its link.
 
@@ -458,9 +465,9 @@ class Producer(KeptLink, Closable):
 
     def _tell(self, batches: Iterable[Batch]) -> None:
         for batch in batches:
-            if isinstance(batch.outcome, MagnetarError) and batch.waiter is None:
-                untold = [failed for failed in self._failed if not failed.told]
-                self._failed = [*untold, batch][:_FAILED_KEPT]
+            if isinstance(batch.outcome, MagnetarError):
+                batch.failure = self._failures.add(
+                    batch.outcome, batch.count or len(batch.payloads))
             announce(batch)
         self._for_room.wake()
         if self.on_settled is not None:

@@ -11,6 +11,9 @@ from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.batch import Batch
 
+Located = tuple[Batch, int, int, int]
+"""Consecutive messages: their batch, the first index, their number, and the partition."""
+
 
 def settled(batch: Batch) -> asyncio.Future[None]:
     """The batch's future, which is done when the outcome is known; created on first use."""
@@ -79,9 +82,12 @@ class Ticket:
             yield from asyncio.shield(settled(self._batch))
         return self._batch.message_id(self._partition, self._index)
 
+    def _located(self) -> Iterator[Located]:
+        yield self._batch, self._index, 1, self._partition
+
 
 class Tickets:
-    """Tickets for many messages; await it to get all ids, in order."""
+    """Tickets for many messages; await it to get all ids, in order, or the first error."""
 
     __slots__ = ("_partition", "_parts")
 
@@ -102,11 +108,19 @@ class Tickets:
                 yield Ticket(batch, index, self._partition)
 
     def __await__(self) -> Generator[object, None, list[MessageId | ScheduledId]]:
-        for batch, _, _ in self._parts:
+        parts = list(self._located())
+        for batch, _, _, _ in parts:
             if batch.outcome is None:
                 yield from asyncio.shield(settled(batch))
+        # The first error is raised for all of these messages.
+        for batch, first, count, _ in parts:
+            batch.report(first, count)
         return [
-            batch.message_id(self._partition, index)
-            for batch, first, count in self._parts
+            batch.message_id(partition, index)
+            for batch, first, count, partition in parts
             for index in range(first, first + count)
         ]
+
+    def _located(self) -> Iterator[Located]:
+        for batch, first, count in self._parts:
+            yield batch, first, count, self._partition

@@ -1,0 +1,43 @@
+"""Counts the failed messages of a producer whose errors the program has not seen."""
+
+from __future__ import annotations
+
+from magnetar.errors import MagnetarError
+
+
+class Failure:
+    """An error, and the number of messages that failed with its type and were not reported."""
+
+    __slots__ = ("error", "unreported")
+
+    def __init__(self, error: MagnetarError) -> None:
+        self.error = error
+        self.unreported = 0
+
+
+class Failures:
+    """Keeps one entry per error type, however many messages fail."""
+
+    def __init__(self) -> None:
+        self._by_type: dict[type[MagnetarError], Failure] = {}
+
+    @property
+    def first(self) -> MagnetarError | None:
+        """The oldest error that was not reported."""
+        return next((one.error for one in self._by_type.values() if one.unreported), None)
+
+    def add(self, error: MagnetarError, messages: int) -> Failure:
+        """Count failed messages. Whoever reports one of them lowers the count in the result."""
+        failure = self._by_type.get(type(error))
+        if failure is None or not failure.unreported:
+            self._by_type.pop(type(error), None)
+            failure = self._by_type[type(error)] = Failure(error)
+        failure.unreported += messages
+        return failure
+
+    def raise_first(self) -> None:
+        """Raise the oldest unreported error, which then stands for all failures so far."""
+        error = self.first
+        self._by_type.clear()
+        if error is not None:
+            raise error
