@@ -179,7 +179,6 @@ class Schedule:
 
     def start(self) -> None:
         """Start firing."""
-        self._stopped = False
         self._changed()
 
     def stop(self) -> None:
@@ -312,7 +311,7 @@ class Schedule:
                 self._positions.next_sequence, self.core.next_sequence)
             on_stored(result)
             self._host.entry_stored(len(body))
-            self._memory.changed(self)
+            self._count_memory()
             self._something_stored.wake()
             self.fire()
 
@@ -443,7 +442,8 @@ class Schedule:
         return self._upkeep.is_flushing or self._stopped
 
     def reduce(self) -> None:
-        self._upkeep.flush()
+        if not self._stopped:
+            self._upkeep.flush()
 
     async def _freeze(self) -> Covered:
         async with self._quiet():
@@ -465,10 +465,13 @@ class Schedule:
 
     def _changed(self) -> None:
         """Call after the runs or the memtables have changed."""
+        self._count_memory()
+        self._look_ahead_ms = 0
+        self.fire()
+
+    def _count_memory(self) -> None:
         if not self._stopped:
             self._memory.changed(self)
-            self._look_ahead_ms = 0
-            self.fire()
 
     # --- firing
 
@@ -525,7 +528,7 @@ class Schedule:
         counters.fired_entries += 1
         self._host.entry_stored(len(result.body))
         self._host.something_stored()
-        self._memory.changed(self)
+        self._count_memory()
         self._something_stored.wake()
         self.fire()
 

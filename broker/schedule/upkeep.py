@@ -29,7 +29,7 @@ from broker.schedule.runs.run import Run
 from broker.settings import BrokerLimits
 from ledger.schedule_runs import Covered
 from magnetar.entry import ScheduleMark, SchedulePlace
-from magnetar.errors import LedgerFenced, MagnetarError, NotOwner, SessionExpired
+from magnetar.errors import MagnetarError, NotOwner, SessionExpired
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
 
@@ -232,12 +232,14 @@ class Upkeep:
         return self._core.is_needed(place, self._oldest_ledger())
 
     async def _until_written(self, write: Callable[[], Awaitable[Run]]) -> Run:
+        """Retry also if the run's ledger is fenced, as a bookie that lost its disk does. If the
+        topic has another owner, it closes and cancels this task."""
         while True:
             try:
                 if not self._busy:
                     await self._store.drop_unfinished()
                 run = await write()
-            except (LedgerFenced, SessionExpired):
+            except SessionExpired:
                 raise
             except MagnetarError as error:
                 _log.warning("a schedule's run is not written: %s", error)
@@ -262,11 +264,11 @@ class Upkeep:
         return Run(written.ledger_id, written.size_bytes, foot, self._core.handed)
 
     def _ended(self, what: str, error: Exception) -> None:
-        """Log why a task ended. An unexpected error closes the topic, so that it is noticed."""
-        if isinstance(error, LedgerFenced | SessionExpired | NotOwner):
+        """Close the topic: a memtable may be frozen, and only loading it again recovers that."""
+        if isinstance(error, SessionExpired | NotOwner):
             _log.info("a schedule's %s ends with its topic: %s", what, error)
-            return
-        _log.error("a schedule's %s failed", what, exc_info=error)
+        else:
+            _log.error("a schedule's %s failed", what, exc_info=error)
         self._failed(MagnetarError(f"the schedule's {what} failed: {error!r}"))
 
     # --- merging

@@ -135,12 +135,15 @@ class Topic:
         self.loaded_s = self.last_used_s = clock.monotonic_s()
 
     async def load(self) -> None:
-        """Recover from the state ledger and the log's tail. Read errors propagate."""
+        """Recover from the state ledger and the log's tail. Read errors propagate. Raises NotOwner
+        if the topic closed meanwhile, since nothing would stop the work that starts here."""
         await self.state.load()
         await self.schedule.load()
         self.state.sources.know(self.state.schedule.sources.names)
         self.state.sources.nobody_is_connected(self._clock.wall_ms())
+        self.refuse_if_closing()
         await self.replication.load()
+        self.refuse_if_closing()
         self.lanes.resume()
         for subscription in self.state.subscriptions.values():
             subscription.loaded()

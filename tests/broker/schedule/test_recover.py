@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from broker.schedule.schedule import Schedule
 from broker.settings import BrokerLimits
 from ledger.position import Position
 from magnetar.entry import ScheduleMark
-from magnetar.errors import SequenceOverlap
+from magnetar.errors import LedgerFenced, NotOwner, SequenceOverlap
 from magnetar.ids import EntryId
 from tests.broker.schedule.scheduled import (
     HOUR_MS,
@@ -262,3 +263,26 @@ async def test_the_order_goes_on_across_owners(due_ms: int) -> None:
 
         assert [one.mark for one in messages] == [ScheduleMark(1_000, 0), ScheduleMark(1_000, 1)]
 
+
+
+async def test_a_topic_that_is_lost_while_it_loads_starts_nothing(
+    monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with world() as made:
+        first = await made.broker("b1")
+        await schedule(await Publisher.open(first), (b"later", first.clock.wall_ms() + HOUR_MS))
+        await made.kill(first)
+        second = await made.broker("b2")
+        load = Schedule.load
+
+        async def load_and_lose(loading: Schedule) -> None:
+            await load(loading)
+            loading._host.fail(LedgerFenced("another broker recovers its ledger"))
+
+        with monkeypatch.context() as patch, pytest.raises(NotOwner):
+            patch.setattr(Schedule, "load", load_and_lose)
+            await second.take()
+
+        assert second.broker.schedules.used_bytes == 0
+        await pass_time(second, 2 * HOUR_MS)
+        assert [one.payload for one in await until_stored(second, 1)] == [b"later"]

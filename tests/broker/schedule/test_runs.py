@@ -21,6 +21,7 @@ from broker.settings import BrokerLimits
 from broker.topic.topic import Topic
 from ledger.schedule_runs import UNFINISHED
 from magnetar.entry import EntryView, SchedulePlace
+from magnetar.errors import SessionExpired
 from tests.broker.schedule.scheduled import (
     HOUR_MS,
     delayed,
@@ -510,3 +511,51 @@ async def test_a_run_that_went_while_it_could_not_be_read_is_not_complained_of()
         topic.schedule.core.replace_runs([run], None)  # as a merge and the end of a run do
 
         await until(lambda: topic.schedule.blocked_reason is None)
+
+
+async def test_a_run_whose_ledger_is_fenced_is_written_again() -> None:
+    """A bookie that lost its disk fences open ledgers, although the topic keeps its owner."""
+    async with world() as made:
+        node = await made.broker()
+        await fill(node, 100)
+        topic = await node.topic()
+        runs = topic.log.managed.schedule.runs
+        begin, fenced = runs.begin, []
+
+        async def begin_and_fence_the_first():
+            writer = await begin()
+            if not fenced:
+                fenced.append(writer.ledger_id)
+                for name in BOOKIES:
+                    made.ground.bookies[name].ledger(writer.ledger_id).fenced = True
+            return writer
+
+        runs.begin = begin_and_fence_the_first
+        topic.schedule.reduce()
+        await until(lambda: topic.schedule.blocked_reason or not topic.schedule.is_reducing)
+        assert "cannot be written" in (topic.schedule.blocked_reason or "")
+        await until(lambda: not topic.schedule.is_reducing)
+
+        (run,) = topic.log.managed.record.schedule_runs
+        assert run.ledger_id not in fenced and topic.schedule.memory_bytes == 0
+        await pass_time(node, 2 * HOUR_MS)
+        assert await numbers_stored(node, 100) == list(range(100))
+
+
+async def test_a_flush_that_cannot_go_on_closes_the_topic_and_is_not_started_again() -> None:
+    async with world() as made:
+        node = await made.broker()
+        await fill(node, 100)
+        topic = await node.topic()
+
+        async def expired():
+            raise SessionExpired("the session ended")
+
+        topic.log.managed.schedule.runs.begin = expired
+        topic.schedule.reduce()
+        await settle()
+        topic.schedule.reduce()
+
+        assert topic.closed and not topic.schedule._upkeep.is_flushing
+        await pass_time(node, 2 * HOUR_MS)
+        assert await numbers_stored(node, 100) == list(range(100))
