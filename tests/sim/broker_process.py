@@ -308,6 +308,10 @@ class Conversation:
         if self._producer is not None:
             self._producer.close()
         if self._consumer is not None:
+            world = self._process.world
+            topic = self._broker.registry.get(world.topic)
+            if topic is None or topic.closing:
+                world.losses.unnoticed.add(self._consumer.return_token)
             self._consumer.cut()
         if self._onward is not None:
             self._onward.close()

@@ -41,22 +41,38 @@ class Job(NamedTuple):
     last_chance: bool
 
 
+class Death(NamedTuple):
+    """A message ended the worker whose stream had this return token."""
+
+    name: Name
+    token: str
+    in_peace: bool
+
+
 class Losses:
     """How often workers were lost with which messages in hand, which is all that may count."""
 
     def __init__(self) -> None:
         self.of: Counter[Name] = Counter()
-        self.deaths_in_peace: Counter[Name] = Counter()
-        """Since all faults were healed."""
+        self.deaths: list[Death] = []
+        self.unnoticed: set[str] = set()
+        """Return tokens of the streams whose topic began to close before their end was seen."""
 
     def judge(self, dead: set[Name], max_deliveries: int) -> list[str]:
-        """I30."""
+        """I30. Deaths are limited under each owner, whatever faults there are, and over all owners
+        once the faults are healed. An owner that is giving the topic up cannot count a death."""
+        by_owner = Counter((one.name, one.token.partition("-")[0]) for one in self.deaths)
+        in_peace = Counter(
+            one.name for one in self.deaths if one.in_peace and one.token not in self.unnoticed)
         return [
             f"I30 {name} was given up, though only {self.of[name]} workers were lost with it"
             for name in sorted(dead) if self.of[name] < max_deliveries
         ] + [
             f"I30 {name} ended {deaths} workers and was not given up"
-            for name, deaths in sorted(self.deaths_in_peace.items()) if deaths > max_deliveries + 1
+            for name, deaths in sorted(in_peace.items()) if deaths > max_deliveries + 1
+        ] + [
+            f"I30 {name} ended {deaths} workers in epoch {epoch} and was not given up"
+            for (name, epoch), deaths in sorted(by_owner.items()) if deaths > max_deliveries + 1
         ]
 
 
@@ -110,8 +126,8 @@ class MortalWorker(SimConsumer):
             await self._answered(stream, all_but=len(self._requests) - 1)
         self._in_hand[job.name] = job.position
         if world.is_poison(job.name):
-            if world.healed and not world.repair.refilling:
-                world.losses.deaths_in_peace[job.name] += 1
+            in_peace = world.healed and not world.repair.refilling
+            world.losses.deaths.append(Death(job.name, self._return_token, in_peace))
             raise Died(f"{job.name} ended it")
         await self.clock.sleep(self.random.uniform(0.0, 0.004))
         world.history.consume_asked.add(job.name)
