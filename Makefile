@@ -39,9 +39,8 @@ types: $(installed) ## Run mypy --strict on all rooms
 	@$(python) -m mypy $(rooms)
 
 SEEDS ?= 200
-SEED ?= 1
-sim: $(installed) ## Run the simulator over SEEDS seeds from SEED on (make sim SEEDS=2000 SEED=1)
-	@PYTHONHASHSEED=0 $(python) -m tests.sim.run --seeds $(SEEDS) --seed $(SEED) --jobs 2
+sim: $(installed) ## Run the simulator over SEEDS seeds from SEED on, or from a random one (make sim SEEDS=2000 SEED=1)
+	@PYTHONHASHSEED=0 $(python) -m tests.sim.run --seeds $(SEEDS) $(if $(SEED),--seed $(SEED)) --jobs 2
 
 sim-mutants: $(installed) ## Check that the simulator finds each known defect
 	@PYTHONHASHSEED=0 $(python) -m tests.sim.mutants --jobs 2
@@ -50,7 +49,7 @@ FORM ?= processes
 MINUTES ?= 0
 SITES ?= 1
 chaos: bytecode ## Break a real cluster under load (make chaos SEED=1 MINUTES=30 FORM=processes SCENARIO=1,2+6)
-	@$(python) -m tests.chaos --form $(FORM) --seed $(SEED) --minutes $(MINUTES) --sites $(SITES) --scenario "$(SCENARIO)"
+	@$(python) -m tests.chaos --form $(FORM) --seed $(or $(SEED),1) --minutes $(MINUTES) --sites $(SITES) --scenario "$(SCENARIO)"
 
 bench: bytecode ## Measure Magnetar and a bare data path on the same disk
 	@$(python) -m bench

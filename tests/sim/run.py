@@ -1,6 +1,6 @@
 """Runs seeds of the simulator over several processes and prints what was found.
 
-    python -m tests.sim.run --seeds 2000 --seed 1 --jobs 2
+    python -m tests.sim.run --seeds 2000 --jobs 2              from a random seed on
     python -m tests.sim.run --seed 17 --seeds 1 --trace        replays one seed
 """
 
@@ -11,6 +11,7 @@ import gc
 import logging
 import multiprocessing
 import os
+import random
 import resource
 import sys
 import threading
@@ -22,6 +23,7 @@ from collections.abc import Iterator
 FORBIDDEN = ("uvloop", "grpc", "kazoo", "rocksdict", "aiohttp")
 MIN_ACKNOWLEDGED = 300
 MIN_FAULTS = 3
+MAX_FIRST_SEED = 10**9
 MIN_RARE_SHARE = 0.01
 SEEDS_TO_JUDGE_RARITY = 500
 """With fewer seeds a rare state may be missing by chance."""
@@ -89,13 +91,16 @@ def outcomes(seeds: range, workload: str | None, jobs: int) -> Iterator:  # type
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=200)
-    parser.add_argument("--seed", type=int, default=1, help="the first seed")
+    parser.add_argument("--seed", type=int, help="the first seed; a random one by default")
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument("--workload", choices=("log", "cluster", "sites"))
     parser.add_argument("--trace", action="store_true", help="print every event")
     parser.add_argument("--stop-at-first", action="store_true")
     parser.add_argument("--digest", action="store_true", help="print each seed's trace hash")
     options = parser.parse_args(arguments)
+    if options.seed is None:
+        options.seed = random.SystemRandom().randrange(1, MAX_FIRST_SEED)
+        print(f"first seed: {options.seed}", flush=True)
     if options.trace:
         return _show(options.seed, options.workload)
     started = time.perf_counter()

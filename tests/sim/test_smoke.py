@@ -14,6 +14,11 @@ from tests.sim.mutant_catalog import CATALOG
 from tests.sim.mutants import ROOT
 
 SEEDS = 12
+ONCE_FAILED = (
+    (305221181, "cluster"),  # a topic with a full memtable is fenced while it loads
+    (305221201, "cluster"),
+    (365725546, "cluster"),  # a worker dies while its topic is handed over
+)
 
 
 def run_seeds(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -36,6 +41,14 @@ def test_seeds_are_clean_and_repeat_exactly_in_another_process() -> None:
     again = run_seeds("--seeds", "4", "--seed", "1")
 
     assert re.findall(r"^seed \d+ .* trace \S+$", again.stdout, re.MULTILINE) == digests[:4]
+
+
+@pytest.mark.timeout(200)
+@pytest.mark.parametrize(("seed", "workload"), ONCE_FAILED)
+def test_a_seed_that_once_failed_is_clean(seed: int, workload: str) -> None:
+    run = run_seeds("--seeds", "1", "--seed", str(seed), "--workload", workload)
+
+    assert run.returncode == 0, run.stdout + run.stderr
 
 
 def test_every_mutant_still_finds_its_text() -> None:
