@@ -344,6 +344,10 @@ class TopicPolicies:
 
     kept_by_size: bool = False
     """Not a setting: `retention_bytes` is set at some level, and `retention_minutes` at none."""
+    set_for_topic: frozenset[str] = dataclasses.field(default=frozenset(), compare=False)
+    """Not a setting: the names of the policies that are set for the topic itself."""
+    keeps_unsubscribed: bool = False
+    """Not a setting: retention does not apply while the topic has no subscription."""
 
     def __post_init__(self) -> None:
         for setting in SETTINGS:
@@ -387,12 +391,32 @@ class TopicPolicies:
         unlimited = self.retention_minutes == UNLIMITED
         return math.inf if unlimited else self.retention_minutes * MINUTE_MS
 
-    def overlay(self, changes: Mapping[str, PolicyValue]) -> TopicPolicies:
+    @property
+    def expires_unsubscribed(self) -> bool:
+        """Whether retention deletes the messages of a topic without subscriptions."""
+        return bool(self.retention_minutes) and not self.keeps_unsubscribed
+
+    def for_dead_letters(self) -> TopicPolicies:
+        """These policies without the inherited limits that would discard unconsumed messages."""
+        own = self.set_for_topic
+        lifted: dict[str, Any] = {"message_ttl_ms": 0}
+        if (
+            self.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST
+            and "backlog_quota_policy" not in own
+        ):
+            lifted |= {"backlog_quota_bytes": UNLIMITED, "backlog_quota_age_ms": UNLIMITED}
+        return dataclasses.replace(
+            self, keeps_unsubscribed=own.isdisjoint(("retention_minutes", "retention_bytes")),
+            **{name: value for name, value in lifted.items() if name not in own})
+
+    def overlay(
+        self, changes: Mapping[str, PolicyValue], set_for_topic: frozenset[str] = frozenset()
+    ) -> TopicPolicies:
         """These policies with the changes of all levels together; raises PolicyError when they do
         not fit together."""
         policies = dataclasses.replace(self, **changes)  # type: ignore[arg-type]
         by_size = policies.retention_bytes > 0 and "retention_minutes" not in changes
-        return dataclasses.replace(policies, kept_by_size=by_size)
+        return dataclasses.replace(policies, kept_by_size=by_size, set_for_topic=set_for_topic)
 
 
 def _settings() -> Iterable[Setting]:

@@ -47,20 +47,17 @@ class PolicyResolver:
         self._defaults = defaults if defaults is not None else TopicPolicies()
         self._kept: KeptRecords[dict[str, PolicyValue]] = KeptRecords(max_kept_levels)
         self._overlay: Callable[..., TopicPolicies] = lru_cache(_SHARED_POLICIES)(
-            lambda **changes: self._defaults.overlay(changes))
+            lambda own, **changes: self._defaults.overlay(changes, own))
 
     async def resolve(self, topic: TopicName) -> TopicPolicies:
         """Partitions have the policies of their topic. Raises NamespaceNotFound, PolicyError for
         stored values that cannot be used, and the errors of a metadata store that does not
         answer."""
-        changes = {
-            **await self._cluster_level(),
-            **await self._namespace_level(topic.tenant, topic.namespace),
-            # A topic that is not persistent has no record.
-            **(await self._topic_level(topic.base.full) if topic.persistent else {}),
-        }
+        inherited = await self.stored_for_namespace(topic.tenant, topic.namespace)
+        # A topic that is not persistent has no record.
+        own = await self._topic_level(topic.base.full) if topic.persistent else {}
         try:
-            return self._overlay(**changes)
+            return self._overlay(frozenset(own), **(inherited | own))
         except PolicyError as error:
             raise _of_level(error, f"topic {topic.full}") from None
 

@@ -91,6 +91,8 @@ class PublishingHost(Protocol):
     def touch(self) -> None:
         """Reset the topic's idle time."""
 
+    def storing(self, producer_name: str, batch: Buffer) -> None: ...
+
     def something_stored(self) -> None:
         """Wake the subscriptions."""
 
@@ -395,6 +397,7 @@ class Publishing:
             return
         if self._host.publish_gate.refuses(partial(self._refuse, session, receipt)):
             return
+        self._host.storing(source.name, batch)
         flying = source.push(header.first_sequence_id, header.last_sequence_id)
         began_s = self._clock.monotonic_s()
 

@@ -16,9 +16,13 @@ from magnetar.topic import TopicName
 def dead_letter_name(topic: str) -> TopicName:
     """Raises InvalidArgument."""
     try:
-        return TopicName.parse(topic)
+        name = TopicName.parse(topic)
     except InvalidTopicName as error:
         raise InvalidArgument(f"the dead-letter topic: {error}") from error
+    if not name.persistent:
+        raise InvalidArgument(
+            f"the dead-letter topic {name.full} would not keep its messages; name a persistent one")
+    return name
 
 
 class SubscriptionOptions:
@@ -64,7 +68,8 @@ class SubscriptionOptions:
         if not topic:
             return ""
         full = dead_letter_name(topic).full
-        if full == self._subscription.topic_name:
+        own = TopicName.parse(self._subscription.topic_name)
+        if full in (own.full, own.base.full):
             raise InvalidArgument("the dead-letter topic of a subscription is another topic")
         return full
 

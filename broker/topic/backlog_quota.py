@@ -192,7 +192,7 @@ class BacklogQuota:
         self._slowest = slowest
         if slowest is not None:
             return slowest.cursor.floor
-        if self._host.policies.retention_minutes:
+        if self._host.policies.expires_unsubscribed:
             return self._log.end_ordinal  # retention limits the size instead
         return self.evicted_below
 

@@ -106,7 +106,7 @@ class Retention:
         floors = [one.durable_floor for one in self._state.subscriptions.values() if one.durable]
         if floors:
             return min(floors)
-        if self._host.policies.retention_minutes:
+        if self._host.policies.expires_unsubscribed:
             return self._log.end_ordinal
         return self._host.quota.evicted_below or None
 

@@ -131,7 +131,7 @@ def _subscriptions(topic: Topic, end: int) -> list[Holder]:
     """The subscriptions that have not consumed everything below `end`, slowest first."""
     durable = [*topic.durable_subscriptions()]
     if not durable:
-        if topic.policies.retention_minutes or topic.quota.evicted_below >= end:
+        if topic.policies.expires_unsubscribed or topic.quota.evicted_below >= end:
             return []
         return [Holder(Hold.NO_SUBSCRIPTION, Hold.NO_SUBSCRIPTION.value)]
     behind = sorted(

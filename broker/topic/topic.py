@@ -46,6 +46,7 @@ from broker.state.subscription_name import SEPARATOR
 from broker.subscriptions import broadcast_groups
 from broker.subscriptions.subscription import Subscription
 from broker.topic.backlog_quota import BacklogQuota
+from broker.topic.dead_letter_detection import has_dead_letters, is_dead_letter_batch
 from broker.topic.memory_keeper import MemoryKeeper
 from broker.topic.retention import Retention
 from broker.topic.topic_state import TopicState
@@ -67,6 +68,7 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.network import Buffer
 from metadata.brokers import BrokerRegistration
 from tenants.policies import TopicPolicies
 
@@ -93,6 +95,7 @@ class Topic:
         self.log = log
         self.meters = meters
         self.policies = policies
+        self._has_dead_letters = False
         self.standby = ""
         """Why producers are refused. It is set only at loading, when there are none."""
         self._limits = limits
@@ -138,6 +141,8 @@ class Topic:
         """Recover from the state ledger and the log's tail. Read errors propagate. Raises NotOwner
         if the topic closed meanwhile, since nothing would stop the work that starts here."""
         await self.state.load()
+        if await has_dead_letters(self.state, self.log):
+            self._has_dead_letters, self.policies = True, self.policies.for_dead_letters()
         await self.schedule.load()
         self.state.sources.know(self.state.schedule.sources.names)
         self.state.sources.nobody_is_connected(self._clock.wall_ms())
@@ -223,6 +228,12 @@ class Topic:
     def touch(self) -> None:
         """Reset the idle time."""
         self.last_used_s = self._clock.monotonic_s()
+
+    def storing(self, producer_name: str, batch: Buffer) -> None:
+        """Called before a batch is appended; the first dead letters lift inherited limits."""
+        if not self._has_dead_letters and is_dead_letter_batch(producer_name, batch):
+            self._has_dead_letters = True
+            self.follow(self.policies, self.log.managed.policy)
 
     def something_stored(self) -> None:
         """Schedule one wake-up of the dispatchers."""
@@ -471,7 +482,7 @@ class Topic:
 
     def follow(self, policies: TopicPolicies, log_policy: LogPolicy) -> None:
         """Apply new policies. Producers learn of a new size limit when they reconnect."""
-        self.policies = policies
+        self.policies = policies.for_dead_letters() if self._has_dead_letters else policies
         self.publishing.policies_changed()
         self.replication.follow()
         self.dispatch_rate.follow(topic_limit(policies))

@@ -305,7 +305,9 @@ class Client(Handling, Closable):
         self, choice: tuple[TopicName, ...] | TopicPattern, options: ConsumerOptions
     ) -> Consumer:
         self._refuse_if_closed()
-        if not isinstance(choice, TopicPattern):
+        if isinstance(choice, TopicPattern):
+            choice = choice.for_subscription(options.subscription_name, options.dead_letter_policy)
+        else:
             if len(choice) > 1 and not all(name.persistent for name in choice):
                 raise NotSupported(
                     "a consumer of several topics takes persistent ones only; subscribe to those"

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
+from magnetar.dead_letter_policy import DeadLetterPolicy
 from magnetar.errors import InvalidArgument
+from magnetar.many_topics.own_dead_letters import OwnDeadLetters
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName, check_name
 
 MAX_TOPICS: Final = 10_000
@@ -24,6 +26,7 @@ class TopicPattern:
     expression: str
     text: str
     """The pattern as the user wrote it."""
+    dead_letters: OwnDeadLetters | None = None
 
     @classmethod
     def parse(cls, given: str | re.Pattern[str]) -> TopicPattern:
@@ -44,6 +47,17 @@ class TopicPattern:
         check_name(namespace, "namespace")
         start = re.escape(f"{SCHEME}{tenant}/{namespace}/")
         return cls(f"{tenant}/{namespace}", f"{flags}{start}(?:{local})", text)
+
+    def for_subscription(self, name: str, policy: DeadLetterPolicy | None) -> TopicPattern:
+        """This pattern, without the dead-letter topics of that subscription."""
+        named = policy and policy.dead_letter_topic and TopicName.parse(policy.dead_letter_topic)
+        return replace(self, dead_letters=OwnDeadLetters(name, named.base.full if named else ""))
+
+    def wanted(self, matching: dict[str, int]) -> dict[str, int]:
+        """The topics to consume, of those that match the expression."""
+        if self.dead_letters is None:
+            return matching
+        return self.dead_letters.left_out(matching, self.expression)
 
 
 def _flags(given: re.Pattern[str]) -> str:

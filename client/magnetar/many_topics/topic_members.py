@@ -155,7 +155,7 @@ class TopicMembers(Generic[Link]):
         first: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def told(topics: dict[str, int]) -> None:
-            self._partitions = topics
+            self._partitions = pattern.wanted(topics)
             self._changed.set()
             if not first.done():
                 first.set_result(None)

@@ -1,0 +1,46 @@
+"""Tells whether a topic is a dead-letter topic, by what brokers have forwarded to it.
+
+Names do not tell, since any topic can be named in a policy. Nothing is stored for this, so the
+topics of earlier releases are recognised too.
+"""
+
+from __future__ import annotations
+
+from broker.forwarding.lane import is_forwarding
+from broker.log.topic_log import TopicLog
+from broker.topic.topic_state import TopicState
+from magnetar.dead_letter import REDRIVE, DeadLetter
+from magnetar.entry import EntryView, parse_prefix
+from magnetar.errors import InvalidFrame, MagnetarError
+from magnetar.runtime.network import Buffer
+
+
+def is_dead_letter_batch(producer_name: str, batch: Buffer) -> bool:
+    """Whether a broker forwards these messages as dead letters, and not for a redrive."""
+    if not is_forwarding(producer_name):
+        return False
+    try:
+        return DeadLetter.of(EntryView(batch, verify=False).properties(0)) is not None
+    except InvalidFrame:
+        return False
+
+
+async def has_dead_letters(state: TopicState, log: TopicLog) -> bool:
+    """Check the last batch of each forwarding producer. One that cannot be read counts as dead
+    letters, so that an outage discards nothing."""
+    for name in filter(is_forwarding, state.sources.names):
+        source = state.sources.get(name)
+        if source is None or not source.confirmed:
+            continue
+        if REDRIVE in state.subscriptions:
+            return True
+        last = source.confirmed[-1]
+        if not log.has_ledger(last.ledger_id):
+            continue
+        try:
+            _, batch = parse_prefix((await log.entry_at(last.ledger_id, last.entry_id)).body)
+        except MagnetarError:
+            return True
+        if is_dead_letter_batch(name, batch):
+            return True
+    return False
