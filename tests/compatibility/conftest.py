@@ -12,11 +12,13 @@ from tests.compatibility.metrics import metrics
 
 HERE = Path(__file__).parent
 RELEASES = tuple(sorted(path.name.removesuffix(".tar.xz") for path in HERE.glob("*.tar.xz")))
+SINCE_0_2 = pytest.mark.parametrize("release", RELEASES[1:], indirect=True)
+"""For tests of what only the archives from 0.2.0 on contain."""
 
 
 @pytest.fixture(params=RELEASES)
 def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """A folder with `data` (a standalone's), `expected.json` and `offer.json`."""
+    """A folder with `data` (a standalone's), `expected.json`, `offer.json` and `sites`."""
     with tarfile.open(HERE / f"{request.param}.tar.xz") as archive:
         archive.extractall(tmp_path, filter="data")
     return tmp_path

@@ -24,6 +24,8 @@ MODULES = (
     "magnetar.admin.cluster", "magnetar.admin.messages", "magnetar.admin.schedule",
     "magnetar.admin.schedule_values", "magnetar.admin.subscriptions", "magnetar.admin.tenants",
     "magnetar.admin.topic_values", "magnetar.admin.topics", "magnetar.admin.values",
+    "magnetar.admin.access", "magnetar.admin.clusters", "magnetar.admin.ledgers",
+    "magnetar.admin.permissions", "magnetar.identity", "magnetar.tracing",
 )
 SPECIAL = ("__init__", "__aenter__", "__enter__", "__aiter__", "__iter__", "__await__")
 

@@ -17,6 +17,7 @@ MADE_BY_THE_SDK = (
     "Acknowledgement", "Consumer", "Message", "PartitionedProducer", "Producer", "PullConsumer",
     "Reader", "Reply", "Ticket", "Tickets", "Admin", "Cluster", "Messages", "Schedule",
     "Subscriptions", "Tenants", "Namespaces", "Policies", "Topics", "Brokers", "Bookies",
+    "Clusters", "Permissions",
 )
 """Nobody else calls their constructors."""
 

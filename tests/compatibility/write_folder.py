@@ -34,6 +34,14 @@ YEAR_2100_MS = 4_102_444_800_000
 SMALL = replace(BrokerLimits(), schedule_memory_bytes=4_000)
 """So that a schedule of a few hundred messages is written to sorted runs."""
 RUNS_WRITTEN_S = 2.0
+PARTS, GROWN = "acme/plant/parts", "acme/plant/grown"
+ASSEMBLY = {
+    "consumer_type": ConsumerType.KeyShared, "hold_failed_keys": True,
+    "dead_letter_policy": DeadLetterPolicy(5, "acme/plant/rejects"),
+}
+AWAY = {
+    "consumer_type": ConsumerType.Shared, "tags": "even", "dead_letter_policy": DeadLetterPolicy(4),
+}
 
 
 async def write_first(client: Client, expected: dict[str, Any]) -> None:
@@ -85,6 +93,57 @@ async def write_first(client: Client, expected: dict[str, Any]) -> None:
     await admin.topics.terminate("ended")
 
 
+async def write_partitioned(client: Client) -> None:
+    """Subscriptions of partitioned topics with options, filters and backlog; grants."""
+    admin = client.admin
+    await admin.namespaces.create("acme/plant", {"max_message_size_bytes": 1_000_000})
+    await admin.topics.create(PARTS, partitions=3)
+    await admin.topics.create(GROWN, partitions=2)
+    await admin.policies.set({"max_message_size_bytes": 500_000}, topic=PARTS)
+    await admin.permissions.grant("robots", ["produce"], namespace="acme/plant")
+    await admin.permissions.grant("qa", ["consume"], topic=PARTS, subscription_prefix="qa-")
+
+    assembly = await client.subscribe(PARTS, "assembly", **ASSEMBLY)
+    await (await client.subscribe(PARTS, "qa-large", filter="number >= 20", tags="even")).close()
+    await admin.subscriptions.create(PARTS, "unused")
+    await send_numbers(client, PARTS, range(30))
+    for _ in range(30):
+        message = await assembly.receive(10_000)
+        if int(message.data) % 3 == 0:
+            await assembly.acknowledge(message)
+    await assembly.close()
+    await send_numbers(client, PARTS, range(100, 106), deliver_at=YEAR_2100_MS)
+
+    paint = await client.subscribe(
+        PARTS, "paint", consumer_type=ConsumerType.Shared, initial_position=EARLIEST,
+        dead_letter_policy=DeadLetterPolicy(1))
+    for _ in range(30):
+        message = await paint.receive(10_000)
+        if int(message.data) < 6:
+            paint.negative_acknowledge(message, reason="scratched")
+        else:
+            await paint.acknowledge(message)
+    letters = await client.create_reader(f"{PARTS}-paint-dead")
+    for _ in range(6):
+        await letters.read_next(10_000)
+    await paint.close()
+
+    await (await client.subscribe(GROWN, "away", **AWAY)).close()
+    await send_numbers(client, GROWN, range(20))
+    await admin.topics.grow(GROWN, 4)
+    await send_numbers(client, GROWN, range(20, 60))
+
+
+async def send_numbers(client: Client, topic: str, numbers: range, **options: Any) -> None:
+    """Each with a key of its own, so that all partitions get some."""
+    async with await client.create_producer(topic) as producer:
+        await asyncio.gather(*(
+            producer.send(
+                b"%d" % number, {"number": str(number)}, partition_key=f"key-{number}",
+                tag="odd" if number % 2 else "even", **options)
+            for number in numbers))
+
+
 async def write_then(client: Client, expected: dict[str, Any]) -> None:
     """Ended by a crash: schedules, failures, dead letters, an exclusive producer."""
     async with await client.create_producer("reminders") as producer:
@@ -130,7 +189,9 @@ async def write(folder: Path) -> None:
             url = f"magnetar://{ready.rsplit(' ', 1)[1]}"
             client = Client(url)
             await step(client, expected)
-            if step is write_then:
+            if step is write_first:
+                await write_partitioned(client)
+            else:
                 await asyncio.sleep(RUNS_WRITTEN_S)
                 (folder / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
                 os.kill(os.getpid(), signal.SIGKILL)
