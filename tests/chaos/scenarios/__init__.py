@@ -10,8 +10,8 @@ from tests.chaos.cluster import Feature, Layout
 from tests.chaos.scenarios import clients, crashes, disks, links, metadata, operations, sites
 from tests.chaos.site import Site
 
-RELEASE: Final = "558ad10ba77e6a3a2f3628c9410763c5c64adc21"
-"""The previous release, 0.1.0."""
+RELEASE: Final = "01a0fafd32b7d0ef34225792c07fb8c5c93d71e7"
+"""The previous release, 0.2.0."""
 
 
 @dataclass(frozen=True, slots=True)

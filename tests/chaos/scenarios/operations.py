@@ -120,11 +120,11 @@ async def rolling_upgrade(site: Site) -> None:
     await site.workload.progress()
     for node in site.shuffled(site.brokers + site.bookies):
         with site.fault("upgrade", node) as fault:
-            before = await _metric_names(node)
+            before = await _version(node)
             node.tree = ROOT
             await restart(site, node)
-            if added := await _metric_names(node) - before:
-                fault.proof = f"it has {len(added)} new metrics"
+            if (after := await _version(node)) != before:
+                fault.proof = f"its version went from {before} to {after}"
         await site.workload.progress()
         if len({broker.tree for broker in site.brokers}) > 1 and node.role is Role.BROKER:
             for _ in site.brokers:  # each release recovers what the other wrote
@@ -135,6 +135,6 @@ async def rolling_upgrade(site: Site) -> None:
     require(len(sdks) == 2, f"the clients were to run two releases, not {sdks}")
 
 
-async def _metric_names(node: Node) -> set[str]:
-    text = await until(f"{node.name} has metrics", partial(page, node, "/metrics"))
-    return set(re.findall(r"^# TYPE (\S+)", text, re.M))
+async def _version(node: Node) -> str:
+    text = await until(f"{node.name} shows its version", partial(page, node, "/"))
+    return str(re.findall(r", version ([\w.]+)", text)[0])
