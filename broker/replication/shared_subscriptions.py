@@ -116,15 +116,21 @@ class SharedSubscriptions:
     async def _delete(self, update: pb.SubscriptionUpdate) -> None:
         name, subscription = update.name, self._subscriptions.get(update.name)
         deleted = SubscriptionShared(name, update.generation, deleted=True)
-        if subscription is None:
+        if subscription is None or name not in self:
             if self._state.shared.get(name) != deleted:
                 self._replica.record(deleted)
-        elif name in self and subscription.consumers:  # it stays, and returns to the peer
+        elif subscription.consumers or self._is_successor(subscription, update):
+            # It stays, and returns to the peer.
             self._replica.record(
                 replace(self._state.shared[name], generation=update.generation + 1))
-        elif name in self:
+        else:
             self._replica.record(deleted)
             await self._replica.topic.delete_subscription(name)
+
+    def _is_successor(self, subscription: Subscription, deletion: pb.SubscriptionUpdate) -> bool:
+        """Whether it was created here after the deletion, whose generation is its time."""
+        adopted = self._state.shared[deletion.name].adopted
+        return not adopted and subscription.created_ms > deletion.generation
 
     async def _follow_seek(self, subscription: Subscription, update: pb.SubscriptionUpdate) -> None:
         shared = self._state.shared[update.name]

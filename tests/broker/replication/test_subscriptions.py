@@ -116,6 +116,30 @@ async def test_a_seek_and_a_deletion_cross_and_are_not_undone_by_the_peer() -> N
         assert not await east.client.admin.subscriptions.list(TOPIC)
 
 
+async def test_a_deletion_does_not_reach_the_subscription_of_a_later_topic() -> None:
+    async with clusters("east", "west", replicate_subscriptions=True) as (east, west):
+        admin = east.client.admin
+        await admin.topics.create(TOPIC)
+        await admin.subscriptions.create(TOPIC, "s")
+        await east.publish("old")
+        await east.drained()
+        await admin.subscriptions.delete(TOPIC, "s")
+        await eventually(lambda: west.client.admin.subscriptions.list(TOPIC), ())
+        await west.drained()
+        await admin.topics.delete(TOPIC, force=True)
+        await west.cut_off(east)
+
+        await admin.topics.create(TOPIC)
+        await admin.subscriptions.create(TOPIC, "s")
+        await east.publish("new")
+        await west.reconnect(east)
+
+        await eventually(lambda: west.client.admin.subscriptions.list(TOPIC), ("s",))
+        await east.drained()
+        assert await east.backlog() == ["new"]
+        assert "new" in await west.backlog()
+
+
 async def test_a_dead_letter_stays_where_it_failed_and_is_acknowledged_everywhere() -> None:
     async with clusters("east", "west") as (east, west):
         dead = f"{TOPIC}-s-dead"
