@@ -16,7 +16,7 @@ from broker.replication.replica import Replica
 from broker.replication.routes import Route
 from broker.schedule.records import BatchScheduled, Cancelled, Moved, ScheduleRecord, Target
 from broker.state.cursor import full_mask
-from broker.state.origin_map import HERE, Run, key_of, schedule_key, schedule_number
+from broker.state.origin_map import HERE, Run, key_of, schedule_number
 from broker.state.replication_state import Copied, fired_keys
 from ledger.position import Position
 from magnetar import dead_letter
@@ -52,10 +52,13 @@ class Selection:
 
     def may_want(self, run: Run) -> bool:
         """False if the origin ids alone show that these messages of the log are not to be sent."""
-        origin, ledger_id, scheduled = run.ledger
-        if scheduled:
-            return origin == HERE and self.was_missed(schedule_key(ledger_id, run.number))
-        return self._route.carries(origin)
+        origin, _, scheduled = run.ledger
+        if not scheduled:
+            return self._route.carries(origin)
+        if origin != HERE or not self._state.cursors[self._route.peer].missed:
+            return False
+        known = next(self._state.schedule.find(run.ledger, run.number, 1), None)
+        return known is None or self.was_missed(known.first)
 
     def was_missed(self, key: int) -> bool:
         missed = self._state.cursors[self._route.peer].missed
@@ -63,8 +66,9 @@ class Selection:
 
     def add_entry(self, frame: pb.ReplicateRequest, entry: StoredEntry) -> int:
         prefix, batch = parse_prefix(entry.body)
+        own = self._state.own_ledger(entry.ledger_id)
         copied = (
-            Copied(Origin(HERE, entry.ledger_id, entry.entry_id), entry.first_ordinal)
+            Copied(Origin(HERE, own.ledger_id, entry.entry_id), entry.first_ordinal)
             if prefix.origin is None else Copied(prefix.origin, prefix.watermark))
         if not self._route.carries(copied.origin.cluster_id):
             return 0
@@ -80,8 +84,9 @@ class Selection:
         return run is None or run.ledger.origin == HERE
 
     def add_record(self, frame: pb.ReplicateRequest, at: Position, record: ScheduleRecord) -> int:
+        own = self._state.own_ledger(at.ledger_id, scheduled=True)
         copied = record.head.copied or Copied(
-            Origin(HERE, at.ledger_id, at.entry_id), schedule_number(at.entry_id))
+            Origin(HERE, own.ledger_id, at.entry_id), schedule_number(at.entry_id))
         if not self._route.carries(copied.origin.cluster_id):
             return 0
         match record:

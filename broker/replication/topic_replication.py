@@ -9,25 +9,21 @@ from typing import Final
 
 from broker.log.stored_entry import StoredEntry
 from broker.replication.link import Link
+from broker.replication.own_ids import begin_offset, next_offset, verify_from_now
 from broker.replication.receiver import Receiver
 from broker.replication.replica import Replica
 from broker.replication.replicator import Replicator
 from broker.replication.routes import Route, routes_of
 from broker.replication.shared_subscriptions import SharedSubscriptions
-from broker.state.origin_map import (
-    HERE,
-    OriginLedger,
-    Run,
-    key_after,
-)
-from broker.state.replication_records import PeerCursor, Progress, Received
+from broker.state.origin_map import Run, key_after
+from broker.state.replication_records import LedgerOffset, PeerCursor, Progress, Received
 from broker.subscriptions.subscription import Subscription
 from broker.traffic import TrafficCounter
 from magnetar.admin.topic_values import OriginStats, ReplicationStats
 from magnetar.entry import parse_prefix
 from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
 from magnetar.wire import broker_pb2 as pb
-from metadata.levels import REPLICATION
+from metadata.levels import REPLICATION, VERIFIED_REPLICATION
 from tenants.policies import ReplicationStart
 
 TRIMMED_RUNS: Final = 1_000
@@ -74,6 +70,7 @@ class TopicReplication:
         if self._state.tracking:
             self._replica.log.on_entry = self._entry_stored
             self.subscriptions.release_held(0, self._state.log.end)
+            await begin_offset(self._replica)
         if self.routes or self._state.tracking:
             await self._start()
 
@@ -104,12 +101,14 @@ class TopicReplication:
         for info in log.managed.record.ledgers:
             await log.first_ordinal_of(info.ledger_id)
         self._topic.refuse_if_closing()
+        if site.level() >= VERIFIED_REPLICATION and not state.tracking:
+            self._replica.record(LedgerOffset(0, 0, next_offset(self._replica)))
         starts = [
             (first, info.ledger_id) for info in log.managed.record.ledgers
             if (first := log.index.first_ordinal_of(info.ledger_id)) is not None]
         ends = [*(first for first, _ in starts), log.end_ordinal][1:]
         for (first, ledger_id), end in zip(starts, ends, strict=True):
-            state.log.add(Run(first, end - first, OriginLedger(HERE, ledger_id), first))
+            state.log.add(Run(first, end - first, state.own_ledger(ledger_id), first))
         state.tracking = True
         log.on_entry = self._entry_stored
         self._replica.ledger.checkpoint(lambda _error: None)
@@ -204,6 +203,7 @@ class TopicReplication:
     async def maintain(self) -> None:
         self.follow()
         if self._state.tracking:
+            verify_from_now(self._replica)
             self._forget_origins(await self._replica.first_ordinal())
             self.subscriptions.tidy()
             for replicator in list(self._replicators.values()):
@@ -214,11 +214,11 @@ class TopicReplication:
         needed = min([first_kept, *(
             floor for one in self._replicators.values()
             for floor in one.changes.confirmed_floors())])
-        state.log.forget_oldest(state.log.runs_below(needed) - TRIMMED_RUNS)
+        state.forget_oldest(state.log, state.log.runs_below(needed) - TRIMMED_RUNS)
         if not (schedule.count or schedule.in_flight) and all(
             record >= self._replica.end.record for record in state.unsent_records_after
         ):
-            state.schedule.forget_oldest(len(state.schedule.runs))
+            state.forget_oldest(state.schedule, len(state.schedule.runs))
         most = self._replica.limits.origin_runs
         if len(state.schedule.runs) > most and not self._warned:
             self._warned = True
@@ -227,7 +227,9 @@ class TopicReplication:
                 " cancellations and moves of its oldest delayed messages stay in this cluster",
                 self._topic.name, most)
         for origins in (state.log, state.schedule):
-            origins.forget_oldest(len(origins.runs) - most)
+            state.forget_oldest(origins, len(origins.runs) - most)
+        record = self._replica.log.managed.record
+        state.forget_offsets((one.ledger_id for one in record.ledgers), record.schedule_ledgers)
 
     # --- statistics
 

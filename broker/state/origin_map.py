@@ -128,6 +128,18 @@ class OriginMap:
             if (part := runs[at].within(first, first + length)).length > 0:
                 yield part
 
+    def ledger_ends(self) -> Iterator[tuple[OriginLedger, int]]:
+        """For each ledger, the number after its last message in the map."""
+        for ledger, runs in self._by_ledger.items():
+            yield ledger, runs[-1].number + runs[-1].length
+
+    def remove(self, first: int, end: int) -> None:
+        kept, total = [*self.between(0, first), *self.between(end, self.end)], self.end
+        self.runs, self._by_ledger, self.end = [], {}, 0
+        for run in kept:
+            self.add(run)
+        self.end = total
+
     def runs_below(self, number: int) -> int:
         """How many runs end at or before this number."""
         return bisect_right(self.runs, number, key=attrgetter("end"))

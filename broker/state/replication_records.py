@@ -91,8 +91,35 @@ class BacklogDropped:
     below: int
 
 
+@dataclass(frozen=True, slots=True)
+class LedgerOffset:
+    """In origin ids, `offset` is added to the ids of the ledgers of the log and of the schedule
+    from these on (G8)."""
+
+    first_log_ledger: int
+    first_schedule_ledger: int
+    offset: int
+
+
+@dataclass(frozen=True, slots=True)
+class OriginsForgotten:
+    """The topic had the messages below these origin ids, although its maps may not list them."""
+
+    watermarks: tuple[tuple[OriginLedger, int], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class RunsLost:
+    """Removes the messages first..end-1 from an origin map, because their ledgers are lost."""
+
+    scheduled: bool
+    first: int
+    end: int
+
+
 ReplicationRecord = (
     RunsAdded | Received | PeerCursor | SubscriptionShared | AcknowledgementsHeld | BacklogDropped
+    | LedgerOffset | OriginsForgotten | RunsLost
 )
 
 
@@ -103,6 +130,9 @@ class _Kind(IntEnum):
     SUBSCRIPTION_SHARED = 51
     ACKNOWLEDGEMENTS_HELD = 52
     BACKLOG_DROPPED = 53
+    LEDGER_OFFSET = 54
+    ORIGINS_FORGOTTEN = 55
+    RUNS_LOST = 56
 
 
 def write_replication(record: ReplicationRecord) -> Writer:
@@ -147,6 +177,18 @@ def write_replication(record: ReplicationRecord) -> Writer:
             out = Writer(_Kind.BACKLOG_DROPPED)
             out.text(record.name)
             out.number(record.below)
+        case LedgerOffset():
+            out = Writer(_Kind.LEDGER_OFFSET)
+            _write_numbers(
+                out, record.first_log_ledger, record.first_schedule_ledger, record.offset)
+        case OriginsForgotten():
+            out = Writer(_Kind.ORIGINS_FORGOTTEN)
+            _write_ids(out, record.watermarks)
+        case RunsLost():
+            out = Writer(_Kind.RUNS_LOST)
+            out.number(record.scheduled)
+            out.bitmap(record.first)
+            out.bitmap(record.end)
     return out
 
 
@@ -192,6 +234,9 @@ REPLICATION_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] 
         _read_ids(data), tuple((data.text(), data.number()) for _ in range(data.number()))),
     _Kind.PEER_CURSOR: _read_cursor,
     _Kind.BACKLOG_DROPPED: lambda data: BacklogDropped(data.text(), data.number()),
+    _Kind.LEDGER_OFFSET: lambda data: LedgerOffset(data.number(), data.number(), data.number()),
+    _Kind.ORIGINS_FORGOTTEN: lambda data: OriginsForgotten(_read_ids(data)),
+    _Kind.RUNS_LOST: lambda data: RunsLost(bool(data.number()), data.bitmap(), data.bitmap()),
     _Kind.SUBSCRIPTION_SHARED: lambda data: SubscriptionShared(
         data.text(), data.number(), data.number(), bool(data.number()), bool(data.number()),
         _read_ids(data)),

@@ -6,7 +6,9 @@ written with each checkpoint, and a new owner replays what was stored after it.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from broker.state.cursor import OrdinalBitmap
@@ -22,10 +24,13 @@ from broker.state.origin_map import (
 from broker.state.replication_records import (
     AcknowledgementsHeld,
     BacklogDropped,
+    LedgerOffset,
+    OriginsForgotten,
     PeerCursor,
     Received,
     ReplicationRecord,
     RunsAdded,
+    RunsLost,
     SubscriptionShared,
 )
 from ledger.position import Position
@@ -74,6 +79,8 @@ class ReplicationState:
         self.log = OriginMap()
         self.schedule = OriginMap()
         self.watermarks = Watermarks()
+        self.forgotten = Watermarks()
+        self.offsets: list[LedgerOffset] = []
         self.complete_until_ms: dict[str, int] = {}
         self.cursors: dict[str, PeerCursor] = {}
         self.shared: dict[str, SubscriptionShared] = {}
@@ -82,6 +89,34 @@ class ReplicationState:
         self._written = 0, 0
         """The ends of the two maps in the state ledger."""
         self._replayed: list[tuple[int, Prefix, int, Sequence[int]]] = []
+
+    @property
+    def verifies(self) -> bool:
+        """Whether the formats of level VERIFIED_REPLICATION are in use."""
+        return bool(self.offsets)
+
+    # --- origin ids
+
+    def own_ledger(self, ledger_id: int, *, scheduled: bool = False) -> OriginLedger:
+        """Return the name that one of this topic's ledgers has in origin ids."""
+        at = self._offsets_up_to(ledger_id, scheduled)
+        return OriginLedger(HERE, ledger_id + (self.offsets[at - 1].offset if at else 0), scheduled)
+
+    def _offsets_up_to(self, ledger_id: int, scheduled: bool) -> int:
+        first = attrgetter("first_schedule_ledger" if scheduled else "first_log_ledger")
+        return bisect_right(self.offsets, ledger_id, key=first)
+
+    def forget_offsets(self, log: Iterable[int], schedule: Iterable[int]) -> None:
+        """Keep the last offset, and those that apply to these ledgers."""
+        used = {len(self.offsets), *(self._offsets_up_to(one, False) for one in log)}
+        used.update(self._offsets_up_to(one, True) for one in schedule)
+        self.offsets = [one for at, one in enumerate(self.offsets, 1) if at in used]
+
+    def forget_oldest(self, origins: OriginMap, count: int) -> None:
+        for run in origins.runs[:max(count, 0)]:
+            if run.ledger.scheduled == (origins is self.schedule):
+                self.forgotten.advance(run.ledger, run.number + run.length)
+        origins.forget_oldest(count)
 
     # --- what is stored
 
@@ -105,7 +140,7 @@ class ReplicationState:
             self.log.add(Run(first, count, ledger, prefix.watermark))
             self.watermarks.advance(ledger, prefix.watermark + count)
             return
-        own = OriginLedger(HERE, ledger_id)
+        own = self.own_ledger(ledger_id)
         if not fired:
             self.log.add(Run(first, count, own, first))
         for ordinal, key in enumerate(fired, first):
@@ -116,7 +151,7 @@ class ReplicationState:
         """Note a record of the schedule. A move has no new messages, but takes one number."""
         if not self.tracking:
             return
-        ledger = OriginLedger(HERE, position.ledger_id, scheduled=True)
+        ledger = self.own_ledger(position.ledger_id, scheduled=True)
         number = schedule_number(position.entry_id)
         key = schedule_key(position.ledger_id, number)
         if copied is not None:
@@ -156,6 +191,15 @@ class ReplicationState:
                     self.dropped_below.pop(name, None)
             case BacklogDropped():
                 self.dropped_below[record.name] = record.below
+            case LedgerOffset():
+                self.offsets = [*(
+                    one for one in self.offsets if one.first_log_ledger < record.first_log_ledger
+                    or one.first_schedule_ledger < record.first_schedule_ledger), record]
+            case OriginsForgotten():
+                for ledger, end in record.watermarks:
+                    self.forgotten.advance(ledger, end)
+            case RunsLost():
+                (self.schedule if record.scheduled else self.log).remove(record.first, record.end)
             case AcknowledgementsHeld():
                 held = self.held.setdefault((record.name, record.ledger), OrdinalBitmap()).chunks
                 for chunk, bits in record.chunks:
@@ -168,6 +212,8 @@ class ReplicationState:
 
     def snapshot(self) -> list[ReplicationRecord]:
         records = [*self._origins(0, 0), *self.shared.values()]
+        if self.verifies:
+            records += [OriginsForgotten(tuple(self.forgotten)), *self.offsets]
         records += [BacklogDropped(*one) for one in self.dropped_below.items()]
         for (name, ledger), bits in self.held.items():
             records += held_records(name, ledger, bits)

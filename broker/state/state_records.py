@@ -260,7 +260,7 @@ class _Kind(IntEnum):
     FAILED = 36
     SUSPECTED = 40
     OPTIONS_WITH_ROLES = 41
-    # 48 to 53 are in `replication_records`.
+    # 48 to 57 are in `replication_records`.
 
 
 def encode(record: StateRecord) -> bytes:

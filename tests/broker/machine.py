@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 from bookie.index import MemoryIndex
 from bookie.node import BookieNode
@@ -58,15 +59,21 @@ class Machine:
 
 
 @asynccontextmanager
-async def machine(seed: int | str = 1) -> AsyncIterator[Machine]:
-    store = EmbeddedStore.open(None)
+async def machine(
+    seed: int | str = 1, metadata: Path | None = None, disk: MemoryDisk | None = None
+) -> AsyncIterator[Machine]:
+    """With the `metadata` and the `disk` of an earlier machine, it continues from those."""
+    is_new = metadata is None or not metadata.exists()
+    store = EmbeddedStore.open(metadata)
     session = store.open_session()
-    await initialize_cluster(
-        session, random_bytes=random.Random(seed).randbytes, clock=SystemClock()
-    )
+    if is_new:
+        await initialize_cluster(
+            session, random_bytes=random.Random(seed).randbytes, clock=SystemClock()
+        )
     bookie = BookieNode(
-        BookieSettings(BookieId("k1"), limits=LIMITS), session, TcpNetwork(), MemoryDisk(),
-        MemoryIndex(), SystemClock(), random.Random(2), on_fatal=lambda _error: None,
+        BookieSettings(BookieId("k1"), limits=LIMITS), session, TcpNetwork(),
+        disk or MemoryDisk(), MemoryIndex(), SystemClock(), random.Random(2),
+        on_fatal=lambda _error: None,
     )
     await bookie.start()
     try:

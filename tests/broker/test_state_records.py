@@ -12,10 +12,13 @@ from broker.state.origin_map import OriginLedger, Run
 from broker.state.replication_records import (
     AcknowledgementsHeld,
     BacklogDropped,
+    LedgerOffset,
+    OriginsForgotten,
     PeerCursor,
     Progress,
     Received,
     RunsAdded,
+    RunsLost,
     SubscriptionShared,
 )
 from broker.state.state_records import (
@@ -51,6 +54,9 @@ EAST = OriginLedger("east/1700000000000", 2**40)
 RECORDS: dict[str, StateRecord] = {
     "runs_added": RunsAdded(True, (Run(2**100, 3, EAST._replace(scheduled=True), 2**21),)),
     "backlog_dropped": BacklogDropped("s", 300),
+    "ledger_offset": LedgerOffset(7, 9, 2**56),
+    "origins_forgotten": OriginsForgotten(((EAST, 300),)),
+    "runs_lost": RunsLost(True, 2**60, 2**100),
     "received": Received(((EAST, 300),), (("east", 1_700_000_000_123),)),
     "peer_cursor": PeerCursor(
         "west", Progress(9, Position(4, 2), 7), False, 1, 3, ((0, 2**90),)),

@@ -1,0 +1,45 @@
+"""Keeps the origin ids of a topic's own messages unique, also after a restore from a backup (G8).
+
+A restored cluster uses ledger ids and ordinals again, and cannot know that before it has reached a
+peer. So each owner adds an offset from its clock to the ids of the ledgers that it writes.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from broker.replication.replica import Replica
+from broker.state.origin_map import HERE, OriginLedger, schedule_number
+from broker.state.replication_records import LedgerOffset, OriginsForgotten
+from metadata.levels import VERIFIED_REPLICATION
+
+LEDGERS_PER_MS: Final = 1 << 16
+"""More than a cluster can create, so a later offset is above all ids of an earlier one."""
+
+
+def next_offset(replica: Replica) -> int:
+    offsets = replica.state.offsets
+    return max(replica.clock.wall_ms() * LEDGERS_PER_MS, offsets[-1].offset if offsets else 0)
+
+
+async def begin_offset(replica: Replica) -> None:
+    """Call when a replicated topic is loaded, before anything is appended."""
+    verify_from_now(replica)
+    if replica.state.verifies:
+        last = replica.state.offsets[-1]
+        await replica.record_durably(LedgerOffset(
+            max(replica.log.last_position.ledger_id + 1, last.first_log_ledger),
+            max(replica.end.record.ledger_id + 1, last.first_schedule_ledger),
+            next_offset(replica)))
+
+
+def verify_from_now(replica: Replica) -> None:
+    """Upgrade the state of an earlier release, once all brokers can read the result."""
+    if replica.state.verifies or replica.site.level() < VERIFIED_REPLICATION:
+        return
+    log, last = replica.log, replica.end.record
+    newest_ledger = max(log.managed.record.last_ledger_id, 0)
+    replica.record(OriginsForgotten((
+        *replica.state.watermarks, (OriginLedger(HERE, newest_ledger), log.end_ordinal),
+        (OriginLedger(HERE, max(last.ledger_id, 0), True), schedule_number(last.entry_id + 1)))))
+    replica.record(LedgerOffset(0, 0, 0))

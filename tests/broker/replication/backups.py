@@ -1,0 +1,101 @@
+"""Clusters in one process that can be backed up, restored and rebuilt."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import count, permutations
+from unittest.mock import patch
+
+from magnetar import Client, InitialPosition
+from tests.bookie.memory_disk import MemoryDisk
+from tests.broker.machine import machine
+from tests.broker.peers.sites import eventually
+from tests.broker.replication.clusters import LIMITS, TOPIC, Cluster
+
+NAMESPACE = "public/default"
+
+
+class Restorable(Cluster):
+    """Each start gets a new address, so peers reach it only after `introduce`."""
+
+    def __init__(self, name, folder) -> None:
+        self.name = name
+        self._folders = (folder / f"{name}-{number}" for number in count())
+        self._running = AsyncExitStack()
+
+    async def start(self, metadata=None, disk=None) -> None:
+        self._metadata, self._disk = next(self._folders), (disk or MemoryDisk()).crash()
+        if metadata is not None:
+            shutil.copytree(metadata, self._metadata)
+        enter = self._running.enter_async_context
+        self.machine = await enter(machine(self.name, self._metadata, self._disk))
+        self.node = await enter(self.machine.broker("b1", limits=LIMITS))
+        self.client = await enter(Client(f"magnetar://{self.node.address}"))
+        self.admin = self.client.admin
+        await self.admin.clusters.rename(self.name)
+
+    async def stop(self):
+        """Returns a backup."""
+        await self._running.aclose()
+        return self._metadata, self._disk
+
+    async def back_up(self):
+        backup = await self.stop()
+        await self.start(*backup)
+        return backup
+
+    async def restore(self, backup=()) -> None:
+        """Without a backup, it starts with empty disks."""
+        await self.stop()
+        await self.start(*backup)
+
+    async def consume(self, count, topic=TOPIC) -> list[str]:
+        async with await self.client.subscribe(topic, "s") as consumer:
+            messages = [await consumer.receive(30_000) for _ in range(count)]
+            await consumer.acknowledge_many(messages)
+        return [message.data.decode() for message in messages]
+
+    async def fail_over(self):
+        """The status of a planned failover to this cluster."""
+        found = []
+
+        async def is_done():
+            found.append(await self.admin.clusters.failover(NAMESPACE, self.name))
+            return not found[-1].waiting
+
+        await eventually(is_done)
+        return found[-1]
+
+
+async def introduce(*everyone: Restorable) -> None:
+    for one, other in permutations(everyone, 2):
+        known = other.name in one.node.broker.peers.names
+        await (one.reconnect if known else one.connect)(other)
+        await one.node.broker.peers.refresh()
+
+
+async def settle(*everyone: Restorable) -> None:
+    await introduce(*everyone)
+    for one in (*everyone, *everyone):
+        await one.drained()
+
+
+@asynccontextmanager
+async def two_sites(folder, **policies):
+    """East and west, with a replicated subscription "s"."""
+    east, west = Restorable("east", folder), Restorable("west", folder)
+    async with AsyncExitStack() as stack:
+        stack.enter_context(patch("broker.peers.sharing.ROUND_S", 0.02))
+        for one in (east, west):
+            await one.start()
+            stack.push_async_callback(one.stop)
+        await introduce(east, west)
+        await east.set(**{
+            "replication_clusters": "east,west", "replicate_subscriptions": True,
+            "retention_minutes": -1, **policies})
+        await eventually(lambda: west.admin.policies.get(namespace=NAMESPACE))
+        await east.admin.topics.create(TOPIC)
+        await east.admin.subscriptions.create(TOPIC, "s", InitialPosition.Earliest)
+        await settle(east, west)
+        yield east, west
