@@ -27,7 +27,7 @@ from magnetar.errors import NotOwner, TopicNotFound
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
-from magnetar.topic import TopicName
+from magnetar.topic import TopicName, is_reply_topic
 from metadata.brokers import BrokerRegistration
 from metadata.topics import Owner
 from tenants.policies import TopicPolicies
@@ -95,10 +95,11 @@ class MemoryTopics:
     async def load(
         self, name: TopicName, log_policy: Callable[[TopicPolicies], LogPolicy]
     ) -> Topic:
-        """Create an empty topic. Raises TopicNotFound if automatic creation is off."""
+        """Create an empty topic. Raises TopicNotFound if automatic creation is off, unless it is a
+        client's reply topic, which nobody could create beforehand."""
         me = self._me()
         policies = await self._resolver.resolve(name)
-        if not policies.auto_create_topics:
+        if not policies.auto_create_topics and not is_reply_topic(name):
             raise TopicNotFound(
                 f"{name.full} does not exist, and its namespace does not create topics"
                 " automatically"

@@ -10,10 +10,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
 from broker.conversation import (
+    InitialPosition,
     MessagePosition,
     OnDeliveries,
     OnEnded,
@@ -264,10 +266,12 @@ class Topic:
         self.subscribe_rate.admit(request, self._clock.monotonic_s())
         marker = f"consumer of {request.subscription}"
         self._opening.add(marker)
+        skipped = 0
         try:
             if request.subscription:
                 if not self.state.subscriptions.shown(request.subscription):
                     self.check_room_for_consumer()  # or it would keep a backlog for nobody
+                    skipped = await self._skipped_by(request)
                 subscription = await self._subscription(request)
             else:
                 subscription = await self._reader(request)
@@ -285,7 +289,16 @@ class Topic:
         if self.closing:
             session.close()
             self.refuse_if_closing()
+        session.skipped_messages = skipped
         return session
+
+    async def _skipped_by(self, request: OpenConsumer) -> int:
+        """The stored messages that a new subscription at the end does not get."""
+        if request.initial_position is InitialPosition.LATEST and request.start is None:
+            with suppress(MagnetarError):  # unreadable old messages must not refuse the consumer
+                _, first = await self.log.locate(None, InitialPosition.EARLIEST, 0)
+                return self.log.end_ordinal - first
+        return 0
 
     def check_room_for_consumer(self) -> None:
         """Raises ConsumerBusy."""

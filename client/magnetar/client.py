@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+import logging
 import os
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from contextvars import Context
 from random import Random
 from typing import TYPE_CHECKING, TypeVar
 
@@ -75,6 +78,8 @@ from magnetar.wire.listener_name import LISTENER_VARIABLE, parse_listener_name
 
 if TYPE_CHECKING:
     from magnetar.admin.admin import Admin
+
+_log = logging.getLogger(__name__)
 
 Part = TypeVar(
     "Part", Producer, PartitionedProducer, TopicConsumer, MultiTopicConsumer, Reader,
@@ -159,6 +164,7 @@ class Client(Handling, Closable):
         self._watches = TopicWatches(self._connections)
         self._parts: list[AnyProducer | Consumer | AnyReader | PullConsumer] = []
         self._closing = self._closed = False
+        self._closing_later: asyncio.Task[None] | None = None
         self._admin: Admin | None = None
 
     @opening
@@ -431,10 +437,25 @@ class Client(Handling, Closable):
     @where_it_lives
     async def close(self) -> None:
         """Stop all handlers, then close all producers, consumers, readers and connections. Raises
-        what a producer's `close` raises, also of one that has ended. Closing twice is fine."""
-        if self._closing:
-            return
-        self._closing = True
+        what a producer's `close` raises, also of one that has ended. Closing twice is fine.
+
+        In a handler this returns at once, and the client is closed after that handler; the next
+        `close` outside a handler waits for that.
+        """
+        first, self._closing = not self._closing, True
+        if self._in_handler:
+            await self.stop_listeners()
+            if first:
+                self._closing_later = asyncio.get_running_loop().create_task(
+                    self._close(), name="magnetar close", context=Context())
+                self._closing_later.add_done_callback(_log_failed_close)
+        elif first:
+            await self._close()
+        elif (later := self._closing_later) is not None:
+            self._closing_later = None
+            await later
+
+    async def _close(self) -> None:
         try:
             await self._stop_handling()
         finally:
@@ -478,6 +499,11 @@ class Client(Handling, Closable):
             raise
         self._parts = [*(known for known in self._parts if _needs_closing(known)), part]
         return part
+
+
+def _log_failed_close(task: asyncio.Task[None]) -> None:
+    if not task.cancelled() and (error := task.exception()) is not None:
+        _log.error("closing the client from a handler failed: %s", error)
 
 
 def _needs_closing(part: AnyProducer | Consumer | AnyReader | PullConsumer) -> bool:

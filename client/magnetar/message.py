@@ -11,8 +11,9 @@ class ReceivedEntry:
     """A delivered entry and which of its messages wait to be handed out."""
 
     __slots__ = (
-        "cluster", "entry_id", "epoch", "last_chance", "ledger_id", "meant", "next_index",
-        "partition", "redelivery_count", "suspects", "topic_name", "view",
+        "appended_ms", "cluster", "entry_id", "epoch", "last_chance", "ledger_id", "meant",
+        "next_index", "partition", "received_ms", "redelivery_count", "suspects", "topic_name",
+        "view",
     )
 
     def __init__(
@@ -37,6 +38,8 @@ class ReceivedEntry:
         """Bits over batch indexes: one of these may have ended a worker."""
         self.last_chance = last_chance
         """They are given up if that happens once more."""
+        self.appended_ms = self.received_ms = 0
+        """When it was stored, by the broker's clock, and when it arrived, by the client's."""
 
     @property
     def position(self) -> tuple[int, int]:

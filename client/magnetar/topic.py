@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from magnetar.errors import InvalidTopicName
 
+REPLY_PREFIX = "replies-"
 DEFAULT_TENANT = "public"
 DEFAULT_NAMESPACE = "default"
 MAX_NAME_BYTES = 255
@@ -92,3 +93,9 @@ def _check_local(local: str, text: str) -> None:
         raise InvalidTopicName(
             f"{text!r}: a topic has 1 to {MAX_NAME_BYTES} bytes without spaces or slashes"
         )
+
+
+def is_reply_topic(name: TopicName) -> bool:
+    """Whether the name has the form that clients generate for the replies to their requests."""
+    generated = re.fullmatch(f"{REPLY_PREFIX}[0-9a-f]{{32}}", name.local)
+    return not name.persistent and generated is not None

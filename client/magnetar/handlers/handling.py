@@ -52,6 +52,9 @@ class Handling:
 
         On a stop, running handlers have `stop_timeout_s` to finish and are then cancelled. Other
         messages go to other consumers, or are delivered after the next start.
+
+        A new subscription starts at `initial_position`; the stored messages that it skips are
+        counted in a warning.
         """
         def bind(handler: Function) -> Function:
             self._all_listeners().add(
@@ -75,7 +78,10 @@ class Handling:
         await self._all_listeners().start()
 
     async def stop_listeners(self) -> None:
-        """Let running handlers finish, and give back the other messages. `run` then returns."""
+        """Let running handlers finish, and give back the other messages. `run` then returns.
+
+        In a handler this returns at once, and the stop ends after that handler.
+        """
         if self._listeners is not None:
             await self._listeners.stop()
 
@@ -97,15 +103,21 @@ class Handling:
         **options: Any,
     ) -> Callable[[Answering], Answering]:
         """Bind an `async def handler(message)` that returns the reply to each request: bytes, a
-        Reply with properties, or None. The options are those of `on`. If the handler raises, the
-        requester gets the error, and the request is not handled again.
+        Reply with properties, or None. The options are those of `on`. If the handler raises, or
+        its reply cannot be sent, the requester gets the error, and the request is not handled
+        again. A request whose timeout has passed is not handled.
         """
+        consumer_type = options.pop("consumer_type", ConsumerType.Shared)
+        stop_timeout_s = options.pop("stop_timeout_s", STOP_TIMEOUT_S)
+
         def bind(handler: Answering) -> Answering:
             if not is_asynchronous(handler):
                 raise InvalidArgument(
                     "a handler is an `async def`; plain functions are for magnetar.sync")
-            self.on(topics, subscription, concurrency=concurrency, **options)(
-                self._all_requests().replier(handler))
+            self._all_listeners().add(
+                topics, subscription, self._all_requests().replier(handler),
+                consumer_type=consumer_type, concurrency=concurrency, stop_timeout_s=stop_timeout_s,
+                options=options, expiry_clock=self._connections.clock)
             return handler
 
         return bind
@@ -124,6 +136,10 @@ class Handling:
     def late_replies(self) -> int:
         """Number of replies that arrived after their requests had timed out."""
         return 0 if self._requests is None else self._requests.late_replies
+
+    @property
+    def _in_handler(self) -> bool:
+        return self._listeners is not None and self._listeners.in_handler
 
     async def _stop_handling(self) -> None:
         """Stop the handlers first, since they may still send requests and replies."""

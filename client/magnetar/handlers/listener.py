@@ -7,7 +7,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from functools import partial
+from contextvars import Context, ContextVar, copy_context
+from dataclasses import dataclass
 from typing import Any
 
 from magnetar.errors import EndOfTopic, MagnetarError
@@ -15,6 +16,7 @@ from magnetar.handlers.key_lanes import KeyLanes
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
 from magnetar.receiving.keyed_queue import key_of
+from magnetar.runtime.clock import Clock
 
 WAITING_A_HANDLER = 16
 """Messages that may wait for another of the same key, for each concurrent handler."""
@@ -28,6 +30,20 @@ Handler = Callable[[Message], Coroutine[Any, Any, object]]
 Subscribe = Callable[[], Awaitable[Consumer]]
 
 _log = logging.getLogger(__name__)
+_CALL: ContextVar[asyncio.Task[Any] | None] = ContextVar("magnetar handler call", default=None)
+"""The task of the handler call that the current code belongs to, also in its threads and tasks."""
+
+
+class HandlerInterrupted(Exception):
+    """A handler raised an exception that must not reach the event loop, such as SystemExit."""
+
+
+@dataclass(slots=True)
+class _Call:
+    """One call of a handler. Interceptors may replace its message."""
+
+    message: Message
+    started: bool = True
 
 
 class Listener:
@@ -37,11 +53,15 @@ class Listener:
     Up to `concurrency` messages are handled at a time. With `keeps_order`, those of the same key
     are handled one after the other. If the subscription `holds_keys`, a failure also gives back the
     messages that wait for the failed one. On `stop`, handlers have `stop_timeout_s` to finish.
+
+    Each call has its own context variables, and its acknowledgement timeout starts with it. With an
+    `expiry_clock`, a message whose time to live ended while it waited here is given back.
     """
 
     def __init__(
         self, name: str, subscribe: Subscribe, handler: Handler, *, concurrency: int,
         keeps_order: bool, holds_keys: bool, stop_timeout_s: float,
+        expiry_clock: Clock | None = None,
     ) -> None:
         self.name = name
         self._subscribe = subscribe
@@ -52,7 +72,9 @@ class Listener:
         in_lanes = keeps_order and concurrency > 1
         self._lanes = KeyLanes(_key_of if in_lanes else _no_key)
         self._most_waiting = concurrency * WAITING_A_HANDLER if in_lanes else 0
-        self._running: set[asyncio.Task[object]] = set()
+        self._expiry_clock = expiry_clock
+        self._context = Context()
+        self._running: dict[asyncio.Task[None], _Call] = {}
         self._room = asyncio.Event()
         self._consumer: Consumer | None = None
         self._fetching: asyncio.Task[None] | None = None
@@ -74,13 +96,29 @@ class Listener:
         """Whether it was started since the last `stop`."""
         return self._fetching is not None
 
+    @property
+    def stopping(self) -> bool:
+        """Whether a stop has begun and not ended."""
+        return self._stopping is not None
+
+    @property
+    def is_calling(self) -> bool:
+        """Whether the current code belongs to a running handler of this listener."""
+        return _CALL.get() in self._running
+
     async def start(self) -> None:
         """Subscribe, and handle messages from then on; raises what `subscribe` raises."""
         self._consumer = await self._subscribe()
         self._consumer.poison_guard.singly = True
+        self._context = copy_context()
+        if skipped := self._consumer._skipped_messages:
+            _log.warning(
+                "%s: the new subscription skips the topic's %d stored message(s); to handle them,"
+                " create it with initial_position=InitialPosition.Earliest, or seek it back now",
+                self.name, skipped)
         self._fetching = asyncio.get_running_loop().create_task(
             self._fetch(self._consumer), name=f"magnetar listener {self.name}")
-        self._fetching.add_done_callback(self._fetched)
+        self._fetching.add_done_callback(self._log_error)
 
     async def finished(self) -> None:
         """Wait for `stop` or the end of a terminated topic; raises any other error that ended
@@ -93,12 +131,16 @@ class Listener:
     async def stop(self) -> None:
         """Let running handlers finish, cancel those that take too long, give back all other
         messages, and close the consumer. Stopping twice is fine."""
-        if self._consumer is None or self._fetching is None:
-            return
-        if self._stopping is None:
+        self.begin_stop()
+        if self._stopping is not None:
+            await asyncio.shield(self._stopping)
+
+    def begin_stop(self) -> None:
+        """Start `stop` without waiting for it; no handler is called from now on."""
+        if self._consumer is not None and self._fetching is not None and self._stopping is None:
             self._stopping = asyncio.get_running_loop().create_task(
                 self._stop(self._consumer, self._fetching))
-        await asyncio.shield(self._stopping)
+            self._stopping.add_done_callback(self._log_error)
 
     async def _stop(self, consumer: Consumer, fetching: asyncio.Task[None]) -> None:
         try:
@@ -124,7 +166,7 @@ class Listener:
         if self._running:
             _log.error(
                 "%d handlers of %s go on after they were cancelled", len(self._running), self.name)
-            self._running = set()
+            self._running = {}
         if self._claim is not None:
             # What is given back before could come here once more.
             with suppress(MagnetarError, TimeoutError):
@@ -166,43 +208,60 @@ class Listener:
                 self._lanes.add(message)
             self._begin()
 
-    def _fetched(self, fetching: asyncio.Task[None]) -> None:
-        if not fetching.cancelled() and (error := fetching.exception()) is not None:
+    def _log_error(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
             _log.error("%s ended: %s", self.name, error)
 
     def _begin(self) -> None:
         loop = asyncio.get_running_loop()
-        while len(self._running) < self._concurrency and (
+        while self._stopping is None and len(self._running) < self._concurrency and (
             message := self._lanes.next()
         ) is not None:
-            task = loop.create_task(self._handler(message), name=f"handler of {self.name}")
-            self._running.add(task)
-            task.add_done_callback(partial(self._done, message))
+            call, context = _Call(message), self._context.copy()
+            task = loop.create_task(
+                self._handle(call), name=f"handler of {self.name}", context=context)
+            self._running[task] = call
+            task.add_done_callback(self._done, context=context)
 
-    def _done(self, message: Message, task: asyncio.Task[object]) -> None:
-        if task not in self._running:
-            _log.warning("%s: a cancelled handler of %s ended late", self.name, message.message_id)
+    async def _handle(self, call: _Call) -> None:
+        assert self._consumer is not None
+        _CALL.set(asyncio.current_task())
+        clock = self._expiry_clock
+        expired = clock is not None and _expired_here(call.message, clock.wall_ms())
+        message = None if expired else self._consumer._start_handling(call.message)
+        if message is None:
+            call.started = False
+        else:
+            call.message = message
+            await self._handler(message)
+
+    def _done(self, task: asyncio.Task[None]) -> None:
+        call = self._running.pop(task, None)
+        if call is None:
+            _log.warning("%s: a cancelled handler ended late", self.name)
             return
-        self._running.discard(task)
-        stopping = self._stopping is not None
         if task.cancelled():
-            failure: str | None = STOPPED if stopping else "the handler was cancelled"
+            failure: str | None = STOPPED if self.stopping else "the handler was cancelled"
         elif (error := task.exception()) is not None:
-            failure = f"{type(error).__name__}: {error}"
-            _log.warning("%s: the handler of %s failed", self.name, message.message_id,
+            failure = failure_text(error)
+            _log.warning("%s: the handler of %s failed", self.name, call.message.message_id,
                          exc_info=error)
         else:
             failure = None
         try:
-            self._settle(message, failure)
+            self._settle(call, failure)
         except MagnetarError as error:
             _log.warning("%s: a handled message may come again: %s", self.name, error)
         self._room.set()
-        if not stopping:
-            self._begin()
+        self._begin()
 
-    def _settle(self, message: Message, failure: str | None) -> None:
+    def _settle(self, call: _Call, failure: str | None) -> None:
         assert self._consumer is not None
+        message = call.message
+        if not call.started:
+            self._lanes.handled(message)
+            self._consumer.give_back([message])
+            return
         if failure is None:
             self.handled += 1
             self._lanes.handled(message)
@@ -219,6 +278,28 @@ class Listener:
             self._lanes.handled(message)
         self._consumer.negative_acknowledge(message, reason=failure)
         self._consumer.give_back(behind)
+
+
+def failure_text(error: BaseException) -> str:
+    """Return `TypeName: text`, which can be encoded whatever the exception holds."""
+    try:
+        text = str(error)
+    except Exception:
+        text = "(its text cannot be shown)"
+    return f"{type(error).__name__}: {text}".encode(errors="replace").decode()
+
+
+def _expired_here(message: Message, now_ms: int) -> bool:
+    """Whether its time to live ended after it arrived. The broker decides on what is given back,
+    and an end before the arrival only shows that the clocks differ."""
+    entry = message.entry
+    ttl_ms = entry.view.expires_after_ms(message.index)
+    if not ttl_ms:
+        return False
+    end_ms = min(entry.appended_ms, entry.received_ms) + ttl_ms
+    if end_ms <= entry.received_ms:
+        end_ms = entry.received_ms + ttl_ms
+    return now_ms >= end_ms
 
 
 def _key_of(message: Message) -> str | None:

@@ -13,6 +13,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.handlers.listener import Handler, Listener
 from magnetar.many_topics.topic_choice import Topics
 from magnetar.receiving.consuming import Consumer
+from magnetar.runtime.clock import Clock
 
 _log = logging.getLogger(__name__)
 
@@ -32,7 +33,7 @@ class Listeners:
     def add(
         self, topics: Topics | None, subscription: str, handler: Handler, *,
         consumer_type: ConsumerType, concurrency: int, stop_timeout_s: float,
-        options: dict[str, Any],
+        options: dict[str, Any], expiry_clock: Clock | None = None,
     ) -> Listener:
         """Bind a handler, which the next `start` starts. Raises InvalidArgument."""
         if not is_asynchronous(handler):
@@ -53,12 +54,21 @@ class Listeners:
         listener = Listener(
             f"{what} ({subscription})", subscribe, handler, concurrency=concurrency,
             keeps_order=consumer_type is not ConsumerType.Shared, holds_keys=holds_keys,
-            stop_timeout_s=stop_timeout_s)
+            stop_timeout_s=stop_timeout_s, expiry_clock=expiry_clock)
         self._bound.append(listener)
         return listener
 
+    @property
+    def in_handler(self) -> bool:
+        """Whether the current code belongs to one of the running handlers."""
+        return any(listener.is_calling for listener in self._bound)
+
     async def start(self) -> None:
         """Start all new listeners. If one fails, or `stop` is called meanwhile, none is started."""
+        if any(listener.stopping and listener.is_calling for listener in self._bound):
+            raise InvalidArgument(
+                "a handler cannot start listeners while its own is stopping; start them after"
+                " run() has returned")
         async with self._changing:
             starting = self._starting = asyncio.get_running_loop().create_task(
                 self._start(), name="magnetar start of listeners")
@@ -75,6 +85,8 @@ class Listeners:
         begun: list[Listener] = []
         try:
             for listener in self._bound:
+                if listener.stopping:
+                    await listener.stop()
                 if not listener.started:
                     await listener.start()
                     begun.append(listener)
@@ -102,9 +114,14 @@ class Listeners:
             await self.stop()
 
     async def stop(self) -> None:
-        """Stop all listeners, then raise the first error."""
+        """Stop all listeners, then raise the first error. In a handler this only begins the stop,
+        which waits for that handler."""
         if self._starting is not None:
             self._starting.cancel()
+        if self.in_handler:
+            for listener in self._bound:
+                listener.begin_stop()
+            return
         async with self._changing:
             await _stop_all(self._bound)
 

@@ -9,16 +9,24 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 from magnetar.enums import InitialPosition
-from magnetar.errors import AlreadyClosed, InvalidArgument, MagnetarError, OperationTimeout
+from magnetar.errors import (
+    AlreadyClosed,
+    BacklogQuotaExceeded,
+    InvalidArgument,
+    MagnetarError,
+    OperationTimeout,
+    TopicNotFound,
+)
 from magnetar.handlers.inbox import CORRELATION_ID, REPLY_ERROR, REPLY_TO, Inbox
-from magnetar.handlers.listener import Handler
+from magnetar.handlers.listener import Handler, failure_text
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
 from magnetar.redelivery_backoff import Delay, delay_ms_of
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.sending.producer_cache import ProducerCache
 from magnetar.sending.ticket import Ticket
-from magnetar.topic import TopicName
+from magnetar.topic import REPLY_PREFIX, TopicName
+from magnetar.wire.errors import RETRYABLE
 
 REQUESTS_IN_FLIGHT: Final = 10_000
 """Maximum number of concurrent requests of a client; more requests wait for a free place."""
@@ -77,24 +85,26 @@ class Requests:
             if name in (properties or ()):
                 raise InvalidArgument(f"the property {name!r} is set by the request itself")
         try:
-            async with asyncio.timeout(timeout_s), self._room:
-                return await self._ask(topic, content, timeout_s, properties or {}, partition_key)
+            deadline_s = asyncio.get_running_loop().time() + timeout_s
+            async with asyncio.timeout_at(deadline_s), self._room:
+                return await self._ask(topic, content, deadline_s, properties or {}, partition_key)
         except TimeoutError as error:
             raise OperationTimeout(
                 f"no reply from {topic} within {timeout_s} s; the request may have been served"
             ) from error
 
     async def _ask(
-        self, topic: str, content: bytes, timeout_s: float, properties: Mapping[str, str],
+        self, topic: str, content: bytes, deadline_s: float, properties: Mapping[str, str],
         partition_key: str | None,
     ) -> Message:
         inbox = await self._inbox(TopicName.parse(topic))
         correlation_id, reply = inbox.expect()
+        left_s = max(deadline_s - asyncio.get_running_loop().time(), 0.001)
         try:
             ticket = await self._producers.send(
                 topic, content,
                 {**properties, REPLY_TO: inbox.topic, CORRELATION_ID: correlation_id},
-                partition_key, timeout_s)
+                partition_key, left_s)
 
             def sent(ticket: Ticket) -> None:
                 try:
@@ -118,11 +128,7 @@ class Requests:
                 return inbox
             if self._closed:
                 raise AlreadyClosed("the client is closed; make a new one")
-            name = f"replies-{self._random.getrandbits(128):032x}"
-            # From the earliest: where the topic moved, replies may be there before this consumer.
-            consumer = await self._subscribe(
-                f"non-persistent://{namespace}/{name}", SUBSCRIPTION,
-                initial_position=InitialPosition.Earliest)
+            consumer = await self._subscribe_to_replies(namespace)
             if self._closed:
                 await consumer.close()
                 raise AlreadyClosed("the client is closed; make a new one")
@@ -131,6 +137,17 @@ class Requests:
                 self._late_before += inbox.late
             self._inboxes[namespace] = made
             return made
+
+    async def _subscribe_to_replies(self, namespace: str) -> Consumer:
+        name = f"{REPLY_PREFIX}{self._random.getrandbits(128):032x}"
+        try:
+            # From the earliest: where the topic moved, replies may be there before this consumer.
+            return await self._subscribe(
+                f"non-persistent://{namespace}/{name}", SUBSCRIPTION,
+                initial_position=InitialPosition.Earliest)
+        except TopicNotFound as error:
+            error.args = (f"a request needs a topic for its reply: {error}",)
+            raise
 
     def replier(self, handler: Replier) -> Handler:
         """A handler of messages that answers them with what `handler` returns.
@@ -152,12 +169,27 @@ class Requests:
                 _log.warning(
                     "a request of %s failed: %s", message.topic_name, message.message_id,
                     exc_info=error)
-                text = f"{type(error).__name__}: {error}"[:ERROR_TEXT]
-                reply = Reply(b"", {REPLY_ERROR: text})
+                reply = _error_reply(failure_text(error))
             if REPLY_TO in message.properties:
-                await self.reply(message, reply.content, reply.properties)
+                await self._answer(message, reply)
 
         return handle
+
+    async def _answer(self, request: Message, reply: Reply) -> None:
+        """Send the reply, or else the reason why it cannot be sent. Raises, so that the request is
+        handled again, only if nothing can be sent now and that may change."""
+        try:
+            await self.reply(request, reply.content, reply.properties)
+            return
+        except Exception as error:
+            problem = f"the request was handled, but its reply was not sent: {failure_text(error)}"
+        _log.warning("%s of %s: %s", request.message_id, request.topic_name, problem)
+        try:
+            await self.reply(request, *_error_reply(problem))
+        except (*RETRYABLE, BacklogQuotaExceeded):
+            raise
+        except MagnetarError as error:
+            _log.warning("the requester of %s cannot be told: %s", request.message_id, error)
 
     async def reply(
         self, request: Message, content: bytes, properties: Mapping[str, str] | None
@@ -188,3 +220,7 @@ class Requests:
         if TopicName.parse(reply_to).tenant != tenant:
             raise InvalidArgument(
                 f"the reply topic {reply_to!r} is outside the request's tenant {tenant}")
+
+
+def _error_reply(text: str) -> Reply:
+    return Reply(b"", {REPLY_ERROR: text[:ERROR_TEXT]})

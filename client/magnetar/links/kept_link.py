@@ -105,7 +105,7 @@ class KeptLink(ABC):
             raise
         except MagnetarError as error:
             self._finish(error)
-        except Exception as error:
+        except (Exception, SystemExit) as error:
             self._finish(MagnetarError(f"the {self._kind} failed: {error!r}"))
             raise
 

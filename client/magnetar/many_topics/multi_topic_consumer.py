@@ -177,6 +177,14 @@ class MultiTopicConsumer(Consumer):
         for one in self._members.links.values():
             one.resume()
 
+    def _start_handling(self, message: Message) -> Message | None:
+        owner = self._members.links.get(message.topic_name)
+        return None if owner is None else owner._start_handling(message)
+
+    @property
+    def _skipped_messages(self) -> int:
+        return sum(one._skipped_messages for one in self._members.links.values())
+
     # Settling.
 
     def acknowledge(self, message: Message | MessageId) -> Acknowledgement:

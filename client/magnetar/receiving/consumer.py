@@ -60,6 +60,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         kind = KeyedQueue if options.holds_keys else ReceiveQueue
         queue = kind(topic.full, topic.partition, fixed_window=options.window)
         super().__init__(connections, topic, queue)
+        queue.wall_ms = connections.clock.wall_ms
         self._options = options
         self._backoff = options.backoff
         self._returns = Returns(self.topic, queue, self._return)
@@ -143,7 +144,7 @@ class TopicConsumer(ConsumerLink, Consumer):
     ) -> list[Message]:
         """See Consumer."""
         messages = await self._receive_many(max_messages, timeout_millis, max_bytes)
-        if self._timeouts is not None:
+        if self._timeouts is not None and not self.poison_guard.singly:
             self._timeouts.received(messages)
         return messages
 
@@ -152,9 +153,18 @@ class TopicConsumer(ConsumerLink, Consumer):
     ) -> list[Message]:
         """See ConsumerLink."""
         messages = super().take(most, most_bytes, at_least_one=at_least_one)
-        if self._timeouts is not None:
+        if self._timeouts is not None and not self.poison_guard.singly:
             self._timeouts.received(messages)
         return messages
+
+    def _start_handling(self, message: Message) -> Message:
+        if self._timeouts is not None:
+            self._timeouts.received((message,))
+        return message
+
+    @property
+    def _skipped_messages(self) -> int:
+        return self._skipped
 
     def share_window(self, links: int) -> None:
         """See ConsumerLink."""

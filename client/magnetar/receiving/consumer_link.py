@@ -74,6 +74,7 @@ class ConsumerLink(KeptLink):
         self._at_end_of_topic = False
         self._acknowledgements_may_wait = False
         """Whether the broker allows this; it tells when that changes."""
+        self._skipped = 0
         self._held_up = ""
         """Why the next messages cannot be read."""
         self.must_exist = False
@@ -334,6 +335,7 @@ class ConsumerLink(KeptLink):
         if not reply.HasField("opened"):
             raise ConnectionFailed("the broker did not answer the opening of the consumer")
         self._given_name = reply.opened.consumer_name
+        self._skipped += reply.opened.skipped_messages
         before, self._return_token = self._return_token, reply.opened.return_token
         self._came_back = bool(before) and before == self._return_token
         self._keep_alive.agreed(reply.opened.keep_alive_ms)

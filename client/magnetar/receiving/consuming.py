@@ -104,6 +104,16 @@ class Consumer(Closable):
     def resume(self) -> None:
         """Request messages again after `pause`."""
 
+    @abstractmethod
+    def _start_handling(self, message: Message) -> Message | None:
+        """For listeners: start the message's acknowledgement timeout, and pass it through the
+        interceptors. Returns None if its topic is no longer consumed."""
+
+    @property
+    @abstractmethod
+    def _skipped_messages(self) -> int:
+        """How many stored messages the subscription began after, if this consumer created it."""
+
     # Settling.
 
     @abstractmethod

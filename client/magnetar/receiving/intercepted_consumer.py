@@ -79,5 +79,10 @@ class InterceptedConsumer(TopicConsumer):
         super().negative_acknowledge(message, delay, reason)
         self._interceptors.on_negative_acknowledge(self, message, reason)
 
+    def _start_handling(self, message: Message) -> Message:
+        return self._interceptors.before_receive(self, super()._start_handling(message))
+
     def _changed(self, message: Message) -> Message:
+        if self.poison_guard.singly:
+            return message
         return self._interceptors.before_receive(self, message)

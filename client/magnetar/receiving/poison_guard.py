@@ -61,8 +61,8 @@ class PoisonGuard:
         self.needed = False
         """Whether there are suspects, or the application has one on its last chance."""
         self.singly = False
-        """Hand suspects out one by one, because the application does not process all received
-        messages immediately."""
+        """Whether received messages wait for a handler. Suspects are then handed out one by one,
+        and timeouts and interceptors wait for `Consumer._start_handling`."""
         self.settled = Waiters()
         """Woken when a message is settled."""
 

@@ -104,6 +104,7 @@ class ReceiveQueue:
         self._out: dict[Position, None] = {}
         """The held entries from which the application has received messages."""
         self.on_suspects: Callable[[], None] = _ignore
+        self.wall_ms: Callable[[], int] = lambda: 0
         self._last_suspects: ReceivedEntry | None = None
         """The last entry that waits here and has some."""
         self.cluster = 0
@@ -130,7 +131,7 @@ class ReceiveQueue:
 
         Messages up to `not_above` (ledger, entry, index) were handed out before.
         """
-        _, client_part = parse_prefix(delivered.entry)
+        prefix, client_part = parse_prefix(delivered.entry)
         view, meant = opened_delivery(client_part, delivered)
         self._granted -= len(meant)
         if delivered.epoch > self._epoch:
@@ -158,6 +159,7 @@ class ReceiveQueue:
             self._topic_name, self._partition, *position, view, meant,
             delivered.redelivery_count, delivered.epoch,
             int.from_bytes(delivered.suspects, "little"), delivered.last_chance, self.cluster)
+        entry.appended_ms, entry.received_ms = prefix.append_time_ms, self.wall_ms()
         self._append(entry)
         if entry.suspects:
             self._last_suspects = entry

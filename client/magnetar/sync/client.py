@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -36,6 +35,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.sending.routing import MessageRouter
 from magnetar.sync.closable import Closable
 from magnetar.sync.consumer import Consumer
+from magnetar.sync.handlers import in_loop, in_thread
 from magnetar.sync.producer import Producer
 from magnetar.sync.pull import PullConsumer
 from magnetar.sync.reader import Reader
@@ -252,7 +252,7 @@ class Client(Closable):
         """See the asynchronous `on`; a plain function runs in one of `concurrency` threads.
 
         Such a function cannot be cancelled: one that goes on beyond `stop_timeout_s` ends by
-        itself, while its message is given to others.
+        itself, while its message is given to others. `sys.exit()` in a handler fails its message.
         """
         def bind(handler: Function) -> Function:
             self._client.on(
@@ -290,7 +290,7 @@ class Client(Closable):
         self._run(self._client.reply_to(request, content, properties))
 
     def run(self) -> None:
-        """Serve all handlers until `stop_listeners`, from another thread, or an interrupt."""
+        """Serve all handlers until `stop_listeners` or an interrupt."""
         self._run(self._client.run())
 
     def start_listeners(self) -> None:
@@ -304,17 +304,11 @@ class Client(Closable):
     def _awaitable(
         self, handler: Callable[[Message], Any], concurrency: int
     ) -> Callable[[Message], Any]:
-        """The handler itself if it is asynchronous, else one that runs it in a thread."""
         if inspect.iscoroutinefunction(handler):
-            return handler
+            return in_loop(handler)
         executor = ThreadPoolExecutor(max(concurrency, 1), "magnetar handler")
         self._executors.append(executor)
-
-        async def handle(message: Message) -> object:
-            loop = asyncio.get_running_loop()
-            return await loop.run_in_executor(executor, handler, message)
-
-        return handle
+        return in_thread(handler, executor)
 
     def close(self) -> None:
         """Stop all handlers, and close everything made by this client."""

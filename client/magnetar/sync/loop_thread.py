@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import logging
 import os
 import sys
 import threading
 from asyncio import _get_running_loop
 from collections.abc import Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
 from magnetar.concurrency import after_fork
@@ -24,6 +26,8 @@ from magnetar.errors import (
 )
 
 Result = TypeVar("Result")
+
+_log = logging.getLogger(__name__)
 
 
 class LoopThread:
@@ -48,7 +52,7 @@ class LoopThread:
         with self._lock:
             if self._loop is None:
                 self._loop = _new_loop()
-                self._thread = thread(self._loop.run_forever, "magnetar")
+                self._thread = thread(partial(_serve, self._loop), "magnetar")
                 self._thread.start()
                 atexit.register(self._end)
             return self._loop
@@ -81,6 +85,17 @@ class LoopThread:
         except BaseException:
             future.cancel()
             raise
+
+
+def _serve(loop: asyncio.AbstractEventLoop) -> None:
+    """Run the loop also after a callback's `sys.exit()`, since all clients depend on it."""
+    while True:
+        try:
+            loop.run_forever()
+        except (SystemExit, KeyboardInterrupt):
+            _log.exception("a callback cannot end the program from the SDK's thread")
+        else:
+            return
 
 
 async def _cancel_all() -> None:
