@@ -1,0 +1,5 @@
+import sys
+
+from tests.lifecycle.command import main
+
+sys.exit(main())

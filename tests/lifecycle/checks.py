@@ -1,0 +1,179 @@
+"""Compares the clusters with the model, through the calls that an operator has."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+
+from magnetar.admin.topic_values import StoredMessage, SubscriptionStats, TopicStats
+from magnetar.dead_letter import REDRIVE
+from magnetar.errors import MagnetarError, SubscriptionNotFound, TopicNotFound
+from tests.lifecycle.model import Filter, Subscription, Topic
+from tests.lifecycle.sites import Site
+from tests.lifecycle.verdict import (
+    BURIED,
+    LOST,
+    MANUAL,
+    REFUSAL,
+    Violation,
+    eventually,
+    listed,
+    require,
+)
+from tests.lifecycle.world import NAMESPACE, World, full, number_of, path
+
+ALL = 1_000
+
+
+async def check_all(world: World) -> None:
+    """The active site has all that is owed, with the options that consumers have set."""
+    for topic in world.model.topics.values():
+        await check_topic(world, topic)
+
+
+async def check_topic(world: World, topic: Topic) -> None:
+    await eventually(partial(_check_settings, world, topic))
+    for subscription in topic.subscriptions.values():
+        await eventually(partial(check_backlog, world, subscription))
+
+
+async def check_standby(world: World) -> None:
+    """The standby comes to have all that is owed, and nothing is left to send either way."""
+    for subscription in world.model.subscriptions:
+        await eventually(partial(check_backlog, world, subscription, world.standby))
+    for topic in world.model.topics.values():
+        for site in world.sites:
+            await eventually(partial(_check_links, site, topic))
+
+
+async def check_backlog(world: World, subscription: Subscription, site: Site | None = None) -> None:
+    site = site or world.active
+    missing = await missing_at(world, subscription, site)
+    require(not missing, LOST, f"{subscription} at {site} lacks {listed(missing)}")
+
+
+async def missing_at(world: World, subscription: Subscription, site: Site) -> set[int]:
+    """Return the owed messages that are neither in the backlog nor dead letters."""
+    try:
+        shown = _filter_of(await site.admin.subscriptions.stats(*path(subscription)))
+        backlog = await site.admin.subscriptions.peek(*path(subscription), ALL)
+    except (TopicNotFound, SubscriptionNotFound) as error:
+        raise Violation(LOST, f"{subscription} is gone at {site}: {error}") from None
+    _check_messages(world, subscription, backlog)
+    # In this order, because a dead letter is stored before it leaves the backlog.
+    await check_dead_letters(world, subscription)
+    # A peek leaves out what does not pass the filter that this site had last.
+    return shown.passing(subscription.owed) - set(map(number_of, backlog))
+
+
+def _check_messages(
+    world: World, subscription: Subscription, backlog: Sequence[StoredMessage]
+) -> None:
+    copies = Counter((number_of(one), one.properties.get("redriven.from")) for one in backlog)
+    twice = [number for (number, _), count in copies.items() if count > 1]
+    require(not twice, MANUAL, f"{subscription.topic} has stored twice: {listed(twice)}")
+    for message in backlog:
+        number = number_of(message)
+        failures = world.model.failures[subscription.name, number]
+        require(message.redelivery_count <= failures, BURIED,
+                f"{number} has failed {failures} times in {subscription}, but its redelivery_count"
+                f" is {message.redelivery_count}")
+    if world.standby is None:  # a peer may bring back the messages of a deleted topic
+        foreign = set(map(number_of, backlog)) - subscription.topic.sent
+        require(not foreign, MANUAL, f"{subscription.topic} was never sent {listed(foreign)}")
+
+
+async def check_dead_letters(world: World, subscription: Subscription) -> set[int]:
+    """Return the dead letters at the active site. All have failed, and none has vanished."""
+    model, topic = world.model, subscription.dead_letter_topic
+    if subscription.name not in model.min_deliveries:
+        return set()
+    try:
+        found = set(map(number_of, await world.admin.subscriptions.peek(full(topic), REDRIVE, ALL)))
+    except (TopicNotFound, SubscriptionNotFound):
+        found = set()
+    healthy = [one for one in found if not model.may_be_dead_letter(subscription.name, one)]
+    require(not healthy, BURIED, f"{topic} has {listed(healthy)}, which did not fail often enough")
+    known = model.dead_letters.setdefault((world.active.name, topic), set())
+    require(known <= found, LOST, f"{topic} no longer has {listed(known - found)}")
+    known |= found
+    subscription.owed -= found
+    return found
+
+
+async def _check_settings(world: World, topic: Topic) -> None:
+    stats = await _stats(world.active, topic)
+    require(len(stats.partitions) == topic.partitions, MANUAL,
+            f"{topic} has {len(stats.partitions)} partitions, not {topic.partitions}")
+    for part in stats.partitions or (stats,):
+        require(part.terminated == topic.terminated, MANUAL,
+                f"{part.topic} has terminated={part.terminated}")
+        found = {one.name: one for one in part.subscriptions}
+        for name, subscription in topic.subscriptions.items():
+            require(name in found, LOST, f"{part.topic} has no subscription {name}")
+            if (options := subscription.options) is not None:
+                actual = _filter_of(found[name]), found[name].max_deliveries
+                require(actual == (options.filter, options.max_deliveries), MANUAL,
+                        f"{name} of {part.topic} has filter {actual[0].name} and max_deliveries"
+                        f" {actual[1]}, but its consumers have set: {options}")
+
+
+async def _check_links(site: Site, topic: Topic) -> None:
+    stats = await _stats(site, topic)
+    require(len(stats.partitions) == topic.partitions, MANUAL,
+            f"{topic} has {len(stats.partitions)} partitions at {site}, not {topic.partitions}")
+    for part in stats.partitions or (stats,):
+        require(part.replication and all(
+            link.connected and not link.backlog_messages and not link.pending_acknowledgements
+            for link in part.replication
+        ), MANUAL, f"{part.topic} at {site} does not catch up: {part.replication}")
+
+
+async def _stats(site: Site, topic: Topic) -> TopicStats:
+    try:
+        return await site.admin.topics.stats(full(topic))
+    except TopicNotFound as error:
+        raise Violation(LOST, f"{topic} is gone at {site}: {error}") from None
+
+
+def _filter_of(stats: SubscriptionStats) -> Filter:
+    if stats.filter:
+        return Filter.BLUE
+    return Filter.NONE if stats.tags in ("", "*") else Filter.RED
+
+
+@asynccontextmanager
+async def refused(world: World, topic: Topic, *errors: type[MagnetarError]) -> AsyncIterator[None]:
+    """The block must raise one of the errors, and leave the topic as it was."""
+    await check_topic(world, topic)
+    before = await _settings(world, topic)
+    try:
+        yield
+    except errors as error:
+        world.note(type(error).__name__)
+    else:
+        raise Violation(MANUAL, "the call was not refused")
+    after = await _settings(world, topic)
+    changed = {key: (was, after.get(key)) for key, was in before.items() if was != after.get(key)}
+    require(not changed, REFUSAL, f"before and after: {changed}")
+    try:
+        await check_topic(world, topic)
+    except Violation as violation:
+        raise Violation(REFUSAL, str(violation)) from None
+
+
+async def _settings(world: World, topic: Topic) -> dict[str, object]:
+    """What only a call changes, unlike backlogs and consumers."""
+    stats = await _stats(world.active, topic)
+    found: dict[str, object] = {
+        "partitions": len(stats.partitions),
+        "topic policies": await world.admin.policies.get(topic=full(topic)),
+        "namespace policies": await world.admin.policies.get(namespace=NAMESPACE)}
+    for part in stats.partitions or (stats,):
+        found[f"{part.topic} terminated"] = part.terminated
+        for one in part.subscriptions:
+            if one.name in topic.subscriptions:
+                found[f"{part.topic} {one.name}"] = one.tags, one.filter, one.max_deliveries
+    return found

@@ -1,0 +1,152 @@
+"""The reference model: what each subscription is owed, by the manual's rules.
+
+It is a lower bound. A subscription may get more than it is owed, because delivery is at least once,
+but never less. Messages are known by their number, which is also their content.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from enum import Enum
+
+from magnetar import ConsumerType
+
+COLOURS = ("red", "blue")
+
+
+def colour_of(number: int) -> str:
+    """A message's tag, and its property `colour`."""
+    return COLOURS[number % 2]
+
+
+class Filter(Enum):
+    """The `tags` and the `filter` of a consumer, and the colours that pass."""
+
+    NONE = ("*", "", COLOURS)
+    RED = ("red", "", ("red",))
+    BLUE = ("*", "colour = 'blue'", ("blue",))
+
+    def __init__(self, tags: str, condition: str, colours: tuple[str, ...]) -> None:
+        self.tags, self.condition, self.colours = tags, condition, colours
+
+    def passing(self, numbers: Iterable[int]) -> set[int]:
+        return {number for number in numbers if colour_of(number) in self.colours}
+
+
+@dataclass(frozen=True)
+class Options:
+    """What a consumer asks of its subscription. `max_deliveries` 0: no dead letters."""
+
+    type: ConsumerType = ConsumerType.Shared
+    filter: Filter = Filter.NONE
+    max_deliveries: int = 0
+
+    def __str__(self) -> str:
+        return f"{self.type.name}, filter {self.filter.name}, max_deliveries {self.max_deliveries}"
+
+
+@dataclass
+class Subscription:
+    topic: Topic = field(repr=False)
+    name: str
+    options: Options | None = None
+    """None until a consumer sets them at the active site."""
+    owed: set[int] = field(default_factory=set)
+    has_given_up: bool = False
+    """Whether it has made a dead letter since the last redrive."""
+
+    def __str__(self) -> str:
+        return f"{self.topic}/{self.name}"
+
+    @property
+    def dead_letter_topic(self) -> str:
+        return f"{self.topic}-{self.name}-dead"
+
+    def owe(self, numbers: Iterable[int]) -> None:
+        self.owed |= (self.options or Options()).filter.passing(numbers)
+
+
+@dataclass
+class Topic:
+    name: str
+    partitions: int
+    subscriptions: dict[str, Subscription] = field(default_factory=dict)
+    terminated: bool = False
+    sent: set[int] = field(default_factory=set)
+    """All that may be stored, confirmed or not."""
+    retained: set[int] = field(default_factory=set)
+    """Confirmed, and kept by the retention even if everybody has acknowledged them."""
+    delayed: set[int] = field(default_factory=set)
+    """Confirmed, and not due before a step moves them."""
+    imported: list[int] = field(default_factory=list)
+    """What the named producer has sent, by sequence id."""
+    inherited: set[str] = field(default_factory=set)
+    """Subscriptions that a peer or a backup may bring back, at a position that is not known."""
+
+    def __str__(self) -> str:
+        return self.name
+
+    @property
+    def stored(self) -> set[int]:
+        """The messages that the topic certainly still has."""
+        return self.retained.union(*(one.owed for one in self.subscriptions.values()))
+
+
+@dataclass
+class Model:
+    retains: bool
+    """Whether the namespace keeps acknowledged messages for ever."""
+    topics: dict[str, Topic] = field(default_factory=dict)
+    failures: Counter[tuple[str, int]] = field(default_factory=Counter)
+    """Deliveries that really failed, by subscription name and message."""
+    min_deliveries: dict[str, int] = field(default_factory=dict)
+    """The lowest `max_deliveries` that subscriptions of a name ever had."""
+    dead_letters: dict[tuple[str, str], set[int]] = field(default_factory=dict)
+    """Those that were seen and not redriven, by site and dead-letter topic."""
+
+    @property
+    def subscriptions(self) -> list[Subscription]:
+        return [one for topic in self.topics.values() for one in topic.subscriptions.values()]
+
+    def create_topic(self, name: str, partitions: int) -> Topic:
+        topic = self.topics[name] = Topic(name, partitions)
+        return topic
+
+    def subscribe(self, topic: Topic, name: str, *, earliest: bool) -> Subscription:
+        """Return the subscription; a new one starts at one end of the topic."""
+        if name not in topic.subscriptions:
+            owed = topic.stored if earliest and name not in topic.inherited else set()
+            topic.subscriptions[name] = Subscription(topic, name, owed=owed)
+        return topic.subscriptions[name]
+
+    def set_options(self, subscription: Subscription, options: Options) -> None:
+        subscription.options = options
+        subscription.owed = options.filter.passing(subscription.owed)
+        if limit := options.max_deliveries:
+            self.min_deliveries[subscription.name] = min(
+                limit, self.min_deliveries.get(subscription.name, limit))
+
+    def forget_options(self) -> None:
+        """Options are set at one site, so after a failover or a restore they are not known."""
+        for subscription in self.subscriptions:
+            subscription.options = None
+
+    def confirm(self, topic: Topic, numbers: Iterable[int]) -> None:
+        """The messages are in the topic, or due in a moment."""
+        numbers = set(numbers)
+        if self.retains:
+            topic.retained |= numbers
+        for subscription in topic.subscriptions.values():
+            subscription.owe(numbers)
+
+    def set_retention(self, retains: bool) -> None:
+        self.retains = retains
+        if not retains:
+            for topic in self.topics.values():
+                topic.retained.clear()
+
+    def may_be_dead_letter(self, subscription_name: str, number: int) -> bool:
+        limit = self.min_deliveries.get(subscription_name)
+        return limit is not None and self.failures[subscription_name, number] >= limit

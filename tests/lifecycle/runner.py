@@ -1,0 +1,118 @@
+"""Runs one seed: a shape, a mix of steps, the steps, and a final check."""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+from random import Random
+
+from tests.lifecycle.checks import check_all, check_standby
+from tests.lifecycle.steps import STEPS, Step
+from tests.lifecycle.steps.backlogs import create_subscription
+from tests.lifecycle.steps.consuming import work
+from tests.lifecycle.steps.publishing import release_delayed
+from tests.lifecycle.steps.replication import turn_replication_on
+from tests.lifecycle.steps.topics import create_topic
+from tests.lifecycle.verdict import PATIENCE_S, Violation
+from tests.lifecycle.world import SUBSCRIPTIONS, TOPICS, Shape, World
+
+EMPHASES = (0.2, 1, 1, 3)
+"""Each seed multiplies each weight by one of these, so that rare steps meet in some seeds."""
+STEP_PATIENCES = 5
+"""A step that takes this many times the patience hangs."""
+
+
+@dataclass
+class Outcome:
+    seed: int
+    steps: int
+    without: Sequence[str]
+    shape: Shape
+    log: list[str] = field(default_factory=list)
+    counts: Counter[str] = field(default_factory=Counter)
+    failure: str = ""
+
+    def report(self) -> str:
+        without = f" --without {' '.join(self.without)}" if self.without else ""
+        return "\n".join((
+            f"seed {self.seed} FAILED", f"    {self.failure}", f"  {self.shape}", *self.log,
+            f"  replay: python -m tests.lifecycle --seed {self.seed} --seeds 1"
+            f" --steps {self.steps}{without} --trace"))
+
+
+async def run_seed(
+    seed: int, steps: int, without: Sequence[str] = (),
+    trace: Callable[[str], None] = lambda _: None,
+) -> Outcome:
+    random = Random(seed)
+    outcome = Outcome(seed, steps, without, Shape.draw(random))
+    world = World(outcome.shape, random)
+    weights = {
+        name: step.weight * Random(f"{seed} {name}").choice(EMPHASES)
+        for name, step in STEPS.items() if name not in without}
+
+    async def perform(label: str, work: Awaitable[object]) -> None:
+        world.notes = []
+        try:
+            async with asyncio.timeout(STEP_PATIENCES * PATIENCE_S.get()):
+                await work
+        finally:
+            outcome.log.append(f"  {label}{': ' * bool(world.notes)}{'; '.join(world.notes)}")
+            trace(outcome.log[-1])
+
+    try:
+        await perform("    start", _start(world))
+        for index in range(1, steps + 1):
+            world.random = Random(f"{seed} {index}")
+            step, target = _choose(world, weights)
+            outcome.counts[step.name] += 1
+            await perform(f"{index:3} {step.name} {_shown(target)}", step.run(world, target))
+        world.random = Random(f"{seed} end")
+        await perform("    end", _finish(world))
+    except Violation as violation:
+        outcome.failure = str(violation)
+    except Exception as error:
+        outcome.failure = f"unexpected {error!r}\n{traceback.format_exc()}"
+    try:
+        async with asyncio.timeout(STEP_PATIENCES * PATIENCE_S.get()):
+            await world.close()
+    except Exception as error:
+        outcome.failure = outcome.failure or f"no clean stop: {error!r}\n{traceback.format_exc()}"
+    return outcome
+
+
+def _choose(world: World, weights: dict[str, float]) -> tuple[Step, object]:
+    possible = [STEPS[name] for name in weights if STEPS[name].targets(world)]
+    [step] = world.random.choices(possible, [weights[step.name] for step in possible])
+    return step, world.random.choice(step.targets(world))
+
+
+def _shown(target: object) -> str:
+    return "/".join(map(str, target)) if isinstance(target, tuple) else str(target)
+
+
+async def _start(world: World) -> None:
+    await world.start()
+    if world.standby and world.chance(0.8):
+        world.note("replicated")
+        await turn_replication_on(world, world.standby)
+    topic = await create_topic(world, TOPICS[0])
+    await create_subscription(world, (topic, SUBSCRIPTIONS[0]))
+
+
+async def _finish(world: World) -> None:
+    """Real consumers must receive all that is still owed."""
+    for topic in world.model.topics.values():
+        await release_delayed(world, topic)
+        if not topic.terminated:
+            await world.publish(topic, 7)
+    await check_all(world)
+    if world.replicating:
+        await check_standby(world)
+    for subscription in world.model.subscriptions:
+        await work(world, subscription, lambda subscription=subscription: not subscription.owed)
+    await world.leave(world.workers)
+    await check_all(world)

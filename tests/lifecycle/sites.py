@@ -1,0 +1,192 @@
+"""A cluster in this process that can be stopped, crashed, backed up and restored."""
+
+from __future__ import annotations
+
+import copy
+import os
+import socket
+from dataclasses import dataclass, field
+from random import Random
+
+from bookie.index import MemoryIndex
+from bookie.node import BookieNode
+from bookie.settings import BookieSettings
+from broker.node import BrokerNode
+from broker.settings import (
+    AccessSettings,
+    BalanceLimits,
+    BrokerLimits,
+    BrokerSettings,
+    ReplicationLimits,
+)
+from magnetar import AuthenticationToken, Client
+from magnetar.admin.admin import Admin
+from magnetar.enums import AccessControlMode
+from magnetar.ids import BookieId, BrokerId
+from magnetar.runtime.clock import SystemClock
+from magnetar.runtime.network import Address
+from magnetar.runtime.tcp import TcpNetwork
+from magnetar.tokens import Key
+from metadata.cluster import initialize_cluster
+from metadata.embedded import Batch, EmbeddedSession, EmbeddedStore, StoredState
+from metadata.tree import Node
+from tenants.policies import TopicPolicies
+from tests.bookie.house import LIMITS as BOOKIE_LIMITS
+from tests.bookie.memory_disk import MemoryDisk
+from tests.lifecycle.verdict import PATIENCE_S
+
+SECRET_VARIABLE = "LIFECYCLE_TOKEN_KEY"
+KEY = Key("HS256", b"a secret of thirty-two bytes or more")
+ROOT_TOKEN = KEY.sign({"sub": "root"})
+ACCESS = AccessSettings(AccessControlMode.ENFORCE, f"env:{SECRET_VARIABLE}", superusers=("root",))
+ONE_COPY = TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1)
+LIMITS = BrokerLimits(
+    maintenance_interval_s=1, schedule_round_interval_s=1, listing_pause_s=0.05, goodbye_s=0.1,
+    probe_timeout_s=10, balance=BalanceLimits(settle_s=0.1),
+    replication=ReplicationLimits(
+        acknowledgement_delay_s=0.01, heartbeat_s=1, retry_most_s=0.3, round_interval_s=1))
+"""Short pauses between rounds, and no short timeouts."""
+
+
+def client_options(token: object = ROOT_TOKEN) -> dict[str, object]:
+    return {
+        "authentication": AuthenticationToken(token), "max_backoff_interval_ms": 200,
+        "operation_timeout_seconds": max(30, PATIENCE_S.get())}
+
+
+class MemoryBackend:
+    """The files of the metadata store."""
+
+    def __init__(self) -> None:
+        self.nodes: dict[str, tuple[bytes, int, int] | None] = {}
+        self.next_session_id = 1
+
+    def load(self) -> StoredState:
+        nodes = {path: Node(*node) for path, node in self.nodes.items() if node is not None}
+        return StoredState(nodes, {}, self.next_session_id)
+
+    async def write(self, batch: Batch) -> None:
+        self.nodes.update(batch.nodes)
+        self.next_session_id = batch.next_session_id
+
+    async def close(self) -> None:
+        pass
+
+
+@dataclass
+class Data:
+    """What a data folder holds."""
+
+    metadata: MemoryBackend = field(default_factory=MemoryBackend)
+    disk: MemoryDisk = field(default_factory=MemoryDisk)
+    index: MemoryIndex = field(default_factory=MemoryIndex)
+
+    def copy(self) -> Data:
+        return Data(
+            copy.deepcopy(self.metadata), self.disk.crash(),
+            self.index.crash(self.index.unflushed_batches))
+
+
+def _reserved_port() -> socket.socket:
+    """Bound but not listening: a broker can listen there, and while it is down no other process
+    is given the port."""
+    reserved = socket.socket()
+    reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reserved.bind(("127.0.0.1", 0))
+    return reserved
+
+
+class Site:
+    """Metadata, one bookie, and brokers that keep their addresses. Access control is enforced."""
+
+    def __init__(self, name: str, brokers: int, random: Random) -> None:
+        self.name = name
+        self.data = Data()
+        self._random = random
+        self._ports = [_reserved_port() for _ in range(brokers)]
+        self._brokers: dict[int, tuple[BrokerNode, EmbeddedSession]] = {}
+        self._store: EmbeddedStore | None = None
+        self._bookie: BookieNode | None = None
+        self._operator: Client | None = None
+
+    def __str__(self) -> str:
+        return self.name
+
+    @property
+    def brokers(self) -> range:
+        return range(len(self._ports))
+
+    @property
+    def addresses(self) -> str:
+        return ",".join(str(Address(*port.getsockname())) for port in self._ports)
+
+    @property
+    def url(self) -> str:
+        return f"magnetar://{self.addresses}"
+
+    @property
+    def operator(self) -> Client:
+        """A superuser's client. As a command would, it connects anew after a restart."""
+        if self._operator is None:
+            self._operator = Client(self.url, **client_options())
+        return self._operator
+
+    @property
+    def admin(self) -> Admin:
+        return self.operator.admin
+
+    async def start(self) -> None:
+        os.environ[SECRET_VARIABLE] = KEY.material.decode()
+        is_new = not self.data.metadata.nodes
+        store = self._store = EmbeddedStore(self.data.metadata, SystemClock())
+        store._load(self.data.metadata.load())
+        session = store.open_session()
+        if is_new:
+            await initialize_cluster(
+                session, random_bytes=self._random.randbytes, clock=SystemClock())
+        self._bookie = BookieNode(
+            BookieSettings(BookieId("k1"), limits=BOOKIE_LIMITS, only_copy=True, runs_repair=False),
+            session, TcpNetwork(), self.data.disk, self.data.index, SystemClock(),
+            self._new_random(), on_fatal=lambda _error: None)
+        await self._bookie.start()
+        for number in self.brokers:
+            await self.start_broker(number)
+
+    async def stop(self, *, crash: bool = False) -> None:
+        for number in [*self._brokers]:
+            await self.stop_broker(number, crash=crash)
+        bookie, store, self._bookie, self._store = self._bookie, self._store, None, None
+        if bookie is not None:
+            await bookie.stop()
+        if store is not None:
+            await store.close()
+
+    async def start_broker(self, number: int) -> None:
+        assert self._store is not None
+        session = self._store.open_session()
+        settings = BrokerSettings(
+            BrokerId(f"b{number}"), listen=Address(*self._ports[number].getsockname()),
+            limits=LIMITS, access=ACCESS)
+        node = BrokerNode(
+            settings, session, TcpNetwork(), SystemClock(), self._new_random(), defaults=ONE_COPY)
+        self._brokers[number] = node, session
+        await node.start()
+
+    async def stop_broker(self, number: int, *, crash: bool = False) -> None:
+        operator, self._operator = self._operator, None
+        if operator is not None:
+            await operator.close()
+        node, session = self._brokers.pop(number)
+        await (node.abort() if crash else node.stop())
+        await session.close()
+
+    async def close(self) -> None:
+        try:
+            await self.stop()
+        finally:
+            for port in self._ports:
+                port.close()
+
+    def _new_random(self) -> Random:
+        """No restart, not even from a backup, repeats the numbers of an earlier process."""
+        return Random(self._random.getrandbits(64))

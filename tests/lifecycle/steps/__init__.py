@@ -1,0 +1,15 @@
+"""What applications and operators do. Each step acts through the SDK and tells the model."""
+
+from tests.lifecycle.steps import (  # noqa: F401
+    backlogs,
+    consuming,
+    credentials,
+    operating,
+    publishing,
+    refusals,
+    replication,
+    topics,
+)
+from tests.lifecycle.steps.registry import STEPS, Step
+
+__all__ = ["STEPS", "Step"]

@@ -1,0 +1,155 @@
+"""Workers come and go, process messages, and fail."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from magnetar import Message
+from tests.lifecycle.checks import check_backlog, check_dead_letters
+from tests.lifecycle.model import Subscription, Topic
+from tests.lifecycle.steps.registry import open_subscriptions, step, subscriptions, topics
+from tests.lifecycle.verdict import LOST, MANUAL, Violation, attempts, listed, require
+from tests.lifecycle.workers import Puller, Worker
+from tests.lifecycle.world import (
+    BY_PATTERN,
+    SHARING_TYPES,
+    SUBSCRIPTIONS,
+    World,
+    full,
+    number_of,
+)
+
+MAX_WORKERS = 6
+EXTRA_FAILURES = 3
+"""Failures of copies that a worker got before a seek or a restart need not count."""
+
+
+def _unattended(world: World, names: tuple[str, ...]) -> list[tuple[Topic, str]]:
+    return [
+        (topic, name) for topic in topics(world) for name in names
+        if len(world.workers) < MAX_WORKERS
+        and not (name in topic.subscriptions and world.workers_of(topic.subscriptions[name]))]
+
+
+@step(5, lambda world: _unattended(world, SUBSCRIPTIONS))
+async def subscribe(world: World, target: tuple[Topic, str]) -> None:
+    """The first worker of a new subscription, or one that returns with the options it had."""
+    topic, name = target
+    known = topic.subscriptions.get(name)
+    await world.join(topic, name, (known and known.options) or world.draw_options())
+
+
+@step(1.5, lambda world: _unattended(world, (BY_PATTERN,)))
+async def subscribe_by_pattern(world: World, target: tuple[Topic, str]) -> None:
+    await subscribe(world, target)
+
+
+def _shared(world: World) -> list[Subscription]:
+    return [
+        one for one in open_subscriptions(world)
+        if world.workers_of(one) and one.options.type in SHARING_TYPES
+        and len(world.workers) < MAX_WORKERS]
+
+
+@step(5, _shared)
+async def add_worker(world: World, subscription: Subscription) -> None:
+    """It may leave out the dead-letter policy that connected workers have set."""
+    options = subscription.options
+    kind = world.draw_kind(subscription.name, options)
+    streams = [one for one in world.workers_of(subscription) if not isinstance(one, Puller)]
+    if streams and kind is not Puller and subscription.name != BY_PATTERN and world.chance(0.7):
+        options = replace(options, max_deliveries=0)
+    await world.join(subscription.topic, subscription.name, options, kind)
+
+
+@step(3, lambda world: [one for one in subscriptions(world) if world.workers_of(one)])
+async def go_offline(world: World, subscription: Subscription) -> None:
+    workers = world.workers_of(subscription)
+    leaving = workers if world.chance(0.6) else [world.random.choice(workers)]
+    world.note(" ".join(map(str, leaving)))
+    await world.leave(leaving)
+
+
+@step(2, subscriptions)
+async def change_options(world: World, subscription: Subscription) -> None:
+    """A new version is deployed: all workers stop, and one starts with other options."""
+    await world.leave(world.workers_of(subscription))
+    await world.join(subscription.topic, subscription.name, world.draw_options())
+
+
+@step(5, subscriptions)
+async def consume(world: World, subscription: Subscription) -> None:
+    left = world.random.choice((0, 0, 3, 8))
+    await work(world, subscription, lambda: len(subscription.owed) <= left)
+
+
+@step(1.5, lambda world: [one for one in world.workers if not isinstance(one, Puller)])
+async def receive_and_hold(world: World, worker: Worker) -> None:
+    """The worker is busy with some messages during the next steps."""
+    await worker.fetch()
+
+
+@step(3, open_subscriptions)
+async def fail(world: World, subscription: Subscription) -> None:
+    """A message fails once, or until it is a dead letter."""
+    await world.staff(subscription)
+    await world.publish(subscription.topic, 2)
+    victim, limit = max(subscription.owed), subscription.options.max_deliveries
+    failures, key = world.model.failures, (subscription.name, victim)
+    if limit and world.chance(0.7):
+        world.note(f"{victim} always fails")
+
+        def is_given_up() -> bool:
+            require(failures[key] <= limit + EXTRA_FAILURES, MANUAL,
+                    f"{victim} has failed {failures[key]} times, with max_deliveries {limit}")
+            return victim not in subscription.owed
+
+        await work(world, subscription, is_given_up, victim)
+        subscription.has_given_up = True
+    else:
+        world.note(f"{victim} fails")
+        await work(world, subscription, lambda: failures[key], victim)
+
+
+@step(2, lambda world: [one for one in open_subscriptions(world) if one.has_given_up])
+async def redrive(world: World, subscription: Subscription) -> None:
+    """Dead letters return as new messages, for all subscriptions of their topic."""
+    subscription.has_given_up = False
+    if not (letters := await check_dead_letters(world, subscription)):
+        return
+    world.note(listed(letters))
+    report = await world.active.operator.redrive(full(subscription.dead_letter_topic))
+    require(report.moved >= len(letters), LOST, f"the redrive of {listed(letters)}: {report}")
+    for (_, topic), known in world.model.dead_letters.items():
+        if topic == subscription.dead_letter_topic:
+            known -= letters
+    subscription.topic.sent |= letters
+    world.model.confirm(subscription.topic, letters)
+
+
+async def work(world: World, subscription: Subscription, is_done, victim: int = 0) -> None:
+    """Let the subscription's workers acknowledge all messages but the victim, until `is_done()`."""
+    workers = await world.staff(subscription)
+
+    async def settle(worker: Worker) -> bool:
+        await worker.fetch()
+        messages: list[Message] = [*worker.in_hand]
+        await world.acknowledge(worker, [one for one in messages if number_of(one) != victim])
+        for message in messages:
+            if number_of(message) == victim:
+                await world.fail(worker, message)
+        return bool(messages)
+
+    async for idle in attempts():
+        for _ in range(1_000):
+            if not any([await settle(worker) for worker in workers]) or is_done():
+                break
+        if idle and not is_done():
+            await check_dead_letters(world, subscription)
+        if is_done():
+            return
+    await check_backlog(world, subscription)
+    stats = await world.admin.subscriptions.stats(full(subscription.topic), subscription.name)
+    raise Violation(
+        LOST, f"{subscription} does not deliver {listed(subscription.owed)}, which are in its"
+        f" backlog: {stats}")

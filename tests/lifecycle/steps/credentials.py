@@ -1,0 +1,65 @@
+"""Tokens expire and are renewed, and permissions are revoked."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+from broker.access.admissions import AGAIN_S
+from magnetar.errors import Unauthorized
+from tests.lifecycle.checks import check_topic
+from tests.lifecycle.model import Subscription
+from tests.lifecycle.sites import KEY
+from tests.lifecycle.steps.registry import open_subscriptions, step
+from tests.lifecycle.workers import Handler, Stream
+from tests.lifecycle.world import NAMESPACE, World
+
+LIVES_S = (1, 4, 16, 64)
+"""A busy machine may need longer to connect than the first token lasts."""
+
+
+class ExpiringToken:
+    """A token function: a short-lived token first, and a lasting one after `renew`."""
+
+    def __init__(self, role: str, life_s: int) -> None:
+        self._role = role
+        self.expires_s = int(time.time() + 0.5) + life_s
+        self._token = KEY.sign({"sub": role, "exp": self.expires_s})
+
+    def __call__(self) -> str:
+        return self._token
+
+    def renew(self) -> None:
+        self._token = KEY.sign({"sub": self._role})
+
+
+@step(2, open_subscriptions)
+async def renew_token(world: World, subscription: Subscription) -> None:
+    """The token with which a worker has connected expires while messages wait for it."""
+    options = subscription.options or world.draw_options()
+    kind, waits = world.random.choice((Stream, Handler)), world.chance(0.6)
+    await world.leave(world.workers_of(subscription))
+    for life_s in LIVES_S:
+        token = ExpiringToken(subscription.name, life_s)
+        try:
+            await world.join(subscription.topic, subscription.name, options, kind, token)
+            break
+        except Unauthorized:
+            if time.time() < token.expires_s or life_s == LIVES_S[-1]:
+                raise
+    token.renew()
+    await world.publish(subscription.topic, 6)
+    if waits:  # otherwise it expires during the next steps
+        # A renewal that works shows nowhere, so there is no condition to wait for.
+        await asyncio.sleep(token.expires_s + AGAIN_S + 0.1 - time.time())
+        await check_topic(world, subscription.topic)
+
+
+@step(1, lambda world: sorted({one.subscription for one in world.workers}))
+async def revoke(world: World, role: str) -> None:
+    """The role's workers get an error, and their messages wait until it has its grant again."""
+    await world.until_connected(world.workers)
+    await world.admin.permissions.revoke(role, namespace=NAMESPACE)
+    workers = [worker for worker in world.workers if worker.subscription == role]
+    await world.until_cut_off(workers)
+    await world.grant(role)

@@ -1,0 +1,126 @@
+"""Producers: ordinary, delayed and repeated messages, and sends that are cut short."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from magnetar import ProducerAccessMode, ScheduleOutcome
+from magnetar.errors import MagnetarError
+from tests.lifecycle.model import Topic
+from tests.lifecycle.steps.registry import open_topics, step
+from tests.lifecycle.verdict import MANUAL, SEND, listed, require, until
+from tests.lifecycle.workers import close_ended
+from tests.lifecycle.world import NAMESPACE, PRODUCER, World, full, number_of
+
+DAY_S = 86_400
+
+
+@step(10, open_topics)
+async def publish(world: World, topic: Topic) -> None:
+    if world.chance(0.3):
+        await world.close_producers(topic)
+    await world.publish(topic, world.random.randint(1, 14))
+
+
+@step(2, open_topics)
+async def publish_delayed(world: World, topic: Topic) -> None:
+    """They become due during the next steps."""
+    await world.publish(topic, world.random.randint(1, 6), deliver_after=0.2)
+
+
+@step(1.5, open_topics)
+async def publish_for_tomorrow(world: World, topic: Topic) -> None:
+    numbers = world.new_messages(topic, world.random.randint(1, 3))
+    await world.send_and_wait(await world.producer(topic), numbers, deliver_after=DAY_S)
+    topic.delayed.update(numbers)
+
+
+@step(1.5, lambda world: [topic for topic in open_topics(world) if topic.delayed])
+async def release_delayed(world: World, topic: Topic) -> None:
+    """Move all delayed messages to now, and wait until they are in the topic."""
+    await until_due(world, topic)
+    if topic.delayed:
+        for one in (await world.admin.schedule.list(full(topic))).messages:
+            outcome = await world.admin.schedule.move(full(topic), one.scheduled_id, 1)
+            require(outcome is ScheduleOutcome.MOVED, MANUAL, f"a move answered {outcome}")
+        world.model.confirm(topic, topic.delayed)
+        topic.delayed = set()
+        await until_due(world, topic)
+
+
+async def until_due(world: World, topic: Topic) -> None:
+    """Wait until only the messages for tomorrow are left in the schedule."""
+    async def are_due() -> bool:
+        return await world.admin.schedule.count(full(topic)) == len(topic.delayed)
+
+    await until(are_due, f"{len(topic.delayed)} delayed messages of {topic} are left")
+
+
+@step(2.5, open_topics)
+async def publish_repeated(world: World, topic: Topic) -> None:
+    """An import starts again from its first line, and gets further than before."""
+    new = world.new_messages(topic, world.random.randint(2, 6))
+    name = f"import-{(topic.imported or new)[0]}"
+    async with world.client(PRODUCER) as client:
+        for numbers in (topic.imported or new[:1], topic.imported + new):
+            async with await client.create_producer(
+                full(topic), name, initial_sequence_id=-1, send_timeout_millis=0
+            ) as producer:
+                await world.send_and_wait(producer, numbers)
+    topic.imported += new
+    world.model.confirm(topic, new)
+    copies: Counter[int] = Counter()
+    async with await world.active.operator.create_reader(full(topic)) as reader:
+        while await reader.has_message_available():
+            copies.update(
+                number_of(one) for one in await reader.read_many()
+                if "redriven.from" not in one.properties)
+    twice = [number for number in topic.imported if copies[number] > 1]
+    require(not twice, MANUAL, f"the repeated import has stored twice: {listed(twice)}")
+
+
+@step(3, open_topics)
+async def publish_without_waiting(world: World, topic: Topic) -> None:
+    """A program awaits no ticket and relies on `flush` or `close`, while something happens to its
+    producer. A publish rate keeps the messages queued until then."""
+    event = world.random.choice((_fence, _fence, _revoke, _unload))
+    flushes = world.chance(0.5)
+    world.note(f"{event.__name__[1:]}, then {'flush' if flushes else 'close'}")
+    await world.close_producers()
+    numbers = world.new_messages(topic, world.random.randint(8, 16))
+    await world.admin.policies.set({"publish_rate_messages": 1}, topic=full(topic))
+    client = world.client(PRODUCER)
+    try:
+        producer = await client.create_producer(
+            full(topic), batching_enabled=False, send_timeout_millis=0)
+        tickets = {number: world.send(producer, number) for number in numbers}
+        await event(world, topic, lambda: all(ticket.done() for ticket in tickets.values()))
+        await world.admin.policies.set({"publish_rate_messages": None}, topic=full(topic))
+        try:
+            await (producer.flush() if flushes else producer.close())
+        except MagnetarError as error:
+            world.note(type(error).__name__)
+        else:
+            failed = [number for number, one in tickets.items() if one.error or not one.done()]
+            require(not failed, SEND, f"no call raised, but {listed(failed)} are not confirmed")
+    finally:
+        await close_ended(client)
+    world.model.confirm(
+        topic, (number for number, one in tickets.items() if one.done() and not one.error))
+
+
+async def _fence(world: World, topic: Topic, are_settled) -> None:
+    async with await world.active.operator.create_producer(
+        full(topic), access_mode=ProducerAccessMode.ExclusiveWithFencing
+    ):
+        await until(are_settled, "the fenced producer's messages are stored or have failed")
+
+
+async def _revoke(world: World, topic: Topic, are_settled) -> None:
+    await world.admin.permissions.revoke(PRODUCER, namespace=NAMESPACE)
+    await until(are_settled, "the revoked producer's messages are stored or have failed")
+    await world.grant(PRODUCER)
+
+
+async def _unload(world: World, topic: Topic, are_settled) -> None:
+    await world.admin.topics.unload(full(topic))

@@ -1,0 +1,116 @@
+"""Replication is turned on and off, and the sites change their roles."""
+
+from __future__ import annotations
+
+from magnetar.admin.topic_values import FailoverStatus
+from magnetar.errors import ResourceNotFound
+from tests.lifecycle.checks import check_all, check_backlog, check_standby
+from tests.lifecycle.sites import Site
+from tests.lifecycle.steps.publishing import release_delayed, until_due
+from tests.lifecycle.steps.registry import step, topics
+from tests.lifecycle.verdict import MANUAL, Violation, attempts, until
+from tests.lifecycle.world import NAMESPACE, World
+
+
+def replicated_standby(world: World) -> list[Site]:
+    return [world.standby] if world.replicating else []
+
+
+def unreplicated_standby(world: World) -> list[Site]:
+    return [world.standby] if world.standby and not world.replicating else []
+
+
+@step(8, unreplicated_standby)
+async def turn_replication_on(world: World, _standby: Site) -> None:
+    for topic in topics(world):  # earlier delayed messages would stay at their site
+        await release_delayed(world, topic)
+    await world.admin.policies.set({
+        "replication_clusters": "east,west", "replicate_subscriptions": True,
+        "active_cluster": world.active.name}, namespace=NAMESPACE)
+    world.replicating = True
+    await until_settings_agree(world)
+
+
+@step(1, replicated_standby)
+async def turn_replication_off(world: World, _standby: Site) -> None:
+    for topic in topics(world):
+        await release_delayed(world, topic)
+    await world.admin.policies.set(
+        {"replication_clusters": world.active.name}, namespace=NAMESPACE)
+    world.replicating = False
+    world.backups.clear()
+
+
+@step(2, replicated_standby)
+async def inspect_standby(world: World, _standby: Site) -> None:
+    await check_standby(world)
+
+
+@step(3, replicated_standby)
+async def fail_over(world: World, target: Site) -> None:
+    """Unless it reports a gap, the target has all that is owed as soon as the call is done."""
+    await _stop_applications(world)
+    status = await _planned_failover(world, target)
+    world.note(f"gaps: {status.gaps}")
+    await _change_roles(world, target)
+    if not status.gaps:
+        for subscription in world.model.subscriptions:
+            await check_backlog(world, subscription)
+    await until_settings_agree(world)
+    await check_all(world)
+
+
+async def _planned_failover(world: World, target: Site) -> FailoverStatus:
+    admin = world.random.choice(world.sites).admin
+    async for _ in attempts():
+        status = await admin.clusters.failover(NAMESPACE, target.name)
+        if not status.waiting:
+            return status
+    raise Violation(MANUAL, f"the failover does not end: {status.waiting}")
+
+
+@step(1, replicated_standby)
+async def lose_site(world: World, survivor: Site) -> None:
+    """The active site crashes, the other goes on alone, and the first returns as the standby."""
+    await _stop_applications(world)
+    await check_standby(world)
+    lost = world.active
+    await lost.stop(crash=True)
+    await survivor.admin.clusters.failover(NAMESPACE, survivor.name, force=True)
+    await _change_roles(world, survivor)
+    for topic in topics(world):
+        if not topic.terminated:
+            await world.publish(topic, 4)
+    await check_all(world)
+    await lost.start()
+    await until_settings_agree(world)
+
+
+async def _stop_applications(world: World) -> None:
+    await until_settings_agree(world)
+    await world.leave(world.workers)
+    await world.close_producers()
+    await check_all(world)
+
+
+async def _change_roles(world: World, active: Site) -> None:
+    world.active = active
+    world.model.forget_options()
+    for topic in topics(world):
+        topic.imported = []  # each cluster has its own sequence ids
+        await until_due(world, topic)
+
+
+async def until_settings_agree(world: World) -> None:
+    """Wait until both sites have the same policies and grants."""
+    async def agree() -> bool:
+        try:
+            east, west = [(
+                await site.admin.policies.get(namespace=NAMESPACE),
+                set(await site.admin.permissions.list(namespace=NAMESPACE)),
+            ) for site in world.sites]
+        except ResourceNotFound:
+            return False
+        return east == west
+
+    await until(agree, "both sites have the same policies and grants")

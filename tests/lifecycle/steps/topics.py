@@ -1,0 +1,156 @@
+"""Topics are created, grow, change their policies, end, and are created again."""
+
+from __future__ import annotations
+
+from magnetar.errors import ResourceExists, TopicNotFound
+from tests.lifecycle.checks import check_standby, check_topic
+from tests.lifecycle.model import Topic
+from tests.lifecycle.steps.backlogs import create_subscription, delete_subscription, once_unused
+from tests.lifecycle.steps.publishing import release_delayed
+from tests.lifecycle.steps.registry import open_topics, step, topics
+from tests.lifecycle.verdict import MANUAL, require, until
+from tests.lifecycle.workers import Puller
+from tests.lifecycle.world import BY_PATTERN, NAMESPACE, SUBSCRIPTIONS, TOPICS, World, full
+
+MAX_PARTITIONS = 5
+HARMLESS_POLICIES = {
+    "max_ledger_entries": (2, 10), "message_ttl_ms": (86_400_000,),
+    "backlog_quota_bytes": (1 << 30,), "max_message_size_bytes": (100_000,)}
+"""Values with which no message may be removed or refused."""
+
+
+@step(2, lambda world: [name for name in TOPICS if name not in world.model.topics])
+async def create_topic(world: World, name: str, partitions: int | None = None) -> Topic:
+    if partitions is None:
+        partitions = world.random.choice((0, 2, 2, 3))
+    world.note(f"{partitions} partitions")
+    await world.admin.topics.create(full(name), partitions)
+    return await _created(world, name, partitions)
+
+
+async def _created(world: World, name: str, partitions: int) -> Topic:
+    topic = world.model.create_topic(name, partitions)
+    for worker in world.workers:
+        if worker.subscription == BY_PATTERN:
+            found = world.model.subscribe(topic, BY_PATTERN, earliest=True)
+            world.model.set_options(found, worker.options)
+
+    async def is_found() -> bool:
+        for worker in world.workers_of(topic.subscriptions[BY_PATTERN]):
+            await world.process(worker)
+        return BY_PATTERN in await world.admin.subscriptions.list(full(topic))
+
+    if topic.subscriptions:
+        await until(is_found, f"the pattern has found {topic}")
+        await check_topic(world, topic)
+    return topic
+
+
+@step(3, lambda world: [one for one in open_topics(world) if 0 < one.partitions < MAX_PARTITIONS])
+async def grow(world: World, topic: Topic) -> None:
+    topic.partitions = min(topic.partitions + world.random.randint(1, 2), MAX_PARTITIONS)
+    world.note(f"to {topic.partitions}")
+    await world.admin.topics.grow(full(topic), topic.partitions)
+    # A running puller looks for new partitions only every ten seconds.
+    await world.leave(
+        one for one in world.workers if isinstance(one, Puller) and one.topic == topic.name)
+
+
+@step(2, topics)
+async def change_policies(world: World, topic: Topic) -> None:
+    if world.chance(0.3) and not world.standby:
+        world.model.set_retention(not world.model.retains)
+        world.note(f"retention {world.model.retains}")
+        await world.admin.policies.set(
+            {"retention_minutes": -1 if world.model.retains else 0}, namespace=NAMESPACE)
+        return
+    name = world.random.choice([*HARMLESS_POLICIES])
+    value = world.random.choice((*HARMLESS_POLICIES[name], None))
+    world.note(f"{name}={value}")
+    await world.admin.policies.set({name: value}, topic=full(topic))
+
+
+def _everywhere(world: World) -> bool:
+    """Whether an operator who ends a topic can do so in each cluster, as the manual says."""
+    return world.replicating or not world.standby
+
+
+@step(0.7, lambda world: open_topics(world) if _everywhere(world) else [])
+async def terminate(world: World, topic: Topic) -> None:
+    await release_delayed(world, topic)
+    if world.standby:
+        await check_standby(world)
+        world.backups.clear()
+    await world.admin.topics.terminate(full(topic))
+    if world.standby:
+        await once_unused(lambda: world.standby.admin.topics.terminate(full(topic)))
+    topic.terminated = True
+    await world.close_producers(topic)
+
+
+@step(0.7, lambda world: [] if world.standby else topics(world))
+async def delete_topic(world: World, topic: Topic) -> None:
+    await _delete(world, topic, force=world.chance(0.5))
+
+
+def _replaceable(world: World) -> list[Topic]:
+    """A terminated topic counts thrice, because little else can be done with it."""
+    ended = [topic for topic in topics(world) if topic.terminated]
+    return [*topics(world), *ended, *ended] if _everywhere(world) else []
+
+
+@step(2.5, _replaceable)
+async def recreate_topic(world: World, old: Topic) -> None:
+    """Delete a topic, and set it up again with subscriptions of the same names."""
+    names = [name for name in SUBSCRIPTIONS if name in old.subscriptions]
+    at_standby_too = world.replicating and (old.terminated or world.chance(0.3))
+    force = world.chance(0.5 if at_standby_too or not world.standby else 0.2)
+    if world.standby:
+        await release_delayed(world, old)
+        await check_standby(world)
+        world.backups.clear()
+    await _delete(world, old, force=force)
+    if at_standby_too:
+        world.note("at the standby too")
+        await _delete_everywhere(world, old)
+    if world.standby and not at_standby_too:
+        try:
+            topic = await create_topic(world, old.name, old.partitions)
+        except ResourceExists:
+            topic = await _created(world, old.name, old.partitions)
+        topic.inherited = old.inherited | {*old.subscriptions}
+    else:
+        topic = await create_topic(world, old.name)
+        policies = await world.admin.policies.get(topic=full(topic))
+        require(not policies, MANUAL, f"the new {topic} has the old one's policies: {policies}")
+    for name in names:
+        await create_subscription(world, (topic, name))
+
+
+async def _delete(world: World, topic: Topic, *, force: bool) -> None:
+    await check_topic(world, topic)
+    await world.close_producers(topic)
+    own = [worker for worker in world.workers if worker.topic == topic.name]
+    if force:
+        world.note("with force")
+        await world.leave(worker for worker in own if isinstance(worker, Puller))
+        await world.until_connected(world.workers)
+        world.outlived |= {(one, topic.name) for one in world.workers if one.topic is None}
+        await world.admin.topics.delete(full(topic), force=True)
+        await world.until_cut_off(worker for worker in own if worker in world.workers)
+    else:
+        await release_delayed(world, topic)
+        for subscription in [*topic.subscriptions.values()]:
+            await delete_subscription(world, subscription)
+        await once_unused(
+            lambda: world.admin.topics.delete(full(topic), force=bool(topic.inherited)))
+    del world.model.topics[topic.name]
+
+
+async def _delete_everywhere(world: World, topic: Topic) -> None:
+    await world.standby.admin.topics.delete(full(topic), force=True)
+    try:
+        await world.admin.topics.delete(full(topic), force=True)
+    except TopicNotFound:
+        return
+    world.note("the standby had brought it back")

@@ -1,0 +1,66 @@
+"""Violations, and waiting for a condition without a verdict that depends on speed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextvars import ContextVar
+
+LOST = "a confirmed message is lost"
+REFUSAL = "a refused call changed something"
+SEND = "a failed send was hidden"
+BURIED = "a healthy message was counted as failed"
+MANUAL = "the manual is contradicted"
+"""Any other documented behaviour that a step relies on."""
+
+PATIENCE_S = ContextVar("patience_s", default=60.0)
+"""How long a condition may take to come true. Only a failing run waits that long."""
+MIN_ATTEMPTS = 20
+
+
+class Violation(Exception):
+    def __init__(self, rule: str, evidence: str) -> None:
+        super().__init__(f"{rule}: {evidence}")
+
+
+def require(holds: object, rule: str, evidence: str) -> None:
+    if not holds:
+        raise Violation(rule, evidence)
+
+
+async def attempts() -> AsyncIterator[int]:
+    """Yield with growing pauses until both the patience and a minimum of attempts are used up, so
+    that a process that was suspended still gets its turns."""
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + PATIENCE_S.get()
+    attempt = 0
+    while attempt < MIN_ATTEMPTS or loop.time() < deadline_s:
+        yield attempt
+        await asyncio.sleep(min(0.01 * 1.5 ** min(attempt, 20), 0.5))
+        attempt += 1
+
+
+async def eventually(check: Callable[[], Awaitable[object]]) -> None:
+    """Repeat `check` until it raises no Violation; raises the last one."""
+    async for _ in attempts():
+        try:
+            await check()
+        except Violation as violation:
+            last = violation
+        else:
+            return
+    raise last
+
+
+async def until(holds: Callable[[], object], what: str) -> None:
+    """Wait until the function, plain or asynchronous, returns something true."""
+    async def check() -> None:
+        found = holds()
+        require(await found if isinstance(found, Awaitable) else found, MANUAL,
+                f"waited in vain until {what}")
+
+    await eventually(check)
+
+
+def listed(numbers: Iterable[int]) -> str:
+    return " ".join(map(str, sorted(numbers)))

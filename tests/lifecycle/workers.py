@@ -1,0 +1,192 @@
+"""The ways to consume, behind one interface. A worker settles a message only when a step says so,
+so the model always knows what was acknowledged and what failed."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from magnetar import Client, Consumer, DeadLetterPolicy, InitialPosition, Message
+from magnetar.errors import EndOfTopic, MagnetarError, OperationTimeout
+from tests.lifecycle.model import Options
+
+HOUR_MS = 3_600_000
+
+
+class WorkerClient(Client):
+    """Remembers its consumer, which `on` does not return."""
+
+    consumer: Consumer | None = None
+
+    async def subscribe(self, *arguments, **options) -> Consumer:
+        self.consumer = await super().subscribe(*arguments, **options)
+        return self.consumer
+
+
+class Worker:
+    """A process with one consumer, of a topic or, without one, of a pattern."""
+
+    def __init__(
+        self, name: str, client: WorkerClient, topic: str | None, subscription: str,
+        options: Options,
+    ) -> None:
+        self.name = name
+        self.client = client
+        self.topic = topic
+        self.subscription = subscription
+        self.options = options
+        self.in_hand: list[Message] = []
+        """Received by the application, and not settled."""
+
+    def __str__(self) -> str:
+        return self.name
+
+    @property
+    def is_connected(self) -> bool:
+        return self.client.consumer.is_connected
+
+    @property
+    def has_ended(self) -> bool:
+        return self.client.consumer.closed
+
+    async def open(self, target: str, start: InitialPosition, queue_size: int | None) -> None:
+        """`target` is the topic's full name, or the pattern."""
+        raise NotImplementedError
+
+    async def fetch(self) -> None:
+        """Take the messages that are available in hand; raises the error that ended it."""
+        raise NotImplementedError
+
+    async def acknowledge(self, messages: list[Message]) -> None:
+        raise NotImplementedError
+
+    async def fail(self, message: Message) -> None:
+        raise NotImplementedError
+
+    async def drain(self) -> None:
+        """Receive all that has arrived, and so reach an error that waits behind it."""
+        for _ in range(1_000):
+            before = len(self.in_hand)
+            await self.fetch()
+            if len(self.in_hand) == before:
+                return
+
+    async def close(self) -> None:
+        await self.client.close()
+
+    def _arguments(self, start: InitialPosition) -> dict[str, object]:
+        limit = self.options.max_deliveries
+        return {
+            "consumer_type": self.options.type, "consumer_name": self.name,
+            "initial_position": start, "negative_ack_redelivery_delay_ms": 10,
+            "tags": self.options.filter.tags, "filter": self.options.filter.condition,
+            "dead_letter_policy": DeadLetterPolicy(limit) if limit else None}
+
+    def _stream_arguments(
+        self, target: str, start: InitialPosition, queue_size: int | None
+    ) -> dict[str, object]:
+        return {
+            **self._arguments(start), "pattern": None if self.topic else target,
+            "receiver_queue_size": queue_size, "ack_grouping_time_ms": 5}
+
+
+class Stream(Worker):
+    async def open(self, target, start, queue_size):
+        await self.client.subscribe(
+            self.topic and target, self.subscription,
+            **self._stream_arguments(target, start, queue_size))
+
+    async def fetch(self):
+        with suppress(OperationTimeout, EndOfTopic):
+            self.in_hand += await self.client.consumer.receive_many(5, timeout_millis=5)
+
+    async def acknowledge(self, messages):
+        await self.client.consumer.acknowledge_many(messages)
+
+    async def fail(self, message):
+        self.client.consumer.negative_acknowledge(message, reason="on purpose")
+
+
+class Puller(Worker):
+    is_connected = True
+    has_ended = False
+
+    async def open(self, target, start, queue_size):
+        self._puller = await self.client.create_puller(
+            target, self.subscription, lease_millis=HOUR_MS, **self._arguments(start))
+        await self.fetch()  # the first pull opens the subscription
+
+    async def fetch(self):
+        # Without a wait: the answer to a cancelled call may come back only when its lease ends.
+        with suppress(EndOfTopic):
+            self.in_hand += await self._puller.pull(5)
+
+    async def acknowledge(self, messages):
+        await self._puller.acknowledge(messages)
+
+    async def fail(self, message):
+        await self._puller.negative_acknowledge(message, reason="on purpose")
+
+
+class Handler(Worker):
+    """Each call of the handler waits until a step settles its message."""
+
+    def __init__(self, *arguments) -> None:
+        super().__init__(*arguments)
+        self._calls: dict[int, asyncio.Future[bool]] = {}
+        self._waits = True
+        self._running: asyncio.Task[None] | None = None
+
+    async def open(self, target, start, queue_size):
+        self.client.on(
+            self.topic and target, self.subscription, concurrency=3,
+            **self._stream_arguments(target, start, queue_size))(self._handle)
+        await self.client.start_listeners()
+        self._running = asyncio.create_task(self.client.run())
+
+    async def _handle(self, message: Message) -> None:
+        self.in_hand.append(message)
+        if self._waits:
+            call = self._calls[id(message)] = asyncio.get_running_loop().create_future()
+            if not await call:
+                raise RuntimeError("on purpose")
+
+    async def fetch(self):
+        await asyncio.sleep(0.005)
+        if self.has_ended:
+            self._stop_waiting()
+            await self._running
+
+    async def drain(self):
+        self._stop_waiting()
+        await self.fetch()
+
+    async def acknowledge(self, messages):
+        for message in messages:
+            if call := self._calls.pop(id(message), None):
+                call.set_result(True)
+
+    async def fail(self, message):
+        self._calls.pop(id(message)).set_result(False)
+
+    async def close(self):
+        self._stop_waiting()
+        await asyncio.sleep(0)  # a `run` that began after the close would subscribe again
+        try:
+            await super().close()
+        finally:
+            if self._running is not None:
+                await self._running
+
+    def _stop_waiting(self) -> None:
+        """From now on all calls succeed by themselves; their messages stay in `in_hand`."""
+        self._waits = False
+        for call in self._calls.values():
+            call.set_result(True)
+        self._calls.clear()
+
+
+async def close_ended(closable: Worker | Client) -> None:
+    """Close what may have ended with an error that the program has seen."""
+    with suppress(MagnetarError):
+        await closable.close()

@@ -1,0 +1,323 @@
+"""What the steps work on: the sites, the applications' clients, and the model beside them."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
+from random import Random
+
+from magnetar import AuthenticationToken, Client, ConsumerType, InitialPosition, Message
+from magnetar.admin.admin import Admin
+from magnetar.errors import ConsumerBusy, MagnetarError
+from magnetar.sending.partitioned_producer import AnyProducer
+from magnetar.sending.ticket import Ticket
+from tests.lifecycle.model import Filter, Model, Options, Subscription, Topic, colour_of
+from tests.lifecycle.sites import KEY, ROOT_TOKEN, Data, Site, client_options
+from tests.lifecycle.verdict import MANUAL, Violation, attempts, require, until
+from tests.lifecycle.workers import (
+    Handler,
+    Puller,
+    Stream,
+    Worker,
+    WorkerClient,
+    close_ended,
+)
+
+NAMESPACE = "public/shop"
+TOPICS = ("orders-a", "orders-b")
+PATTERN = f"persistent://{NAMESPACE}/orders-[a-z]"
+SUBSCRIPTIONS = ("billing", "mail")
+BY_PATTERN = "archive"
+"""The subscription of the workers that consume by the pattern."""
+PRODUCER = "shop"
+ROLES = {PRODUCER: "produce", **dict.fromkeys((*SUBSCRIPTIONS, BY_PATTERN), "consume")}
+"""Workers have the name of their subscription as their role."""
+SHARING_TYPES = (ConsumerType.Shared, ConsumerType.KeyShared, ConsumerType.Failover)
+
+
+def full(topic: Topic | str) -> str:
+    return f"persistent://{NAMESPACE}/{topic}"
+
+
+def path(subscription: Subscription) -> tuple[str, str]:
+    """The first two arguments of an administrative call."""
+    return full(subscription.topic), subscription.name
+
+
+def number_of(message: Message) -> int:
+    return int(message.data)
+
+
+def topic_of(message: Message) -> str:
+    return message.topic_name.rpartition("/")[2].partition("-partition-")[0]
+
+
+@dataclass(frozen=True)
+class Shape:
+    """What stays the same for a whole seed."""
+
+    sites: int
+    brokers: int
+    retains: bool
+
+    @classmethod
+    def draw(cls, random: Random) -> Shape:
+        return cls(random.choice((1, 2)), random.choice((1, 1, 1, 2)), random.random() < 0.5)
+
+
+@dataclass(frozen=True)
+class Backup:
+    data: Data
+    model: Model
+
+
+class World:
+    def __init__(self, shape: Shape, random: Random) -> None:
+        self.random = random
+        """The runner gives each step its own."""
+        self.sites = [
+            Site(name, shape.brokers, Random(random.getrandbits(64)))
+            for name in ("east", "west")[:shape.sites]]
+        self.active = self.sites[0]
+        self.replicating = False
+        self.model = Model(shape.retains)
+        self.workers: list[Worker] = []
+        self.outlived: set[tuple[Worker, str]] = set()
+        """Pattern workers that may still have messages of a deleted topic."""
+        self.backups: dict[Site, Backup] = {}
+        self.notes: list[str] = []
+        self._producers: dict[str, tuple[Client, AnyProducer]] = {}
+        self._numbers = itertools.count(1)
+        self._worker_numbers = itertools.count(1)
+
+    @property
+    def admin(self) -> Admin:
+        return self.active.admin
+
+    @property
+    def standby(self) -> Site | None:
+        return next((site for site in self.sites if site is not self.active), None)
+
+    def note(self, text: str) -> None:
+        """Add a detail to the current step's line in the report."""
+        self.notes.append(text)
+
+    def chance(self, probability: float) -> bool:
+        return self.random.random() < probability
+
+    async def start(self) -> None:
+        for site in self.sites:
+            await site.start()
+            await site.admin.clusters.rename(site.name)
+        for site, peer in itertools.permutations(self.sites, 2):
+            await site.admin.clusters.create(peer.name, peer.url, token=ROOT_TOKEN)
+        await self.admin.namespaces.create(
+            NAMESPACE, {"retention_minutes": -1 if self.model.retains else 0})
+        for role in ROLES:
+            await self.grant(role)
+
+    async def grant(self, role: str) -> None:
+        await self.admin.permissions.grant(role, [ROLES[role]], namespace=NAMESPACE)
+
+    async def close(self) -> None:
+        async with AsyncExitStack() as stack:
+            for site in self.sites:
+                stack.push_async_callback(site.close)
+            for one in (*self.workers, *(client for client, _ in self._producers.values())):
+                stack.push_async_callback(close_ended, one)
+
+    # Producing.
+
+    def client(self, role: str) -> Client:
+        return Client(self.active.url, **client_options(KEY.sign({"sub": role})))
+
+    async def producer(self, topic: Topic) -> AnyProducer:
+        """The topic's long-lived producer, which stays open over the steps."""
+        if topic.name not in self._producers:
+            client = self.client(PRODUCER)
+            try:
+                producer = await client.create_producer(full(topic), send_timeout_millis=0)
+            except BaseException:
+                await client.close()
+                raise
+            self._producers[topic.name] = client, producer
+        return self._producers[topic.name][1]
+
+    async def close_producers(self, topic: Topic | None = None) -> None:
+        for name in [*self._producers]:
+            if topic is None or name == topic.name:
+                await close_ended(self._producers.pop(name)[0])
+
+    def new_messages(self, topic: Topic, count: int) -> list[int]:
+        numbers = [next(self._numbers) for _ in range(count)]
+        topic.sent.update(numbers)
+        self.note(f"messages {numbers[0]} to {numbers[-1]}")
+        return numbers
+
+    @staticmethod
+    def send(producer: AnyProducer, number: int, **options: object) -> Ticket:
+        colour = colour_of(number)
+        return producer.send(
+            b"%d" % number, {"colour": colour}, f"key-{number % 7}", tag=colour, **options)
+
+    async def send_and_wait(self, producer: AnyProducer, numbers: list[int], **options) -> None:
+        for ticket in [self.send(producer, number, **options) for number in numbers]:
+            await ticket
+
+    async def publish(self, topic: Topic, count: int, **options: object) -> None:
+        numbers = self.new_messages(topic, count)
+        await self.send_and_wait(await self.producer(topic), numbers, **options)
+        self.model.confirm(topic, numbers)
+
+    # Consuming.
+
+    def workers_of(self, subscription: Subscription) -> list[Worker]:
+        return [
+            worker for worker in self.workers
+            if worker.subscription == subscription.name
+            and worker.topic in (None, subscription.topic.name)]
+
+    def subscriptions_of(self, worker: Worker) -> list[Subscription]:
+        return [one for one in self.model.subscriptions if worker in self.workers_of(one)]
+
+    def draw_options(self) -> Options:
+        return Options(
+            self.random.choice((ConsumerType.Shared, *SHARING_TYPES, ConsumerType.Exclusive)),
+            self.random.choice((Filter.NONE, *Filter)), self.random.choice((0, 1, 1, 2, 3)))
+
+    def draw_kind(self, subscription_name: str, options: Options) -> type[Worker]:
+        can_pull = subscription_name != BY_PATTERN and options.type is ConsumerType.Shared
+        return self.random.choice((Stream, Handler, Puller) if can_pull else (Stream, Handler))
+
+    def new_worker(
+        self, kind: type[Worker], topic: Topic, name: str, options: Options, token: object = None
+    ) -> Worker:
+        pause_ms = self.random.choice((20, 100, 400))  # so that any worker may be back first
+        client = WorkerClient(self.active.url, **{
+            **client_options(), "initial_backoff_interval_ms": pause_ms,
+            "max_backoff_interval_ms": pause_ms,
+            "authentication": AuthenticationToken(token or KEY.sign({"sub": name}))})
+        return kind(
+            f"{kind.__name__.lower()}-{next(self._worker_numbers)}", client,
+            None if name == BY_PATTERN else topic.name, name, options)
+
+    async def join(
+        self, topic: Topic, name: str, options: Options, kind: type[Worker] | None = None,
+        token: object = None,
+    ) -> Worker:
+        """Start a worker. If it is the only one, it sets the subscription's options."""
+        kind = kind or self.draw_kind(name, options)
+        earliest, queue_size = self.chance(0.5), self.random.choice((None, None, 2))
+        start = InitialPosition.Earliest if earliest else InitialPosition.Latest
+        topics = [*self.model.topics.values()] if name == BY_PATTERN else [topic]
+        known = [one.subscriptions[name] for one in topics if name in one.subscriptions]
+        others = [worker for one in known for worker in self.workers_of(one)]
+        await self.until_connected(others)
+        worker = self.new_worker(kind, topic, name, options, token)
+        self.note(f"{worker} joins {name} ({options}, {start.name})")
+        async for _ in attempts():
+            try:
+                await worker.open(full(topic) if worker.topic else PATTERN, start, queue_size)
+                break
+            except MagnetarError as error:
+                await close_ended(worker)
+                if not isinstance(error, ConsumerBusy):
+                    raise
+                refusal = error  # the broker may not have noticed yet that a consumer has left
+                worker = self.new_worker(kind, topic, name, options, token)
+        else:
+            await close_ended(worker)
+            raise Violation(MANUAL, f"{worker} is still refused: {refusal}")
+        self.workers.append(worker)
+        for one in topics:
+            subscription = self.model.subscribe(one, name, earliest=earliest)
+            if not others:
+                self.model.set_options(subscription, options)
+        if kind is Puller:
+            await self.acknowledge(worker)
+        return worker
+
+    async def staff(self, subscription: Subscription) -> list[Worker]:
+        """Return the subscription's workers; starts one if there is none."""
+        if subscription.topic.terminated:  # its workers may have reached the end
+            await self.leave(self.workers_of(subscription))
+        if not self.workers_of(subscription):
+            await self.join(
+                subscription.topic, subscription.name, subscription.options or self.draw_options())
+        return self.workers_of(subscription)
+
+    async def until_connected(self, workers: Iterable[Worker]) -> None:
+        for worker in workers:
+            async def is_back(worker: Worker = worker) -> bool:
+                if worker.has_ended:
+                    await worker.fetch()
+                    return True
+                if worker.topic is None and not worker.is_connected:
+                    await self.process(worker)  # it drops a deleted topic when it receives
+                return worker.is_connected
+
+            await until(is_back, f"{worker} is connected again, or has an error")
+
+    async def process(self, worker: Worker) -> None:
+        await worker.fetch()
+        await self.acknowledge(worker)
+
+    async def acknowledge(self, worker: Worker, messages: list[Message] | None = None) -> None:
+        """Acknowledge messages that the worker has in hand, by default all."""
+        messages = [*worker.in_hand] if messages is None else messages
+        self._processed(worker, messages)
+        for topic in {topic_of(one) for one in messages}:
+            try:
+                await worker.acknowledge([one for one in messages if topic_of(one) == topic])
+            except MagnetarError:
+                if (worker, topic) not in self.outlived:
+                    raise
+
+    async def fail(self, worker: Worker, message: Message) -> None:
+        self._take(worker, [message])
+        self.model.failures[worker.subscription, number_of(message)] += 1
+        await worker.fail(message)
+
+    async def leave(self, workers: Iterable[Worker]) -> None:
+        """Stop workers in good order."""
+        for worker in [*workers]:
+            await self.until_connected([worker])
+            await self.acknowledge(worker)
+            await worker.close()
+            self._processed(worker, [*worker.in_hand])
+            self.workers.remove(worker)
+
+    async def until_cut_off(self, workers: Iterable[Worker]) -> None:
+        """Wait until each of the workers gets an error, and remove it."""
+        for worker in [*workers]:
+            async def has_error(worker: Worker = worker) -> bool:
+                with suppress(MagnetarError):
+                    await worker.drain()
+                    return worker.has_ended
+                return True
+
+            await until(has_error, f"{worker} gets an error")
+            await self.abandon(worker)
+
+    async def abandon(self, worker: Worker) -> None:
+        """Remove a worker that cannot settle what it has in hand, which is one failure each."""
+        await close_ended(worker)
+        for message in worker.in_hand:
+            self.model.failures[worker.subscription, number_of(message)] += 1
+        self._processed(worker, [*worker.in_hand])
+        self.workers.remove(worker)
+
+    def _processed(self, worker: Worker, messages: list[Message]) -> None:
+        self._take(worker, messages)
+        for subscription in self.subscriptions_of(worker):
+            subscription.owed -= {
+                number_of(one) for one in messages if topic_of(one) == subscription.topic.name}
+
+    def _take(self, worker: Worker, messages: list[Message]) -> None:
+        taken = set(map(id, messages))
+        worker.in_hand = [one for one in worker.in_hand if id(one) not in taken]
+        for number in map(number_of, messages):
+            require(worker.options.filter.passing([number]), MANUAL,
+                    f"{worker} got message {number} against its filter")
