@@ -465,7 +465,7 @@ class Broker:
         """See Topic.open_consumer."""
         name, request = await self._may_consume(principal, request)
         opened = await self._open(name, must_exist=request.must_exist)
-        request = replace(request, host=principal.host)
+        request = replace(request, host=principal.host, peer=principal.peer)
         session = await opened.open_consumer(request, deliver, ended, backlog_bytes, on_event)
         self._admissions.add(
             principal, CONSUME, Resource.of(name, request.subscription), session)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from typing import NamedTuple
@@ -36,6 +36,27 @@ class NotPermitted(Unauthorized):
     """The caller is authenticated, but lacks the permission."""
 
 
+class CredentialsEnded(ConnectionFailed):
+    """A stream's credentials expired, were revoked or changed. Its producer or consumer keeps its
+    place for a moment, since the client may reconnect with new ones."""
+
+
+@dataclass(eq=False, slots=True)
+class Login:
+    """The credentials of one open stream, which its client may renew."""
+
+    principal: Principal
+    ended: bool = False
+    on_end: list[OnEnded] = field(default_factory=list)
+    pass_on: Callable[[], Awaitable[None]] | None = None
+    """Renews a relayed stream at the topic's owner too."""
+
+    def end(self, error: CredentialsEnded) -> None:
+        self.ended = True
+        for end in self.on_end:
+            end(error)
+
+
 @dataclass(frozen=True, slots=True)
 class Principal:
     """Who asks, and from where. `problem` says why nobody knows who it is; empty, the role counts
@@ -54,6 +75,12 @@ class Principal:
     token_id: str = ""
     credentials: Credentials | None = None
     """Kept to check them again while a stream is open; never passed on."""
+    login: Login | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def current(self) -> Principal:
+        """The same caller with its latest credentials."""
+        return self if self.login is None else self.login.principal
 
     @property
     def roles(self) -> tuple[str, ...]:
@@ -252,6 +279,8 @@ class OpenConsumer:
     """The roles of the client that names `dead_letter_topic`; set by the broker."""
     host: str = ""
     """Where the client is; the broker fills it in."""
+    peer: str = ""
+    """Its connection; see `Principal`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -320,7 +320,7 @@ class BrokerLimits:
     exclusive_return_s: float = setting(
         10.0, 1, 3_600,
         "How long an exclusive producer may take to reconnect after the topic moved to another"
-        " broker; until then only fencing takes its place.")
+        " broker, or its credentials ended; until then only fencing takes its place.")
 
     pull: PullLimits = group(PullLimits, "pull")
 

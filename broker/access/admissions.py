@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from broker.access.control import AccessControl
 from broker.access.rules import Resource
-from broker.conversation import NotPermitted, Principal
-from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
+from broker.conversation import CredentialsEnded, NotPermitted, Principal
+from magnetar.errors import MagnetarError, Unauthorized
 from magnetar.runtime.clock import Clock
 
 AGAIN_S: Final = 1.0
@@ -72,6 +72,8 @@ class Admissions:
         """This was allowed, and lasts until the session is closed."""
         if self._access.on and not principal.is_broker:
             self._new.append(_Admission(principal, operation, resource, session))
+            if principal.login is not None:
+                principal.login.on_end.append(session.end)
 
     async def during(
         self, principal: Principal, operation: str, resource: Resource,
@@ -114,9 +116,11 @@ class Admissions:
 
     async def _end_changed(self, admissions: Iterator[_Admission]) -> None:
         for one in admissions:
-            if await self._access.has_changed(one.principal) and not one.session.closed:
-                one.session.end(ConnectionFailed(
-                    f"the credentials or roles of {one.principal.role} changed; connect again"))
+            checked = one.principal.current
+            if await self._access.has_changed(checked):
+                self._credentials_ended(
+                    one, checked,
+                    f"the credentials or roles of {checked.role} changed; connect again")
             await asyncio.sleep(0)
 
     async def judge(self) -> None:
@@ -127,7 +131,7 @@ class Admissions:
         changed, self._changed = self._changed, False
         now_ms = self._clock.wall_ms()
         for number, one in enumerate(self._open):
-            ends_ms = one.principal.ends_ms
+            ends_ms = one.principal.current.ends_ms
             due = changed or number >= first_new or (ends_ms is not None and ends_ms <= now_ms)
             if due and not one.session.closed:
                 await self._judge(one)
@@ -136,16 +140,22 @@ class Admissions:
         self._open = [one for one in self._open if not one.session.closed]
 
     async def _judge(self, one: _Admission) -> None:
+        checked = one.principal.current
         try:
-            await self._access.check(one.principal, one.operation, one.resource)
+            await self._access.check(checked, one.operation, one.resource)
         except NotPermitted as error:
             one.session.end(error)
         except Unauthorized as error:
-            # The client may have a new token by now, and comes back with it.
-            one.session.end(ConnectionFailed(str(error)))
+            self._credentials_ended(one, checked, str(error))
         except MagnetarError as error:  # nobody can tell now
             self._changed = True
             _log.info("%s of %s is judged later: %s", one.operation, one.principal.role, error)
+
+    def _credentials_ended(self, one: _Admission, checked: Principal, reason: str) -> None:
+        if checked is not one.principal.current:  # renewed during the check
+            self._changed = True
+        elif not one.session.closed:
+            (one.principal.login or one.session).end(CredentialsEnded(reason))
 
     def _note_change(self) -> None:
         self._changed = True

@@ -93,13 +93,13 @@ class AccessControl:
         if self._mode is AccessControlMode.OFF or principal.is_broker:
             return
         try:
-            refusal = await self._refusal(principal, operation, resource)
+            refusal = await self._refusal(principal.current, operation, resource)
         except MagnetarError:  # a permission cannot be read
             if self._enforced:
                 raise
             return
         if refusal is not None:
-            self.refusals.add(principal, operation, resource, str(refusal), self._enforced)
+            self.refusals.add(principal.current, operation, resource, str(refusal), self._enforced)
             if self._enforced:
                 raise refusal
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from broker.conversation import (
     ConsumerEvent,
+    CredentialsEnded,
     Delivery,
     HeldUp,
     InitialPosition,
@@ -17,7 +18,7 @@ from broker.conversation import (
     in_hand_of,
 )
 from broker.on_done import OnDone
-from magnetar.errors import AlreadyClosed, ConnectionFailed, MagnetarError
+from magnetar.errors import AlreadyClosed, ConnectionFailed, MagnetarError, Unauthorized
 
 if TYPE_CHECKING:
     from broker.dispatch.dispatcher import Dispatcher
@@ -78,8 +79,8 @@ class ConsumerSession:
     __slots__ = (
         "_deliver", "_ended", "_frame_bytes", "_on_event", "_outgoing", "_outgoing_bytes",
         "_subscription", "backlog_bytes", "begun", "closed", "consumer_id", "delivered_messages",
-        "exact", "held", "name", "parked", "permits", "return_token", "skipped_messages",
-        "tells_beginnings", "told_end", "unacknowledged",
+        "exact", "held", "lost_access", "name", "parked", "permits", "return_token",
+        "skipped_messages", "tells_beginnings", "told_end", "unacknowledged",
     )
 
     def __init__(
@@ -107,6 +108,8 @@ class ConsumerSession:
         self.tells_beginnings = False
         """See `OpenConsumer`. Such a consumer may reconnect with its `return_token`."""
         self.return_token = ""
+        self.lost_access = False
+        """Its credentials or its permission ended, which is no failure of its messages."""
         self.begun: dict[tuple[int, int], int] = {}
         """By entry, the messages that the client reported as handed to its application."""
         self.parked = False
@@ -256,5 +259,9 @@ class ConsumerSession:
         if not self.closed:
             self.closed = True
             self._outgoing.clear()
-            self._subscription.detach(self)
+            self.lost_access = isinstance(error, CredentialsEnded | Unauthorized)
+            if isinstance(error, CredentialsEnded):
+                self._subscription.cut(self)
+            else:
+                self._subscription.detach(self)
             self._ended(error)

@@ -104,7 +104,7 @@ class Returns:
     def take_all_back(self, consumer: ConsumerSession) -> None:
         """Take back all messages of a consumer that left, and count a failure for each."""
         for key in list(consumer.held):
-            self.take_back(consumer, key, -1, LEFT)
+            self.take_back(consumer, key, -1, UNUSED if consumer.lost_access else LEFT)
 
     def take_back_late(self, consumer: ConsumerSession) -> None:
         """Take back messages after a failover's drain timeout; most may only be prefetched."""
@@ -116,6 +116,9 @@ class Returns:
     def take_back_lost(self, consumer: ConsumerSession) -> None:
         """Take back the messages of a lost or slow consumer. Suspects that its application had
         begun count as failed; all other messages become suspects."""
+        if consumer.lost_access:
+            self.take_all_back(consumer)
+            return
         suspects = self._host.counts.suspects
         for key in list(consumer.held):
             begun = consumer.begun.get(key, 0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from random import Random
 from typing import Final
 
@@ -41,7 +42,7 @@ class PeerLinks:
         Raises ResourceNotFound."""
         peer = peer_of(self._directory.record, name)
         if name not in self._open:
-            self._open[name] = peer, self._connect(peer)
+            self._open[name] = peer, self._connect(name, peer)
         return self._open[name][1]
 
     def admin(self, name: str) -> Admin:
@@ -55,19 +56,26 @@ class PeerLinks:
     async def close(self) -> None:
         await asyncio.gather(*self._closing, *(one.close() for _, one in self._open.values()))
 
-    def _connect(self, peer: Peer) -> Connections:
+    def _connect(self, name: str, peer: Peer) -> Connections:
         own = self._tls
         pair = (peer.tls_certificate, peer.tls_key) if peer.tls_certificate else (
             own.certificate, own.key)
+
+        def token() -> str:
+            return self._directory.record.peers.get(name, peer).token
+
         settings = ConnectionSettings(
             CALL_S, tls=ClientTls(peer.tls_trust_certs or own.trust_certs, *pair),
-            authentication=AuthenticationToken(lambda: peer.token) if peer.token else None,
+            authentication=AuthenticationToken(token) if peer.token else None,
             only_listed=True)
         return Connections(ServiceUrl.parse(peer.service_url), settings, self._clock, self._random)
 
     def _close_outdated(self) -> None:
         for name, (peer, connections) in [*self._open.items()]:
-            if self._directory.record.peers.get(name) != peer:
+            now = self._directory.record.peers.get(name)
+            if now is not None and now.token and peer.token:  # renewed on the open links
+                now = replace(now, token=peer.token)
+            if now != peer:
                 del self._open[name]
                 task = asyncio.get_running_loop().create_task(connections.close())
                 self._closing.add(task)

@@ -13,7 +13,7 @@ from broker.conversation import Access
 from broker.on_done import OnDone
 from broker.state.producer_access import Admission, Answer, ProducerAccess, Seat
 from broker.state.state_records import StateRecord
-from magnetar.errors import MagnetarError
+from magnetar.errors import ConnectionFailed, MagnetarError, ProducerBusy
 
 
 class ProducerDoor:
@@ -30,6 +30,7 @@ class ProducerDoor:
         self._writing: asyncio.Future[MagnetarError | None] | None = None
         self._turns: dict[Admission, asyncio.Future[None]] = {}
         self._grace: asyncio.TimerHandle | None = None
+        self._reserved: dict[str, tuple[Admission, asyncio.TimerHandle]] = {}
         self._shut: MagnetarError | None = None
 
     @property
@@ -56,7 +57,14 @@ class ProducerDoor:
         """
         admission = Admission(name, access.mode, access.topic_epoch)
         came_back = bool(access.topic_epoch)
-        entered = self._access.enter(admission)
+        try:
+            entered = self._access.enter(admission, returning=name in self._reserved)
+        except ProducerBusy as error:
+            if not self._reserved:
+                raise
+            raise ConnectionFailed(
+                f"{error}; a producer has a moment to reconnect with new credentials (setting"
+                " exclusive_return_s); try again") from None
         try:
             if entered.fenced:
                 self._put_out(entered.fenced)
@@ -64,6 +72,7 @@ class ProducerDoor:
             if entered.answer is Answer.QUEUED:
                 access.waiting()
                 await self._turn(admission)
+            self._release(name)
             self._record()
             await self._durable()
             if admission.fenced is not None:
@@ -82,11 +91,27 @@ class ProducerDoor:
         if promoted is not None:
             self._wake((promoted,))
 
+    def reserve(self, admission: Admission, grace_s: float) -> None:
+        """Keep the place of a producer whose credentials ended, until it reconnects or `grace_s`
+        has passed."""
+        if self._shut is None:
+            self._release(admission.name)
+            self._reserved[admission.name] = admission, asyncio.get_running_loop().call_later(
+                grace_s, self._release, admission.name)
+
+    def _release(self, name: str) -> None:
+        if (reserved := self._reserved.pop(name, None)) is not None:
+            admission, timer = reserved
+            timer.cancel()
+            self.leave(admission, for_good=False)
+
     def shut(self, error: MagnetarError) -> None:
         """The topic closes on this broker; waiting producers get an error."""
         self._shut = error
         if self._grace is not None:
             self._grace.cancel()
+        for name in list(self._reserved):
+            self._release(name)
         self._wake(tuple(self._turns))
 
     def _expect_no_more(self) -> None:

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
-from broker.conversation import OnEnded, OnReceipts, Pace, Receipt
+from broker.conversation import CredentialsEnded, OnEnded, OnReceipts, Pace, Receipt
 from broker.state.deduplication import Source
 from broker.state.producer_access import Admission
 from magnetar import request_id
@@ -27,7 +27,9 @@ class PublishHost(Protocol):
 
     def publish(self, session: ProducerSession, batch: Buffer) -> None: ...
 
-    def producer_closed(self, session: ProducerSession, *, for_good: bool) -> None: ...
+    def producer_closed(
+        self, session: ProducerSession, *, for_good: bool, expected: bool = False
+    ) -> None: ...
 
     def holds(self, session: ProducerSession) -> bool: ...
 
@@ -172,5 +174,6 @@ class ProducerSession:
         if not self.closed:
             self.flush()
             self.closed = True
-            self._host.producer_closed(self, for_good=False)
+            self._host.producer_closed(
+                self, for_good=False, expected=isinstance(error, CredentialsEnded))
             self._ended(error)

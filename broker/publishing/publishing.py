@@ -289,12 +289,17 @@ class Publishing:
             # Woken as well by every other batch, and by the end of the topic.
             await self._for_room_or_end.wait()
 
-    def producer_closed(self, session: ProducerSession, *, for_good: bool) -> None:
-        """Called by the session when its stream ended."""
+    def producer_closed(
+        self, session: ProducerSession, *, for_good: bool, expected: bool = False
+    ) -> None:
+        """Called by the session when its stream ended. One that is `expected` keeps its place."""
         self._host.touch()
         self._drop_held(session)
         self.throttle.leave(session)
-        self.door.leave(session.admission, for_good=for_good)
+        if expected:
+            self.door.reserve(session.admission, self._limits.exclusive_return_s)
+        else:
+            self.door.leave(session.admission, for_good=for_good)
         if self.producers.get(session.producer_name) is session:
             del self.producers[session.producer_name]
             self._state.sources.closed(session.source, self._clock.wall_ms())

@@ -19,12 +19,16 @@ async def principal_of(access: AccessControl, context: Context) -> Principal:
     """Who makes this call. Raises ConnectionFailed if that cannot be found out now."""
     if not access.on:
         return Principal(context.peer())
+    return await access.principal(context.peer(), *presented(context))
+
+
+def presented(context: Context) -> tuple[str, bytes]:
+    """Return the call's `authorization` header or, without one, its client certificate."""
     for name, value in context.invocation_metadata() or ():
         if name == AUTHORIZATION and isinstance(value, str):
-            return await access.principal(context.peer(), value)
+            return value, b""
     pem = b"".join(context.auth_context().get("x509_pem_cert", ()))
-    return await access.principal(
-        context.peer(), "", pem and ssl.PEM_cert_to_DER_cert(pem.decode()))
+    return "", pem and ssl.PEM_cert_to_DER_cert(pem.decode())
 
 
 def passed_on(access: AccessControl, principal: Principal) -> Metadata:

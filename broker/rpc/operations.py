@@ -9,6 +9,7 @@ from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, WATCH
 
 OPERATIONS: Final[Mapping[str, str]] = {
     "Hello": "cluster.health",
+    "RenewCredentials": "cluster.get",
     "Lookup": LOOKUP,
     "Produce": PRODUCE,
     "Consume": CONSUME,

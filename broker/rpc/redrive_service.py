@@ -8,9 +8,9 @@ import logging
 from google.protobuf.message import DecodeError
 
 from broker.broker import Broker
-from broker.conversation import REDRIVE_PATIENCE_S, RedriveProgress, RedriveRequest
-from broker.rpc.credentials import principal_of
+from broker.conversation import REDRIVE_PATIENCE_S, Principal, RedriveProgress, RedriveRequest
 from broker.rpc.relay import Relay
+from broker.rpc.renewal_service import RenewalService
 from broker.rpc.stream_codec import error_of
 from broker.rpc.stream_writer import Context, repeat
 from broker.selector import parse_filter
@@ -27,29 +27,32 @@ _log = logging.getLogger(__name__)
 class RedriveService:
     """A handler over one Broker."""
 
-    def __init__(self, broker: Broker, relay: Relay) -> None:
+    def __init__(self, broker: Broker, relay: Relay, renewals: RenewalService) -> None:
         self._broker = broker
         self._relay = relay
+        self._renewals = renewals
 
     async def redrive(self, frame: bytes, context: Context) -> None:
         """See RedriveRequest. Ends with a reply that says `done`, or with an error."""
         try:
-            request = _parsed(frame)
-            principal, owner = await principal_of(self._broker.access, context), None
-            if request.relay:
-                owner = await self._broker.owner_address(principal, request.topic)
-                request.relay = False
-            if owner is not None:
-                await self._broker.while_authenticated(principal, self._relay.stream(
-                    owner, "Redrive", request.SerializeToString(), context))
-            else:
-                await self._run(request, context)
+            request, owner = _parsed(frame), None
+            async with self._renewals.login(context) as principal:
+                if request.relay:
+                    owner = await self._broker.owner_address(principal, request.topic)
+                    request.relay = False
+                if owner is not None:
+                    await self._broker.while_authenticated(principal, self._relay.stream(
+                        owner, "Redrive", request.SerializeToString(), principal, context))
+                else:
+                    await self._run(request, principal, context)
         except Exception as error:
             if not isinstance(error, MagnetarError):
                 _log.exception("a redrive failed")
             await context.write(pb.RedriveReply(error=error_of(error)).SerializeToString())
 
-    async def _run(self, request: pb.RedriveRequest, context: Context) -> None:
+    async def _run(
+        self, request: pb.RedriveRequest, principal: Principal, context: Context
+    ) -> None:
         news = asyncio.Event()
         newest: RedriveProgress | None = None
 
@@ -59,9 +62,7 @@ class RedriveService:
             news.set()
 
         working = asyncio.get_running_loop().create_task(
-            self._broker.redrive(
-                await principal_of(self._broker.access, context), _request_of(request), told),
-            name="redrive")
+            self._broker.redrive(principal, _request_of(request), told), name="redrive")
         working.add_done_callback(lambda _task: news.set())
         keeping_alive = asyncio.ensure_future(
             repeat(self._broker.clock, TOLD_AGAIN_MS, news.set))

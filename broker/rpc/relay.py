@@ -8,19 +8,24 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import grpc
 
 from broker.access.control import AccessControl
+from broker.conversation import ITSELF, Login, Principal
 from broker.rpc.credentials import Metadata, passed_on, principal_of
 from broker.rpc.peer_channels import OpenChannel
 from broker.rpc.stream_writer import Context
-from magnetar.errors import ConnectionFailed
+from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.runtime.network import Address
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.errors import to_exception
+from magnetar.wire.renewal import RENEW_CREDENTIALS, STREAM_ID_HEADER
 
 SERVICE = "magnetar.v1.Broker"
+RENEWAL_TIMEOUT_S = 3.0
 
 
 class Relay:
@@ -34,36 +39,63 @@ class Relay:
 
     async def run(
         self, owner: Address, method: str, first: bytes, frames: AsyncIterator[bytes],
-        context: Context,
+        principal: Principal, context: Context,
     ) -> None:
         """Pass `first`, then all frames both ways, until either side ends.
 
         Raises ConnectionFailed when the owner cannot be reached or is lost."""
+        login = principal.login or Login(principal)
         async with self._channel(owner) as channel:
             call: Any = channel.stream_stream(f"/{SERVICE}/{method}")(
-                metadata=await self._metadata(context))
+                metadata=passed_on(self._access, principal.current))
             await call.write(first)
-            forth = asyncio.ensure_future(_forth(call, frames))
+            forth = asyncio.ensure_future(_forth(call, frames, login))
             try:
-                while (frame := await call.read()) is not grpc.aio.EOF:
-                    await context.write(frame)
+                await self._relay_replies(channel, call, login, context)
             finally:
                 forth.cancel()
                 await asyncio.gather(forth, return_exceptions=True)
-                call.cancel()
 
     async def stream(
-        self, owner: Address, method: str, request: bytes, context: Context
+        self, owner: Address, method: str, request: bytes, principal: Principal, context: Context
     ) -> None:
         """Pass one request on, and all its answers back; raises ConnectionFailed as `run`."""
         async with self._channel(owner) as channel:
             begin: Any = channel.unary_stream(f"/{SERVICE}/{method}")
-            call = begin(request, metadata=await self._metadata(context))
+            call = begin(request, metadata=passed_on(self._access, principal.current))
+            await self._relay_replies(channel, call, principal.login or Login(principal), context)
+
+    async def _relay_replies(
+        self, channel: grpc.aio.Channel, call: Any, login: Login, context: Context
+    ) -> None:
+        """Also tells the owner when the client's credentials are renewed, or end."""
+        stream_id = ""
+        sent = login.principal
+
+        async def pass_on() -> None:
+            request = pb.RenewCredentialsRequest(stream_ids=[stream_id])
+            if refused := await renew_at(channel, request, self._access, login.principal):
+                raise ConnectionFailed(refused[stream_id])
+
+        replies = asyncio.ensure_future(_back(call, login, context))
+        try:
+            stream_id = dict(tuple(await call.initial_metadata() or ())).get(STREAM_ID_HEADER, "")
+            if stream_id:
+                login.pass_on = pass_on
+                if login.principal is not sent:
+                    await pass_on()
+            await asyncio.shield(replies)  # cancelling a read would end the call at the owner
+        finally:
+            login.pass_on = None
             try:
-                while (frame := await call.read()) is not grpc.aio.EOF:
-                    await context.write(frame)
+                if login.ended and stream_id:
+                    with suppress(MagnetarError):
+                        await renew_at(channel, pb.RenewCredentialsRequest(
+                            stream_ids=[stream_id], ended=True), self._access)
             finally:
+                replies.cancel()
                 call.cancel()
+                await asyncio.gather(replies, return_exceptions=True)
 
     @asynccontextmanager
     async def _channel(self, owner: Address) -> AsyncIterator[grpc.aio.Channel]:
@@ -97,7 +129,35 @@ class Relay:
             return reply
 
 
-async def _forth(call: Any, frames: AsyncIterator[bytes]) -> None:
+async def renew_at(
+    channel: grpc.aio.Channel, request: pb.RenewCredentialsRequest, access: AccessControl,
+    principal: Principal = ITSELF,
+) -> dict[str, str]:
+    """Call RenewCredentials at another broker, and return its refusals by stream id."""
+    try:
+        call: Any = channel.unary_unary(RENEW_CREDENTIALS)
+        reply = pb.RenewCredentialsReply.FromString(await call(
+            request.SerializeToString(), timeout=RENEWAL_TIMEOUT_S,
+            metadata=passed_on(access, principal)))
+    except (grpc.aio.AioRpcError, grpc.aio.UsageError) as error:
+        raise ConnectionFailed("the stream's broker cannot be reached; try again") from error
+    except asyncio.CancelledError:
+        if (task := asyncio.current_task()) is not None and task.cancelling():
+            raise
+        raise ConnectionFailed("the stream has ended") from None  # which closed the channel
+    if reply.HasField("error"):
+        raise to_exception(reply.error)
+    return dict(reply.refused)
+
+
+async def _forth(call: Any, frames: AsyncIterator[bytes], login: Login) -> None:
     async for frame in frames:
-        await call.write(frame)
+        if not login.ended:
+            await call.write(frame)
     await call.done_writing()
+
+
+async def _back(call: Any, login: Login, context: Context) -> None:
+    while (frame := await call.read()) is not grpc.aio.EOF:
+        if not login.ended:
+            await context.write(frame)

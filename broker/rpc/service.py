@@ -24,6 +24,7 @@ from broker.rpc.producer_stream import ProducerStream
 from broker.rpc.pull_service import PullService
 from broker.rpc.redrive_service import RedriveService
 from broker.rpc.relay import SERVICE, Relay
+from broker.rpc.renewal_service import RenewalService
 from broker.rpc.replication_stream import ReplicationStream
 from broker.rpc.stream_codec import consume_request, error_of, produce_request
 from broker.rpc.stream_writer import Context
@@ -34,7 +35,10 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.listener_name import LISTENER_VARIABLE
 
 PROTOCOL_VERSION = 1
-FEATURES = ("relay", "batch-indexes", "filters", "partitions", "watch-topics", "pull", "redrive")
+FEATURES = (
+    "relay", "batch-indexes", "filters", "partitions", "watch-topics", "pull", "redrive",
+    "renew-credentials",
+)
 
 _log = logging.getLogger(__name__)
 
@@ -72,7 +76,8 @@ class BrokerService:
         self._cluster_id = cluster_id
         self.relay = Relay(relays, broker.access, open_channel)
         self._pulls = PullService(broker, self.relay)
-        self._redrives = RedriveService(broker, self.relay)
+        self._renewals = RenewalService(broker, open_channel)
+        self._redrives = RedriveService(broker, self.relay, self._renewals)
         self.streams = 0
 
     def handlers(self) -> grpc.GenericRpcHandler:
@@ -87,6 +92,7 @@ class BrokerService:
             "Settle": grpc.unary_unary_rpc_method_handler(self._pulls.settle),
             "Redrive": grpc.unary_stream_rpc_method_handler(self._redrives.redrive),
             "WatchTopics": grpc.unary_stream_rpc_method_handler(self._watch_topics),
+            "RenewCredentials": grpc.unary_unary_rpc_method_handler(self._renewals.renew),
         }
         return grpc.method_handlers_generic_handler(SERVICE, methods)
 
@@ -156,15 +162,16 @@ class BrokerService:
             if not request.HasField("open"):
                 raise InvalidFrame(f"the first frame of a stream must open the {kind.party}")
             opening, owner = request.open, None
-            principal = await principal_of(self._broker.access, context)
-            if opening.relay:
-                owner = await self._broker.owner_address(principal, opening.topic)
-                opening.relay = False
-            if owner is not None:
-                await self._broker.while_authenticated(principal, self.relay.run(
-                    owner, kind.method, request.SerializeToString(), frames, context))
-            else:
-                await kind.stream(self._broker, principal, context).run(opening, frames)
+            async with self._renewals.login(context) as principal:
+                if opening.relay:
+                    owner = await self._broker.owner_address(principal, opening.topic)
+                    opening.relay = False
+                if owner is not None:
+                    first = request.SerializeToString()
+                    await self._broker.while_authenticated(principal, self.relay.run(
+                        owner, kind.method, first, frames, principal, context))
+                else:
+                    await kind.stream(self._broker, principal, context).run(opening, frames)
         except TopicMoved as moved:
             await self._redirect(kind, moved, context)
         except Exception as error:
@@ -185,7 +192,8 @@ class BrokerService:
     async def _watch_topics(self, frame: bytes, context: Context) -> None:
         self.streams += 1
         try:
-            await TopicWatchStream(self._broker, context).run(frame)
+            async with self._renewals.login(context) as principal:
+                await TopicWatchStream(self._broker, principal, context).run(frame)
         except Exception as error:
             if not isinstance(error, MagnetarError):
                 _log.exception("a stream of watched topics failed")

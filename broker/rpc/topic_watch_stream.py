@@ -7,8 +7,7 @@ import asyncio
 from google.protobuf.message import DecodeError
 
 from broker.broker import Broker
-from broker.conversation import CatalogTopic
-from broker.rpc.credentials import principal_of
+from broker.conversation import CatalogTopic, Principal
 from broker.rpc.stream_writer import Context, keep_alive_interval_ms, repeat
 from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
@@ -19,8 +18,9 @@ _UNCHANGED = pb.WatchTopicsReply(unchanged=True).SerializeToString()
 class TopicWatchStream:
     """One stream. A client that reads slowly misses what was out of date by then, only."""
 
-    def __init__(self, broker: Broker, context: Context) -> None:
+    def __init__(self, broker: Broker, principal: Principal, context: Context) -> None:
         self._broker = broker
+        self._principal = principal
         self._context = context
         self._news = asyncio.Event()
         self._topics: list[CatalogTopic] | None = None
@@ -33,9 +33,8 @@ class TopicWatchStream:
         except DecodeError as error:
             raise InvalidFrame(f"invalid WatchTopicsRequest: {error}") from error
         cancel = await self._broker.watch_topics(
-            await principal_of(self._broker.access, self._context),
-            request.namespace, request.pattern,
-            request.topics, self._told, self._ended,
+            self._principal, request.namespace, request.pattern, request.topics, self._told,
+            self._ended,
         )
         interval_ms = keep_alive_interval_ms(request.keep_alive_ms)
         keeping_alive = asyncio.ensure_future(

@@ -159,11 +159,12 @@ class ProducerAccess:
         """Number of producers waiting for exclusive access."""
         return len(self._waiting)
 
-    def enter(self, admission: Admission) -> Entered:
-        """Decide on a request. Raises ProducerBusy, ProducerFenced or InvalidArgument."""
+    def enter(self, admission: Admission, *, returning: bool = False) -> Entered:
+        """Decide on a request. A shared producer that is `returning` to a place kept for it passes
+        those that wait. Raises ProducerBusy, ProducerFenced or InvalidArgument."""
         coming = self._coming(admission)
         answer = OPENINGS[self.seat][coming]
-        if coming is Coming.SHARED and self._waiting:
+        if coming is Coming.SHARED and self._waiting and not returning:
             answer = Answer.BUSY  # otherwise the waiting producers could starve
         match answer:
             case Answer.ADMITTED:

@@ -5,6 +5,9 @@ application has, and keeps them; the others were only prefetched and go to the n
 of them counts as delivered, since a broken connection is not a failure of a message. If the
 consumer does not reconnect in time, messages that it began count, and the others are suspects
 (`broker.state.suspects`).
+
+A consumer whose credentials ended is expected back even if it has no messages, and keeps its place
+as the exclusive or active one.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ import asyncio
 from broker.conversation import OpenConsumer
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.subscriptions.view import SubscriptionView
+from magnetar.errors import ConnectionFailed
 
 
 class Absences:
@@ -29,7 +33,8 @@ class Absences:
         subscription = self._subscription
         subscription.dispatcher.step_out(consumer)
         most_ms = subscription.policies.consumer_return_ms
-        if consumer.held and most_ms and not subscription.dispatcher.lost_track:
+        expected = bool(consumer.held) or consumer.lost_access
+        if expected and most_ms and not subscription.dispatcher.lost_track:
             self._timers[consumer] = asyncio.get_running_loop().call_later(
                 most_ms / 1000, self._give_up, consumer)
         else:
@@ -43,14 +48,24 @@ class Absences:
                 consumer.replaced()
                 return
 
+    def refuse_if_reserved(self, request: OpenConsumer) -> None:
+        """Make a new consumer retry while the only one reconnects with new credentials."""
+        if (
+            self._subscription.dispatcher.mode.of_one and self._returning(request) is None
+            and any(one.lost_access for one in self._timers)
+        ):
+            raise ConnectionFailed(
+                "the subscription's consumer has a moment to reconnect with new credentials"
+                " (policy consumer_return_ms); try again")
+
     def admit(self, consumer: ConsumerSession, request: OpenConsumer, epoch: int) -> None:
         """Add a consumer; one that reconnects keeps its messages."""
         dispatcher = self._subscription.dispatcher
         consumer.tells_beginnings = request.tells_beginnings
-        consumer.return_token = f"{epoch}-{consumer.consumer_id}"
+        consumer.return_token = (
+            f"{epoch}-{consumer.consumer_id}" if request.tells_beginnings else _identity(request))
         consumer.begin(request.in_hand)
-        before = next(
-            (one for one in self._timers if one.return_token == request.return_token), None)
+        before = self._returning(request)
         if before is not None:
             self._end(before)
             # Keep the token: it tells the client that it resumed, and still works if this reply is
@@ -72,6 +87,15 @@ class Absences:
         for consumer in list(self._timers):
             self._end(consumer)
 
+    def _returning(self, request: OpenConsumer) -> ConsumerSession | None:
+        token = request.return_token if request.tells_beginnings else _identity(request)
+        found = next((one for one in self._timers if one.return_token == token), None)
+        if found is None and not request.tells_beginnings and request.consumer_name:
+            client = token.rpartition(" ")[0]  # it may have a new connection
+            alike = (one for one in self._timers if one.return_token.rpartition(" ")[0] == client)
+            return next(alike, None)
+        return found
+
     def _end(self, consumer: ConsumerSession) -> None:
         timer = self._timers.pop(consumer, None)
         if timer is not None:
@@ -80,3 +104,8 @@ class Absences:
     def _give_up(self, consumer: ConsumerSession) -> None:
         self._end(consumer)
         self._subscription.lost(consumer)
+
+
+def _identity(request: OpenConsumer) -> str:
+    """Clients of release 0.1.0 present no token, so host, name and connection stand for one."""
+    return f"{request.host}/{request.consumer_name} {request.peer}"

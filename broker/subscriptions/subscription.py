@@ -295,6 +295,7 @@ class Subscription:
         """Add a consumer. Raises ConsumerBusy or InvalidArgument."""
         async with self._start:
             self.absences.replace(request.return_token)
+            self.absences.refuse_if_reserved(request)
             self._refuse_if_busy(request.kind)
             changes = [
                 change for change in (
@@ -355,7 +356,8 @@ class Subscription:
 
     def cut(self, session: ConsumerSession) -> None:
         """Handle a consumer's broken connection; it may reconnect."""
-        if self._closed or not session.tells_beginnings or session not in self.consumers:
+        may_return = session.tells_beginnings or session.lost_access
+        if self._closed or not may_return or session not in self.consumers:
             self.detach(session)
             return
         self.absences.begin(session)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from base64 import b64decode
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -33,6 +34,8 @@ CURVES: Final = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512
 EDWARDS: Final = "EdDSA"
 ALGORITHMS: Final = (*SECRET_ALGORITHMS, *RSA_ALGORITHMS, *CURVES.values(), EDWARDS)
 MAX_TOKEN_CHARACTERS: Final = 8_192
+_CLOCK_SKEW_S: Final = 30
+"""How far the issuer's clock may be ahead. Expiry has no such allowance."""
 
 _NO_SECRET: Final = re.compile(rb'BEGIN |"kty"|^(ssh-|ecdsa-sha2-|data:)')
 _LOADERS: Final[tuple[Callable[[bytes], Any], ...]] = (
@@ -130,10 +133,13 @@ class Verifier:
             raise WrongKey(f"the token is not signed with {accepted}; get one that is")
         for key in fitting:
             with suppress(jwt.InvalidSignatureError):
-                return jwt.decode(
-                    token, key.checking, algorithms=[key.algorithm],
+                claims = jwt.decode(
+                    token, key.checking, algorithms=[key.algorithm], leeway=_CLOCK_SKEW_S,
                     audience=self.audience or None, issuer=self.issuer or None,
                     options={"require": ["exp"] if self.must_expire else [], "verify_iat": False})
+                if "exp" in claims and int(claims["exp"]) <= time.time():
+                    raise jwt.ExpiredSignatureError
+                return claims
         raise WrongKey(
             "the token was changed, or signed with another key than this cluster accepts; get a"
             " new one")

@@ -1,6 +1,6 @@
 """How a client proves who it is. The classes have the names and arguments of pulsar-client.
 
-Credentials are asked for whenever a call or stream begins, so renewed ones count at once. They
+Credentials are asked for whenever a call or stream begins, and again while streams are open. They
 never appear in a `repr` or an error.
 """
 

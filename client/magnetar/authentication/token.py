@@ -26,6 +26,7 @@ class AuthenticationToken:
         if isinstance(token, str) and token.startswith("file:"):
             token = path_of(token)
         self._get: Callable[[], str]
+        self._fixed = isinstance(token, str)
         if isinstance(token, str):
             text = _checked(token.removeprefix("token:"), "the token")
             self._get = lambda: text

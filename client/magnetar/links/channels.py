@@ -11,9 +11,9 @@ import logging
 import os
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 from magnetar.concurrency.after_fork import grpc, use_grpc
 from magnetar.concurrency.real_threads import for_grpc
@@ -42,11 +42,36 @@ class Channels:
         self._by_address: dict[str, list[grpc.aio.Channel]] = {}
         self._calls: Counter[grpc.aio.Channel] = Counter()
         self._closing: set[asyncio.Task[None]] = set()
+        self._certificate = b""
+        self._file_versions: object = None
+        self._certificates: WeakKeyDictionary[grpc.aio.Channel, bytes] = WeakKeyDictionary()
+        self._retired: set[grpc.aio.Channel] = set()
+        """Have an outdated certificate, and are closed when their last call ends."""
+
+    def certificate(self) -> bytes:
+        """Return the client certificate that a new connection presents; empty if there is none."""
+        if self._url.tls and self._tls.certificate:
+            with suppress(OSError, InvalidArgument):  # half renewed: the previous one stays
+                versions = [
+                    (status.st_mtime_ns, status.st_size, status.st_ino) for status in map(
+                        os.stat, (self._tls.certificate, self._tls.key or self._tls.certificate))]
+                if versions != self._file_versions:
+                    self._certificate = self._tls.key_and_chain()[1] or b""
+                    self._file_versions = versions
+        return self._certificate
+
+    def certificate_of(self, channel: grpc.aio.Channel) -> bytes:
+        return self._certificates.get(channel, b"")
 
     def known(self, address: str) -> grpc.aio.Channel | None:
         """A channel with room for another call, or None if the address has no channel yet."""
         channels = self._by_address.get(address)
         if channels is None:
+            return None
+        if self.certificate_of(channels[0]) != self.certificate():
+            for channel in self._by_address.pop(address):
+                self._retired.add(channel)
+                self._close_if_retired(channel)
             return None
         for channel in channels:
             if self._calls[channel] < CALLS_A_CONNECTION:
@@ -66,7 +91,10 @@ class Channels:
             server_name = self._tls.server_name or os.environ.get(SERVER_NAME_VARIABLE)
             if server_name and address in self._url.all_addresses:
                 options = (*options, ("grpc.ssl_target_name_override", server_name))
-            return grpc.aio.secure_channel(address, self._read_credentials(), options=options)
+            certificate = self.certificate()
+            channel = grpc.aio.secure_channel(address, self._read_credentials(), options=options)
+            self._certificates[channel] = certificate
+            return channel
 
     def _read_credentials(self) -> grpc.ChannelCredentials:
         """Files that are only half renewed must not end a producer that reconnects."""
@@ -117,6 +145,12 @@ class Channels:
         self._calls[channel] -= 1
         if not self._calls[channel]:
             del self._calls[channel]
+            self._close_if_retired(channel)
+
+    def _close_if_retired(self, channel: grpc.aio.Channel) -> None:
+        if channel in self._retired and not self._calls[channel]:
+            self._retired.remove(channel)
+            self.close_soon(channel)
 
     def close_soon(self, channel: grpc.aio.Channel) -> None:
         """Close the channel in the background; its streams end."""
@@ -129,6 +163,8 @@ class Channels:
         for address in list(self._by_address):
             for channel in self._by_address.pop(address):
                 await channel.close()
+        while self._retired:
+            await self._retired.pop().close()
         for task in list(self._closing):
             await task
         if self in _open:

@@ -11,12 +11,12 @@ import logging
 import os
 import re
 from asyncio import _get_running_loop
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 from threading import local
-from typing import Any
+from typing import Any, TypeVar
 
 from magnetar import __version__, request_id
 from magnetar.authentication import Authentication
@@ -35,7 +35,9 @@ from magnetar.errors import (
 from magnetar.links.attempts import Attempts
 from magnetar.links.backoff import Backoff
 from magnetar.links.channels import Channels
+from magnetar.links.credential_retries import CredentialRetries, header_of
 from magnetar.links.detours import Detours
+from magnetar.links.renewals import Presented, Renewals
 from magnetar.links.service_url import DEFAULT_PORT, ServiceUrl
 from magnetar.links.sites import SiteProvider, Sites
 from magnetar.links.trust import SERVER_NAME_VARIABLE, TRUST_VARIABLE, ClientTls
@@ -43,6 +45,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.listener_name import LISTENER_HEADER
+from magnetar.wire.renewal import RENEW_CREDENTIALS
 
 PROTOCOL_VERSION = 1
 SEED_S = 2.0
@@ -53,6 +56,8 @@ CONSUME = SERVICE + "Consume"
 WATCH_TOPICS = SERVICE + "WatchTopics"
 _HELLO = pb.HelloRequest(
     protocol_version=PROTOCOL_VERSION, client_version=__version__).SerializeToString()
+
+Result = TypeVar("Result")
 
 _log = logging.getLogger(__name__)
 _HUNG_UP = re.compile("Socket closed|reset by peer|Broken pipe|End of TCP stream|_ALERT_")
@@ -243,7 +248,8 @@ class Connections:
         self._channels = Channels(url, settings.tls)
         self.sites = Sites(url, settings.site_switch_s, settings.site_provider, clock)
         self._detours = Detours(clock)
-        self._met_broker = False
+        self._renewals = Renewals(clock, self._credentials, self._renew)
+        self._met_broker = self._was_accepted = False
         self._wrong_ports: set[str] = set()
         self._next_seed = 0
         self._next_watched = 0
@@ -293,6 +299,30 @@ class Connections:
         another attempt cannot cure, and ConnectionFailed or OperationTimeout at the deadline.
         With `moved_to`, the first attempt goes to that address without a lookup.
         """
+        return await self.with_valid_credentials(partial(
+            self._open_stream, topic, method, first_frame, opened, deadline_s, unreachable,
+            must_exist, retry, moved_to), deadline_s)
+
+    async def with_valid_credentials(
+        self, operation: Callable[[], Awaitable[Result]], deadline_s: float | None = None
+    ) -> Result:
+        """Repeat the operation while new credentials are late. A client whose credentials were
+        never accepted fails at once."""
+        retries, backoff = self.credential_retries(), self.backoff()
+        while True:
+            try:
+                return await operation()
+            except Exception as error:
+                pause_s = backoff.next_s()
+                in_time = deadline_s is None or self.clock.monotonic_s() + pause_s < deadline_s
+                if not (self._was_accepted and in_time and retries.allow(error)):
+                    raise
+            await self.clock.sleep(pause_s)
+
+    async def _open_stream(
+        self, topic: str, method: str, first_frame: Open, opened: Opened, deadline_s: float | None,
+        unreachable: str, must_exist: bool, retry: tuple[type[MagnetarError], ...], moved_to: str,
+    ) -> Stream:
         attempts, attempt_s = self._attempts(deadline_s), self.settings.attempt_timeout_s
         while True:
             owner = via = ""
@@ -347,6 +377,10 @@ class Connections:
     ) -> int:
         """The number of partitions; 0 if the topic is not partitioned. Creates a missing topic,
         unless it `must_exist`. Raises the errors of `open_stream`."""
+        return await self.with_valid_credentials(
+            partial(self._partitions_of, topic, deadline_s, must_exist), deadline_s)
+
+    async def _partitions_of(self, topic: str, deadline_s: float, must_exist: bool) -> int:
         attempts = self._attempts(deadline_s)
         while True:
             try:
@@ -380,11 +414,17 @@ class Connections:
         """Close all connections and their streams."""
         self._closed = True
         await self.sites.close()
+        await self._renewals.close()
         await self._channels.close()
 
     def backoff(self) -> Backoff:
         """A new series of pauses between attempts to reach a broker."""
         return Backoff(self.random, self.settings.first_backoff_s, self.settings.most_backoff_s)
+
+    def credential_retries(self) -> CredentialRetries:
+        """For one operation or watch."""
+        return CredentialRetries(
+            self.settings.authentication, self.clock, self.settings.operation_timeout_s)
 
     def _attempts(self, deadline_s: float | None) -> Attempts:
         return Attempts(self.clock, self.random, deadline_s, self.backoff())
@@ -446,6 +486,7 @@ class Connections:
                 if isinstance(failure, ConnectionFailed):  # the trouble may be this broker's alone
                     self._next_seed += 1
                 raise failure
+            self._was_accepted = True
             return address, reply
         raise failure
 
@@ -463,10 +504,16 @@ class Connections:
         attempt_s = self.settings.attempt_timeout_s
         return 0.9 * max(attempt_s / len(self._url.addresses), min(attempt_s, SEED_S))
 
-    async def _metadata(self, method: str) -> tuple[tuple[str, str], ...]:
+    async def _credentials(self) -> Presented:
+        return await header_of(self.settings.authentication), self._channels.certificate()
+
+    async def _renew(self, address: str, request: bytes, presented: Presented) -> bytes:
+        return await self.call_on(
+            await self.reach(address), address, RENEW_CREDENTIALS, request,
+            self.settings.attempt_timeout_s, presented[0])
+
+    def _metadata(self, method: str, header: str) -> tuple[tuple[str, str], ...]:
         """What goes with a call that begins now."""
-        authentication = self.settings.authentication
-        header = "" if authentication is None else await authentication.header()
         request = request_id.given_or_new(request_id.current(), self.random)
         _log.debug("calling %s as request %s", method, request, extra={"request_id": request})
         headers = {
@@ -476,14 +523,16 @@ class Connections:
 
     async def call_on(
         self, channel: grpc.aio.Channel, address: str, method: str, request: bytes,
-        timeout_s: float,
+        timeout_s: float, header: str | None = None,
     ) -> bytes:
         """Make one call. After LinkLost or OperationTimeout its outcome is unknown."""
         try:
             call: Any = channel.unary_unary(method)
             with self._channels.call(channel):
+                if header is None:
+                    header = await header_of(self.settings.authentication)
                 reply: bytes = await call(
-                    request, timeout=timeout_s, metadata=await self._metadata(method))
+                    request, timeout=timeout_s, metadata=self._metadata(method, header))
             return reply
         except grpc.aio.AioRpcError as error:
             raise _translated(error, address) from error
@@ -496,23 +545,30 @@ class Connections:
         self, channel: grpc.aio.Channel, address: str, method: str, frame: bytes
     ) -> Stream:
         """Send this frame and return the stream of answers; raises LinkLost."""
-        try:
+
+        def begin(**more: Any) -> Any:
             call: Any = channel.unary_stream(method)
-            return Stream(
-                self._channels.stream(channel, call(frame, metadata=await self._metadata(method))),
-                address, channel)
+            return call(frame, **more)
+
+        return await self._begin(channel, address, method, begin)
+
+    async def _begin(
+        self, channel: grpc.aio.Channel, address: str, method: str, begin: Callable[..., Any]
+    ) -> Stream:
+        try:
+            with self._channels.call(channel):
+                header = await header_of(self.settings.authentication)
+                call = self._channels.stream(
+                    channel, begin(metadata=self._metadata(method, header)))
+            self._renewals.follow(address, call, (header, self._channels.certificate_of(channel)))
+            return Stream(call, address, channel)
         except grpc.aio.UsageError as error:
             raise LinkLost(f"{address}: the channel was closed") from error
 
     async def _open_at(self, address: str, method: str, frame: bytes) -> Stream:
         channel = await self.reach(address)
-        try:
-            call: Any = channel.stream_stream(method)
-            stream = Stream(
-                self._channels.stream(channel, call(metadata=await self._metadata(method))),
-                address, channel)
-        except grpc.aio.UsageError as error:
-            raise LinkLost(f"{address}: the channel was closed") from error
+        stream = await self._begin(
+            channel, address, method, lambda **more: channel.stream_stream(method)(**more))
         try:
             await stream.write(frame)
         except BaseException:

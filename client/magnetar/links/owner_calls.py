@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from magnetar.errors import MagnetarError, NotOwner, OperationTimeout
 from magnetar.links.connection import SERVICE, Connections, LinkLost, Open, Owner
+from magnetar.links.credential_retries import says_out_of_date
 from magnetar.wire.errors import RETRYABLE
 
 Reply = TypeVar("Reply")
@@ -32,12 +33,18 @@ class OwnerCalls:
         `answer_s` is how long one answer may take. Raises the first error that another attempt
         cannot cure, and after `patience_s` the last of the others: then the outcome is unknown.
         """
-        attempts = self._connections.attempts_for(patience_s)
-        while True:
-            try:
-                return read(await self._ask(method, request, answer_s))
-            except RETRYABLE as error:
-                await attempts.failed(error, again_at_once=self._failed(error))
+
+        async def until_answered() -> Reply:
+            attempts = self._connections.attempts_for(patience_s)
+            while True:
+                try:
+                    return read(await self._ask(method, request, answer_s))
+                except RETRYABLE as error:
+                    if says_out_of_date(error):  # while the call waited at the broker
+                        attempts = self._connections.attempts_for(patience_s)
+                    await attempts.failed(error, again_at_once=self._failed(error))
+
+        return await self._connections.with_valid_credentials(until_answered)
 
     async def stream(self, method: str, request: Open) -> AsyncGenerator[bytes, None]:
         """Send a request once and yield the answers."""

@@ -44,7 +44,8 @@ class WatchStream:
         self._told = told
         self._failed = failed
         self._stream: Stream | None = None
-        self._anew = False
+        self._anew = self._answered = False
+        self._credential_retries = connections.credential_retries()
         self._task = asyncio.get_running_loop().create_task(
             self._run(), name="magnetar watch of topics")
 
@@ -66,12 +67,19 @@ class WatchStream:
         while True:
             try:
                 await self._follow(backoff)
-            except MagnetarError as error:
-                if not self._anew and not isinstance(error, RETRYABLE):
-                    self._failed(error)
+            except Exception as error:
+                if not self._anew and not self._may_retry(error):
+                    self._failed(error if isinstance(error, MagnetarError) else MagnetarError(
+                        f"the watch of topics failed: {error!r}"))
                     return
                 _log.debug("a stream of watched topics ended: %s", error)
             await clock.sleep(COLLECT_S if self._anew else backoff.next_s())
+
+    def _may_retry(self, error: Exception) -> bool:
+        if isinstance(error, RETRYABLE):
+            return True
+        subscribing = not self._answered and bool(self._request().pattern)
+        return not subscribing and self._credential_retries.allow(error)
 
     async def _follow(self, backoff: Backoff) -> None:
         """Serve one stream; raises the error that ended it."""
@@ -82,7 +90,8 @@ class WatchStream:
         try:
             self._stream = stream
             first = _parsed(await stream.read())
-            answered = True
+            self._answered = answered = True
+            self._credential_retries.succeeded()
             backoff.reset()
             self._take(first)
             raise await until_one_fails(

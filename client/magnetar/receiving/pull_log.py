@@ -69,15 +69,19 @@ class PullLog:
     async def _receive(self, max_messages: int, max_bytes: int, wait_ms: int) -> list[Message]:
         opening = self._options.open_request()
         opening.topic = self._topic.full
-        cluster = 0
+        cluster, now_s = 0, self._connections.clock.monotonic_s
+        until_s: float | None = None
 
         def request(relay: bool) -> bytes:
-            nonlocal cluster
+            nonlocal cluster, until_s
+            # A call that is repeated, as when its token expired, waits only for the rest.
+            left_ms = wait_ms if until_s is None else max(round((until_s - now_s()) * 1000), 0)
+            until_s = until_s or now_s() + wait_ms / 1000
             cluster = self._connections.sites.cluster_of(opening.topic)
             opening.relay = relay
             return pb.ReceiveRequest(
                 consumer=opening, max_messages=max_messages, max_bytes=max_bytes,
-                wait_ms=wait_ms, lease_ms=self._lease_ms,
+                wait_ms=left_ms, lease_ms=self._lease_ms,
             ).SerializeToString()
 
         self._pulled = True

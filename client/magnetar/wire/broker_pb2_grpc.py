@@ -79,6 +79,11 @@ class BrokerStub:
                 request_serializer=magnetar_dot_wire_dot_broker__pb2.ReplicateRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_broker__pb2.ReplicateReply.FromString,
                 _registered_method=True)
+        self.RenewCredentials = channel.unary_unary(
+                '/magnetar.v1.Broker/RenewCredentials',
+                request_serializer=magnetar_dot_wire_dot_broker__pb2.RenewCredentialsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_broker__pb2.RenewCredentialsReply.FromString,
+                _registered_method=True)
 
 
 class BrokerServicer:
@@ -147,6 +152,13 @@ class BrokerServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RenewCredentials(self, request, context):
+        """From now on, open streams are authenticated by the credentials of this call.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BrokerServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -194,6 +206,11 @@ def add_BrokerServicer_to_server(servicer, server):
                     servicer.Replicate,
                     request_deserializer=magnetar_dot_wire_dot_broker__pb2.ReplicateRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_broker__pb2.ReplicateReply.SerializeToString,
+            ),
+            'RenewCredentials': grpc.unary_unary_rpc_method_handler(
+                    servicer.RenewCredentials,
+                    request_deserializer=magnetar_dot_wire_dot_broker__pb2.RenewCredentialsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_broker__pb2.RenewCredentialsReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -439,6 +456,33 @@ class Broker:
             '/magnetar.v1.Broker/Replicate',
             magnetar_dot_wire_dot_broker__pb2.ReplicateRequest.SerializeToString,
             magnetar_dot_wire_dot_broker__pb2.ReplicateReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RenewCredentials(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Broker/RenewCredentials',
+            magnetar_dot_wire_dot_broker__pb2.RenewCredentialsRequest.SerializeToString,
+            magnetar_dot_wire_dot_broker__pb2.RenewCredentialsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -49,6 +49,8 @@ class BrokerStub:
     """The topics of a namespace that match, now and again whenever that changes."""
     Replicate: _grpc.StreamStreamMultiCallable[_broker_pb2.ReplicateRequest, _broker_pb2.ReplicateReply]
     """From a broker of another cluster, one stream a topic: the first frame opens it."""
+    RenewCredentials: _grpc.UnaryUnaryMultiCallable[_broker_pb2.RenewCredentialsRequest, _broker_pb2.RenewCredentialsReply]
+    """From now on, open streams are authenticated by the credentials of this call."""
 
 @_typing.type_check_only
 class BrokerAsyncStub(BrokerStub):
@@ -71,6 +73,8 @@ class BrokerAsyncStub(BrokerStub):
     """The topics of a namespace that match, now and again whenever that changes."""
     Replicate: _aio.StreamStreamMultiCallable[_broker_pb2.ReplicateRequest, _broker_pb2.ReplicateReply]  # type: ignore[assignment]
     """From a broker of another cluster, one stream a topic: the first frame opens it."""
+    RenewCredentials: _aio.UnaryUnaryMultiCallable[_broker_pb2.RenewCredentialsRequest, _broker_pb2.RenewCredentialsReply]  # type: ignore[assignment]
+    """From now on, open streams are authenticated by the credentials of this call."""
 
 class BrokerServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -144,5 +148,13 @@ class BrokerServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_broker_pb2.ReplicateReply], _abc.AsyncIterator[_broker_pb2.ReplicateReply]]:
         """From a broker of another cluster, one stream a topic: the first frame opens it."""
+
+    @_abc_1.abstractmethod
+    def RenewCredentials(
+        self,
+        request: _broker_pb2.RenewCredentialsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_broker_pb2.RenewCredentialsReply, _abc.Awaitable[_broker_pb2.RenewCredentialsReply]]:
+        """From now on, open streams are authenticated by the credentials of this call."""
 
 def add_BrokerServicer_to_server(servicer: BrokerServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

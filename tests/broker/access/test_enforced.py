@@ -80,11 +80,7 @@ async def test_a_client_outlives_its_token_when_it_has_a_new_one(
             producer = await app.create_producer(ORDERS)
             await producer.send(b"1")
             file.write_text(KEY.sign({"sub": "app"}))
-            admissions = node.broker._admissions
-            first = [*admissions._open, *admissions._new][-1].session
-            async with asyncio.timeout(20):
-                while not first.closed:
-                    await asyncio.sleep(0.1)
+            await asyncio.sleep(2.1)
             await producer.send(b"2")
 
 

@@ -9,9 +9,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from broker.access.rules import REPLICATE
 from magnetar import AuthenticationToken, Client, InitialPosition
 from magnetar.errors import InvalidArgument, Unauthorized
+from magnetar.identity import token_id
 from tests.broker.access.guarded import KEY, SECRET, access
+from tests.broker.access.test_renewal import admitted, until
 from tests.broker.machine import machine
 from tests.broker.peers.sites import eventually
 from tests.broker.peers.test_failover import NAMESPACE, fail_over, replicate
@@ -72,6 +75,19 @@ async def test_messages_acknowledgements_and_grants_follow_a_failover(both):
     async with client(west, APP) as app:
         for topic in topics:
             assert (await (await app.subscribe(topic, "s")).receive(30_000)).data == b"open"
+
+
+async def test_a_new_token_of_a_peer_renews_its_open_links(both, monkeypatch):
+    monkeypatch.setattr("magnetar.links.renewals.MAX_PAUSE_S", 0.02)
+    east, west = both
+    async with client(east, ROOT) as root:
+        await (await root.create_producer("t")).send(b"1")
+    await until(lambda: any(
+        one.operation == REPLICATE for one in admitted(west.node, west.other, role="root")))
+    links, new = admitted(west.node, west.other, role="root"), KEY.sign({"sub": "root", "jti": "2"})
+    await east.admin.clusters.update("west", token=new)
+    await until(lambda: all(one.principal.current.token_id == token_id(new) for one in links))
+    assert not any(one.session.closed for one in links)
 
 
 async def test_wrong_credentials_are_explained_and_can_be_corrected(both, tmp_path):

@@ -1,0 +1,61 @@
+"""Decides how long something that was running waits for valid credentials."""
+
+from __future__ import annotations
+
+import logging
+import re
+from typing import Final
+
+from magnetar.authentication import Authentication, AuthenticationToken
+from magnetar.errors import Unauthorized
+from magnetar.runtime.clock import Clock
+
+_NOTE: Final = "raised while the Magnetar client was getting its credentials"
+_OUT_OF_DATE: Final = re.compile(r"the token (or certificate )?(has expired|is not valid yet)")
+"""Brokers of all releases say so. Other refusals are final: repeating a wrong password could lock
+the account."""
+
+_log = logging.getLogger(__name__)
+
+
+async def header_of(authentication: Authentication | None) -> str:
+    """Return the `authorization` header. Errors are marked for `CredentialRetries`."""
+    try:
+        return "" if authentication is None else await authentication.header()
+    except Exception as error:
+        if _NOTE not in getattr(error, "__notes__", ()):
+            error.add_note(_NOTE)
+        raise
+
+
+def says_out_of_date(error: Exception) -> bool:
+    """Return whether a broker found the credentials expired, or not valid yet."""
+    return bool(_OUT_OF_DATE.search(str(error)))
+
+
+class CredentialRetries:
+    """Allows retries for `timeout_s` after credentials were first missing or out of date."""
+
+    def __init__(
+        self, authentication: Authentication | None, clock: Clock, timeout_s: float
+    ) -> None:
+        self._fixed = isinstance(authentication, AuthenticationToken) and authentication._fixed
+        self._clock = clock
+        self._timeout_s = timeout_s
+        self._first_s: float | None = None
+        self._last_s = 0.0
+
+    def succeeded(self) -> None:
+        self._first_s = None
+
+    def allow(self, error: Exception) -> bool:
+        """Return whether to try again after this error."""
+        out_of_date = isinstance(error, Unauthorized) and says_out_of_date(error)
+        if self._fixed or not (out_of_date or _NOTE in getattr(error, "__notes__", ())):
+            return False
+        now_s = self._clock.monotonic_s()
+        if self._first_s is None or now_s - self._last_s > max(self._timeout_s, 10):
+            self._first_s = now_s
+            _log.warning("no valid credentials; trying again for %g s: %r", self._timeout_s, error)
+        self._last_s = now_s
+        return now_s - self._first_s < self._timeout_s

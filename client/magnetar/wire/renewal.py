@@ -1,0 +1,10 @@
+"""What clients and brokers agree on to renew the credentials of open streams."""
+
+from __future__ import annotations
+
+from typing import Final
+
+RENEW_CREDENTIALS: Final = "/magnetar.v1.Broker/RenewCredentials"
+STREAM_ID_HEADER: Final = "magnetar-stream-id"
+VALID_MS_HEADER: Final = "magnetar-credentials-valid-ms"
+MAX_STREAMS_PER_RENEWAL: Final = 1_000
