@@ -102,6 +102,7 @@ from magnetar.runtime.network import Address
 from magnetar.topic import TopicName
 from magnetar.wire.broker_pb2 import OpenReplication
 from metadata.brokers import BrokerDirectory
+from metadata.deletion_marks import DeletionMarks
 from metadata.levels import SteadyLevel
 from metadata.partitioned_topics import AnyTopicRecord, PartitionedTopicRecord
 from metadata.patience import while_answering, withdrawn
@@ -213,7 +214,7 @@ class Broker:
         """What the replicated topics share."""
         return Site(
             self.peers, self.settings.limits, self.clock, self.random, self._common_level,
-            self.catalog.existing)
+            self.catalog.existing, DeletionMarks(self._store).get)
 
     # --- life
 

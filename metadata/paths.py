@@ -11,6 +11,7 @@
                                                 partitioned topic: its number of partitions
     /partitioned/TENANT/NAMESPACE/BB/TOPIC      which of them are partitioned
     /pages/TENANT/NAMESPACE/BB/TOPIC/PAGE       oldest ledgers of a topic that has very many
+    /deleted/TENANT/NAMESPACE/BB/TOPIC          a topic of this name was deleted; only with peers
     /generations/TENANT/NAMESPACE               changes when a namespace's topics do
     /scheduled/BB/LEDGER-TOPIC                  a topic has this ledger in its schedule
     /ledgers/next                               the next free ledger id
@@ -128,6 +129,11 @@ def partitioned_topics_of(tenant_name: str, namespace_name: str) -> str:
 def partitioned_topic(name: str) -> str:
     """The entry that lists a topic as partitioned, by its full name; raises InvalidTopicName."""
     return f"/partitioned/{_topic_part(name)}"
+
+
+def deleted_topic(name: str) -> str:
+    """The node of a topic's deletion mark; raises InvalidTopicName."""
+    return f"/deleted/{_topic_part(name)}"
 
 
 def topic_generation(tenant_name: str, namespace_name: str) -> str:

@@ -13,11 +13,13 @@ from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
+from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument, NotFound
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName, check_name
 from metadata import paths
 from metadata.cas import create_settled, put_settled
+from metadata.deletion_marks import STAMPS, DeletionMark, DeletionMarks
 from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
 from metadata.tenants import decode_namespace, decode_tenant
@@ -28,7 +30,7 @@ POLICY: Final = "policy "
 _GRANT: Final = "grant "
 _TENANT_FIELDS: Final = ("admin_roles", "allowed_clusters", "properties")
 _LOCAL: Final = frozenset(POLICY + setting.name for setting in SETTINGS if setting.local)
-STAMPS: Final = "shared"
+CLUSTERS: Final = POLICY + "replication_clusters"
 
 _log = logging.getLogger(__name__)
 
@@ -47,24 +49,33 @@ class SharedSettings:
 
     def __init__(self, store: MetadataStore, clock: Clock) -> None:
         self._store = store
+        self._marks = DeletionMarks(store)
         self._clock = clock
 
     async def merge(
         self, own_name: str, name: str, theirs: Iterable[Stamped] = (), *, create: bool = False,
-        changes: Mapping[str, object] | None = None,
+        changes: Mapping[str, object] | None = None, sender: str = "",
     ) -> list[Stamped]:
         """Stamp local changes, adopt those of `theirs` that are later, and return all settings.
         `changes` are made and stamped in the same write, even if their values are not new.
+        `sender` is given if it may change this record only while replication_clusters lists it.
 
         Raises NotFound, InvalidArgument, InvalidFrame.
         """
         path, empty = _place(name)
-        offered = [one for one in theirs if one.key not in _LOCAL]
+        shared = [one for one in theirs if one.key not in _LOCAL]
 
         async def attempt() -> list[Stamped]:
             record, version = await self._read(path, empty if create else None)
             before = encode_record(record)
-            settings = _stamped(record, changes or {}, own_name, self._clock.wall_ms())
+            mark = await self._marks.get(name) if "://" in name else DeletionMark()
+            offered = await self._after_deletion(name, mark, shared)
+            now_ms = max(self._clock.wall_ms(), mark.policies_ms + 1)
+            settings = _stamped(record, changes or {}, own_name, now_ms)
+            if sender and (version is not None or "://" in name):
+                offered = await self._while_listed(name, sender, offered, settings, record)
+            if version is None and "://" in name and not offered:
+                return []
             if STAMPS not in record:  # its policies were stamped just now, but may be of any age
                 for one in offered:
                     if one.key.startswith(POLICY):
@@ -82,6 +93,39 @@ class SharedSettings:
 
         return await until_unopposed(attempt, f"the settings of {name}")
 
+    async def _after_deletion(
+        self, topic: str, mark: DeletionMark, offered: list[Stamped]
+    ) -> list[Stamped]:
+        """Leave out the policies that belong to a topic which was deleted here."""
+        if not mark.created_ms:
+            return offered
+        try:
+            await self._store.get(paths.topic(topic))
+        except NotFound:
+            return []
+        return [one for one in offered if one.time_ms > mark.policies_ms]
+
+    async def _while_listed(
+        self, name: str, sender: str, offered: list[Stamped], settings: Mapping[str, Stamped],
+        record: Mapping[str, Any],
+    ) -> list[Stamped]:
+        """Leave out what the sender has changed since it left replication_clusters."""
+        inherited: tuple[str, ...] = ()
+        if "://" in name:
+            topic = TopicName.parse(name)
+            namespace, _ = await self._read(paths.namespace(topic.tenant, topic.namespace), None)
+            inherited = cluster_names(_values(namespace).get(CLUSTERS, ""))
+        ours = settings.get(CLUSTERS)
+        theirs = next((one for one in offered if one.key == CLUSTERS), None)
+        wins = theirs is not None and (ours is None or theirs > ours or STAMPS not in record)
+        if sender in (clusters_in(theirs if wins else ours) or inherited):
+            return offered
+        if theirs is None or not wins:
+            return []
+        if sender in (clusters_in(ours) or inherited):  # it is leaving
+            return [one for one in offered if one.time_ms <= theirs.time_ms]
+        return []
+
     async def _read(
         self, path: str, default: dict[str, Any] | None
     ) -> tuple[dict[str, Any], int | None]:
@@ -94,6 +138,13 @@ class SharedSettings:
                 await self._store.get(paths.tenant(default["tenant"]))
             return dict(default), None
         return RecordReader("settings", stored.value).rest(), stored.version
+
+
+def clusters_in(setting: Stamped | None) -> tuple[str, ...]:
+    """Return the names in a value of replication_clusters."""
+    if setting is None or setting.value == "null":
+        return ()
+    return cluster_names(setting.value.strip('"'))
 
 
 def _place(name: str) -> tuple[str, dict[str, Any]]:

@@ -12,6 +12,7 @@ from magnetar.admin.topic_values import TopicInfo, TopicPage, TopicSummary
 from magnetar.errors import BadVersion, InvalidArgument, NotFound, NotSupported, ResourceNotFound
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerDirectory
+from metadata.deletion_marks import DeletionMarks
 from metadata.partitioned_topics import PartitionedTopicRecord
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
@@ -27,6 +28,7 @@ class AdministeredCatalog:
     ) -> None:
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
+        self._marks = DeletionMarks(store)
         self._catalog = catalog
         self._brokers = brokers
 
@@ -62,6 +64,8 @@ class AdministeredCatalog:
     async def forget(self, name: TopicName) -> None:
         """End it: its partitions are gone, now its policies and its record go. Raises
         TopicNotFound when it is gone, or was made again."""
+        if await self._catalog.ends(name):
+            await self._marks.mark(name.full, 0)
         with contextlib.suppress(NotFound, BadVersion):
             _, version = await self._policies.get_topic(name.full)
             if await self._catalog.ends(name):

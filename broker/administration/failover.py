@@ -1,7 +1,7 @@
 """Makes one cluster the only one that takes a namespace's producers.
 
-    planned:  all links up ─▶ all clusters on standby ─▶ all backlogs empty ─▶ target active
-    forced:                                                                    target active
+    planned:  all links up ─▶ all clusters on standby ─▶ all sent ─▶ compared ─▶ target active
+    forced:                                                                      target active
 
 The state is in two policies of the namespace, so any broker of any cluster can take the next step.
 """
@@ -12,8 +12,10 @@ import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from broker.administration.backlog_comparison import left_behind
 from broker.broker import Broker
 from broker.peers.sharing import Sharing
+from broker.replication.replicator import connecting_to
 from magnetar.admin.topic_values import FailoverStatus, OriginStats, SubscriptionLag, TopicStats
 from magnetar.admin.topics import Topics
 from magnetar.admin.transport import Transport
@@ -48,24 +50,24 @@ class Failover:
         """Go as far as possible in a short time. Raises InvalidArgument, ResourceNotFound."""
         sources, _, _ = await self._state(namespace, target)
         await self._share(namespace, [target], target)
+        gaps: list[str] = []
+        behind: list[str] = []
         if force:
             await self._set(namespace, target, pending=False)
         elif waiting := await self._drain(namespace, sources, target):
             return FailoverStatus(target, waiting)
+        else:  # before the target takes producers, whose messages could hide a gap
+            behind, gaps = await self._compare(namespace, sources, target)
+            await self._activate(namespace, sources, target)
         await self._share(namespace, [target], target)
         topics = await self._statistics(target, namespace, target)
-        gaps = [
-            f"{topic.topic} in {source}: {gap}" for source in (() if force else sources)
-            for topic in await self._statistics(source, namespace, target) for gap in _gaps(topic)]
         origins = tuple(_complete_until(one, topics) for one in sources)
-        return FailoverStatus(target, "", origins, tuple(gaps[:MAX_GAPS]))
+        return FailoverStatus(target, "", origins, (*behind, *gaps)[:MAX_GAPS], len(behind))
 
     async def _drain(self, namespace: str, sources: Sequence[str], target: str) -> str:
-        """What a planned failover waits for; empty once the target is active."""
+        """What a planned failover waits for; empty once the sources have sent everything."""
         await self._share(namespace, sources, target)
-        _, active, pending = await self._state(namespace, target)
-        if active == target and not pending:  # after a forced one, messages may still be missing
-            return await self._left_to_send(namespace, sources, target)
+        _, active, _ = await self._state(namespace, target)
         if active != target:
             for source in sources:
                 topics = await self._statistics(source, namespace, target)
@@ -73,15 +75,40 @@ class Failover:
                     return waiting  # producers are not stopped for a failover that cannot end
             await self._set(namespace, target, pending=True)
             await self._share(namespace, sources, target)
-        if waiting := await self._left_to_send(namespace, sources, target):
-            return waiting
-        _, active, _ = await self._state(namespace, target)
+        return await self._left_to_send(namespace, sources, target)
+
+    async def _activate(self, namespace: str, sources: Sequence[str], target: str) -> None:
+        _, active, pending = await self._state(namespace, target)
         if active != target:
             raise InvalidArgument(
                 f"the active cluster of {namespace} was changed to {active or 'all'} meanwhile")
-        await self._set(namespace, target, pending=False)
-        await self._share(namespace, sources, target)
-        return ""
+        if pending:
+            await self._set(namespace, target, pending=False)
+            await self._share(namespace, sources, target)
+
+    async def _compare(
+        self, namespace: str, sources: Sequence[str], target: str
+    ) -> tuple[list[str], list[str]]:
+        """Return the subscriptions whose backlog the target lacks in part, and the other gaps."""
+
+        async def at_sources() -> dict[str, list[TopicStats]]:
+            return {one: await self._statistics(one, namespace, target) for one in sources}
+
+        before = await self._statistics(target, namespace, target)
+        found = await at_sources()
+        behind = left_behind(found, target, before, before)
+        if behind:  # or consumers and producers at the target are ahead of the sources
+            before = await self._statistics(target, namespace, target)
+            await self._acknowledgements_left(namespace, target, target, before)
+            for source in sources[:-1]:  # a ring passes them on
+                topics = await self._statistics(source, namespace, target)
+                await self._acknowledgements_left(namespace, source, target, topics)
+            found = await at_sources()
+            after = await self._statistics(target, namespace, target)
+            behind = left_behind(found, target, before, after)
+        return behind, [
+            f"{topic.topic} in {source}: {gap}"
+            for source, topics in found.items() for topic in topics for gap in _gaps(topic)]
 
     async def _state(self, namespace: str, target: str) -> tuple[tuple[str, ...], str, bool]:
         """The other clusters, in the order in which a ring leads to the target; the active cluster;
@@ -114,27 +141,35 @@ class Failover:
                     f"the failover needs cluster {cluster}: {error}{advice}") from error
 
     async def _left_to_send(self, namespace: str, sources: Sequence[str], target: str) -> str:
-        """Consumers go on at a standby, so some acknowledgements may always be on their way. Only
-        those that were made before the first look are waited for."""
         for source in sources:
             topics = await self._statistics(source, namespace, target)
-            if waiting := _first_obstacle(source, topics, _not_drained):
+            if waiting := (
+                _first_obstacle(source, topics, _not_drained)
+                or await self._acknowledgements_left(namespace, source, target, topics)
+            ):
                 return waiting
-            owed = {
-                key: lag.confirmed_acknowledgements + lag.pending_acknowledgements
-                for key, lag in _lagging(topics).items()}
-            for wait_s in ACKNOWLEDGEMENT_WAITS_S:
-                if not owed:
-                    break
-                await self._clock.sleep(wait_s)
-                lags = _lagging(await self._statistics(source, namespace, target))
-                owed = {
-                    key: count for key, count in owed.items()
-                    if key in lags and lags[key].confirmed_acknowledgements < count}
-            if owed:
-                topic, peer, name = min(owed)
-                return f"{topic} in {source} has acknowledgements of {name!r} left for {peer}"
         return ""
+
+    async def _acknowledgements_left(
+        self, namespace: str, cluster: str, target: str, topics: Sequence[TopicStats]
+    ) -> str:
+        """Consumers go on at a standby, so some acknowledgements may always be on their way. Only
+        those that were made before `topics` were read are waited for."""
+        owed = {
+            key: lag.confirmed_acknowledgements + lag.pending_acknowledgements
+            for key, lag in _lagging(topics).items()}
+        for wait_s in ACKNOWLEDGEMENT_WAITS_S:
+            if not owed:
+                break
+            await self._clock.sleep(wait_s)
+            lags = _lagging(await self._statistics(cluster, namespace, target))
+            owed = {
+                key: count for key, count in owed.items()
+                if key in lags and lags[key].confirmed_acknowledgements < count}
+        if not owed:
+            return ""
+        topic, peer, name = min(owed)
+        return f"{topic} in {cluster} has acknowledgements of {name!r} left for {peer}"
 
     async def _statistics(self, cluster: str, namespace: str, target: str) -> list[TopicStats]:
         """Those of each topic or partition in `cluster` that is replicated to the target."""
@@ -185,6 +220,8 @@ def _lagging(topics: Sequence[TopicStats]) -> dict[tuple[str, str, str], Subscri
 
 def _broken_link(topic: TopicStats) -> str:
     for link in topic.replication:
+        if link.waiting == connecting_to(link.cluster):
+            return f"is {link.waiting}"
         if not link.connected:
             return f"is not connected to {link.cluster}: {link.waiting}"
     return "" if topic.replication else "is not replicated yet"

@@ -30,6 +30,7 @@ from magnetar.errors import (
 )
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
+from metadata.deletion_marks import DeletionMarks
 from metadata.store import MetadataStore
 from metadata.tenants import PolicyRepository
 from metadata.topic_nodes import TopicVersion
@@ -50,6 +51,7 @@ class TopicDeletion:
     ) -> None:
         self._topics = TopicRepository(store)
         self._policies = PolicyRepository(store)
+        self._marks = DeletionMarks(store)
         self._catalog = catalog
         self._ledgers = ledgers
         self._me = me
@@ -135,6 +137,7 @@ class TopicDeletion:
             some = ledgers[start : start + DELETED_AT_ONCE]
             await asyncio.gather(*map(self._ledgers.delete, some))
         name = TopicName.parse(record.name)
+        await self._marks.mark(record.name, record.created_ms)
         if name.partition < 0:
             await self._delete_policies(record.name)
         try:

@@ -37,6 +37,10 @@ class PeerLinks:
         self._closing: set[asyncio.Task[None]] = set()
         directory.on_change(self._close_outdated)
 
+    @property
+    def own_name(self) -> str:
+        return self._directory.own_name
+
     def connections(self, name: str) -> Connections:
         """They are closed when the peer is changed or deleted, so ask again for each attempt.
         Raises ResourceNotFound."""

@@ -19,10 +19,11 @@ from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotFou
 from magnetar.runtime.clock import Clock
 from magnetar.topic import check_name
 from magnetar.wire import admin_pb2 as pb
+from metadata.deletion_marks import STAMPS, DeletionMarks
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository, TenantRepository
 from tenants.clusters import peer_of
-from tenants.shared_settings import POLICY, STAMPS, SharedSettings, Stamped
+from tenants.shared_settings import CLUSTERS, POLICY, SharedSettings, Stamped, clusters_in
 
 ROUND_S: Final = 1.0
 REST_FACTOR: Final = 5
@@ -46,6 +47,7 @@ class Sharing:
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
+        self._marks = DeletionMarks(store)
         self._directory = directory
         self._transport = transport
         self._clock = clock
@@ -75,12 +77,15 @@ class Sharing:
                 " check the address, rename that cluster, or register it under its name")
         peer_of(self._directory.record, request.from_cluster)
         name, theirs = request.name, _read(request.settings)
+        if "://" in name and not theirs:
+            reply.deleted_created_ms = (await self._marks.get(name)).created_ms
         if "/" not in name:
             await self._refuse_namesake(name, request.from_cluster)
-        if name.count("/") == 1 and own_name not in _clusters(theirs):
+        if _is_for_single_topics(name, theirs, own_name):
             merged = await self._merge_for_single_topics(name, theirs)
         else:
-            merged = await self.settings.merge(own_name, name, theirs, create=True)
+            sender = request.from_cluster if "/" in name else ""
+            merged = await self.settings.merge(own_name, name, theirs, create=True, sender=sender)
         reply.settings.extend(_written(merged))
 
     async def _refuse_namesake(self, tenant: str, peer: str) -> None:
@@ -102,7 +107,7 @@ class Sharing:
         try:
             return _no_policies(await self.settings.merge(own_name, name, _no_policies(theirs)))
         except NotFound:
-            first = [one for one in theirs if one.key != POLICY + _CLUSTERS]
+            first = [one for one in theirs if one.key != CLUSTERS]
             return await self.settings.merge(own_name, name, first, create=True)
 
     async def _round(self, peer: str) -> None:
@@ -152,16 +157,19 @@ class Sharing:
                 reply = await ask(
                     self._transport(peer), "ShareSettings", request, pb.ShareSettingsReply)
                 if news := set(_read(reply.settings)).difference(ours):
-                    await self.settings.merge(own_name, name, sorted(news))
+                    is_whole = "/" in name and not _is_for_single_topics(name, ours, peer)
+                    await self.settings.merge(
+                        own_name, name, sorted(news), sender=peer if is_whole else "")
             except (InvalidArgument, InvalidFrame) as error:
                 refused[name] = error
         if refused:
             raise refused.popitem()[1]
 
 
-def _clusters(settings: Iterable[Stamped]) -> tuple[str, ...]:
-    value = next((one.value for one in settings if one.key == POLICY + _CLUSTERS), "null")
-    return () if value == "null" else cluster_names(value.strip('"'))
+def _is_for_single_topics(name: str, offered: Iterable[Stamped], receiver: str) -> bool:
+    """Whether this is a namespace that is not replicated as a whole to the receiver."""
+    listed = clusters_in(next((one for one in offered if one.key == CLUSTERS), None))
+    return name.count("/") == 1 and receiver not in listed
 
 
 def _no_policies(settings: Iterable[Stamped]) -> list[Stamped]:

@@ -64,6 +64,8 @@ class CursorChanges:
         self._replica = replica
         self._origins = replica.state.log
         self._told: dict[str, _Told] = {}
+        self.ignored = False
+        """Whether the peer takes no changes from this cluster."""
 
     def start_over(self) -> None:
         """Call for each new link."""
@@ -72,7 +74,7 @@ class CursorChanges:
             for name, told in self._told.items()}
 
     def _all(self) -> Iterator[tuple[SubscriptionShared, Subscription | None, _Told]]:
-        everyone = self._replica.state.shared
+        everyone = self._replica.state.shared if self._replica.is_listed else {}
         for name in self._told.keys() - everyone.keys():
             del self._told[name]
         for name, shared in everyone.items():
@@ -92,6 +94,8 @@ class CursorChanges:
     @property
     def problem(self) -> str:
         """Why some acknowledgements cannot cross; empty if all can."""
+        if self.ignored and any(self._all()):
+            return "subscriptions do not cross, because the peer's replication_clusters differ"
         return next((
             f"the backlog of subscription {one.name!r} is beyond the limit of origin runs"
             f" ({self._replica.limits.origin_runs:,}; setting replication.origin_runs), so its"
@@ -113,13 +117,15 @@ class CursorChanges:
 
     def take(self, below: int) -> Iterator[tuple[pb.SubscriptionUpdate, OnConfirmed]]:
         """The changes to messages below this ordinal. Each one yielded counts as sent."""
+        if self.ignored:
+            return
         for shared, subscription, told in self._all():
             update = pb.SubscriptionUpdate(
                 name=shared.name, generation=shared.generation, deleted=subscription is None)
             is_new = told.sent is None
             sent = told.sent = told.sent or Cursor()
             if subscription is None:
-                if is_new:
+                if is_new and shared.generation:
                     yield update, lambda: None
                 continue
             update.type = pb.SubscriptionType.ValueType(subscription.kind)

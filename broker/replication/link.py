@@ -30,13 +30,16 @@ class TopicShape(NamedTuple):
 
 
 class Dialer(Protocol):
-    """Both calls take a bounded time, and raise MagnetarError."""
+    """All calls take a bounded time, and raise MagnetarError."""
 
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
         """Make sure that the peer has the topic, with at least as many partitions."""
 
     async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
         """A link to the topic's owner at the peer, and its first reply. Creates no topic."""
+
+    async def has_deleted(self, peer: str, topic: str, created_ms: int) -> bool:
+        """Whether the peer's topic of this creation time was deleted, and not lost."""
 
 
 class NoDialer:
@@ -46,4 +49,7 @@ class NoDialer:
         raise NotSupported("this broker cannot connect to other clusters")
 
     async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
+        raise NotSupported("this broker cannot connect to other clusters")
+
+    async def has_deleted(self, peer: str, topic: str, created_ms: int) -> bool:
         raise NotSupported("this broker cannot connect to other clusters")

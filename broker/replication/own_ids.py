@@ -9,8 +9,10 @@ from __future__ import annotations
 from typing import Final
 
 from broker.replication.replica import Replica
-from broker.state.origin_map import HERE, OriginLedger, schedule_number
-from broker.state.replication_records import LedgerOffset, OriginsForgotten
+from broker.state.origin_map import HERE, OriginLedger, schedule_key, schedule_number
+from broker.state.replication_records import LedgerOffset, OriginsForgotten, RunsLost
+from ledger.position import Position
+from magnetar.ids import EntryId
 from metadata.levels import VERIFIED_REPLICATION
 
 LEDGERS_PER_MS: Final = 1 << 16
@@ -26,11 +28,26 @@ async def begin_offset(replica: Replica) -> None:
     """Call when a replicated topic is loaded, before anything is appended."""
     verify_from_now(replica)
     if replica.state.verifies:
+        await _remove_lost_runs(replica)
         last = replica.state.offsets[-1]
         await replica.record_durably(LedgerOffset(
             max(replica.log.last_position.ledger_id + 1, last.first_log_ledger),
             max(replica.end.record.ledger_id + 1, last.first_schedule_ledger),
             next_offset(replica)))
+
+
+async def _remove_lost_runs(replica: Replica) -> None:
+    """Metadata that were restored alone lack the newest ledgers, which the state ledger may still
+    describe. Peers must not be told that their messages are here."""
+    log, state, record = replica.log, replica.state, replica.log.managed.record
+    was_restored = replica.ledger.checkpoint_position.ledger_id > record.last_ledger_id
+    if was_restored:
+        last = log.last_position
+        entry = await log.next_readable(Position(last.ledger_id, EntryId(last.entry_id - 1)))
+        replica.record(RunsLost(False, entry.end_ordinal if entry else 0, state.log.end))
+    first = schedule_key(max([record.schedule_covered[0], *record.schedule_ledgers]) + 1, 0)
+    if (was_restored or record.schedule_ledgers) and state.schedule.end > first:
+        replica.record(RunsLost(True, first, state.schedule.end))
 
 
 def verify_from_now(replica: Replica) -> None:

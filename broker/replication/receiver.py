@@ -15,16 +15,19 @@ from google.protobuf.message import DecodeError
 
 from broker.log.stored_entry import StoredEntry
 from broker.publishing.delayed_intake import delivery_times
+from broker.replication.holdings import describe
 from broker.replication.link import Link
 from broker.replication.replica import Replica, until_first_ends
+from broker.replication.selection import cut
 from broker.replication.shared_subscriptions import SharedSubscriptions
+from broker.state.cursor import full_mask
 from broker.state.origin_map import HERE, OriginLedger, cluster_of, place_of
 from broker.state.replication_records import Received
-from broker.state.replication_state import Copied, Watermarks
+from broker.state.replication_state import DUE, Copied
 from broker.traffic import TrafficCounter
 from ledger.position import Position
 from magnetar.concurrency.waiters import Waiters
-from magnetar.entry import EntryView, Origin, SchedulePlace, check, select
+from magnetar.entry import Origin, SchedulePlace, check, parse_header
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 from tenants.clusters import peer_of
@@ -43,6 +46,22 @@ class _Taken(NamedTuple):
     records: int
 
 
+class _Appended(NamedTuple):
+    """The number after the last copy from a ledger, which is in the maps once as many appends to
+    log and schedule are durable."""
+
+    end: int
+    entries: int
+    records: int
+
+
+class _Inbound(NamedTuple):
+    """A peer's link."""
+
+    ended: asyncio.Event
+    is_listed: bool
+
+
 class Receiver:
     """Serves the links of all peers to one topic."""
 
@@ -50,29 +69,39 @@ class Receiver:
         self._replica = replica
         self._topic = replica.topic
         self._subscriptions = subscriptions
-        self._appended = Watermarks()
-        """Ahead of the state's watermarks by the copies in flight."""
+        self._appended: dict[OriginLedger, _Appended] = {}
         self._entries = self._stored_entries = 0
         self._records = self._stored_records = 0
         self._changed = Waiters()
-        self.links: dict[str, asyncio.Event] = {}
-        """For each connected peer, the event that ends its link."""
+        self.links: dict[str, _Inbound] = {}
 
     async def serve(self, sender: str, link: Link) -> None:
         """Run until the link fails, the peer opens another, or the topic closes; then raise."""
+        replica = self._replica
+        deleted = await replica.site.deletion_mark(self._topic.name)
         self._topic.refuse_if_closing()
         if sender in self.links:
-            self.links[sender].set()
-        ended = self.links[sender] = asyncio.Event()
+            self.links[sender].ended.set()
+        inbound = self.links[sender] = _Inbound(asyncio.Event(), replica.lists(sender))
         taken: asyncio.Queue[_Taken] = asyncio.Queue(UNCONFIRMED_FRAMES)
-        created_ms = max(self._topic.log.managed.record.created_ms, 1)
+        reply = pb.ReplicateReply(
+            topic_created_ms=max(self._topic.log.managed.record.created_ms, 1),
+            holdings=describe(replica, deleted.created_ms) if replica.state.verifies else None,
+            ignores_subscriptions=not inbound.is_listed)
         try:
-            await link.write(pb.ReplicateReply(topic_created_ms=created_ms).SerializeToString())
+            await link.write(reply.SerializeToString())
             await until_first_ends(
-                self._read(sender, link, taken), self._confirm(link, taken), self._end(ended))
+                self._read(sender, inbound, link, taken), self._confirm(link, taken),
+                self._end(inbound.ended))
         finally:
-            if self.links.get(sender) is ended:
+            if self.links.get(sender) is inbound:
                 del self.links[sender]
+
+    def follow(self) -> None:
+        """End the links of clusters that were added to the policy or removed from it."""
+        for sender, inbound in self.links.items():
+            if inbound.is_listed != self._replica.lists(sender):
+                inbound.ended.set()
 
     @cached_property
     def traffic(self) -> TrafficCounter:
@@ -83,13 +112,13 @@ class Receiver:
         self._changed.wake()
 
     def close(self) -> None:
-        for ended in self.links.values():
-            ended.set()
+        for inbound in self.links.values():
+            inbound.ended.set()
 
     async def _end(self, ended: asyncio.Event) -> None:
         await ended.wait()
         self._topic.refuse_if_closing()
-        raise ConnectionFailed("a newer link from the same cluster replaced this one")
+        raise ConnectionFailed("the link was replaced, or replication_clusters changed")
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         while not condition():
@@ -102,53 +131,78 @@ class Receiver:
             pending_bytes <= self._replica.site.limits.pending_publish_bytes
             and not schedule.congested)
 
-    async def _read(self, sender: str, link: Link, taken: asyncio.Queue[_Taken]) -> None:
+    async def _read(
+        self, sender: str, inbound: _Inbound, link: Link, taken: asyncio.Queue[_Taken]
+    ) -> None:
         while True:
             frame = replicate_request(await link.read())
             peer_of(self._replica.site.peers.record, sender)
             await self._until(self._has_room)
             self._topic.refuse_if_closing()
+            if not inbound.is_listed:
+                frame.ClearField("subscriptions")
             # First, so that no consumer here gets a message that arrives acknowledged.
+            self._note_arriving(frame.copies)
             for update in frame.subscriptions:
                 await self._subscriptions.apply(update)
             for copy in frame.copies:
                 if copy.HasField("moved"):
                     await self._move(copy)
                 else:
-                    self._append(copy)
+                    await self._append(copy)
             if frame.cancelled:
                 await self._topic.schedule.cancel(await self._places(frame.cancelled))
             await taken.put(_Taken(frame, self._entries, self._records))
 
-    def _copied(self, copy: pb.Copy, skipped: int = 0) -> Copied:
-        is_own = cluster_of(copy.origin) in (HERE, self._replica.site.peers.own_name)
-        if is_own or len(copy.origin.encode()) > MAX_ORIGIN_BYTES or copy.number > MAX_NUMBER:
+    def _note_arriving(self, copies: Iterable[pb.Copy]) -> None:
+        if self._has_stored(self._entries, self._records):
+            self._appended.clear()
+            self._subscriptions.arriving.clear()
+        self._subscriptions.arriving.update((one.origin, one.ledger_id) for one in copies)
+
+    def _copied(self, copy: pb.Copy, skipped: int = 0, *, delayed: bool) -> Copied:
+        """The topic's own messages return only in a refill, which fills no schedule."""
+        cluster, replica = cluster_of(copy.origin), self._replica
+        is_refill = cluster == replica.site.peers.own_name or copy.entry_id == DUE
+        if (
+            cluster == HERE or (is_refill and (delayed or not replica.state.verifies))
+            or len(copy.origin.encode()) > MAX_ORIGIN_BYTES or copy.number > MAX_NUMBER
+        ):
             raise InvalidFrame(f"a copy cannot have the origin id {copy.origin!r}, {copy.number}")
         return Copied(Origin(copy.origin, copy.ledger_id, copy.entry_id), copy.number + skipped)
 
-    def _append(self, copy: pb.Copy) -> None:
-        batch = copy.batch
-        header = check(batch)
-        ledger = OriginLedger(copy.origin, copy.ledger_id, header.delayed)
-        known = max(
-            self._replica.state.watermarks.passed(ledger, copy.number, header.count),
-            self._appended.passed(ledger, copy.number, header.count))
-        if known == header.count:
+    async def _append(self, copy: pb.Copy) -> None:
+        header, state = check(copy.batch), self._replica.state
+        count, delayed = header.count, header.delayed
+        ledger = state.ledger_of(self._copied(copy, delayed=delayed).origin)
+        if delayed:
+            ledger = ledger._replace(scheduled=True)
+        while (last := self._appended.get(ledger)) and copy.number < last.end:
+            if self._has_stored(last.entries, last.records):
+                break
+            await self._changed.wait()
+        # A due message may be far older than those that the schedule's map has forgotten.
+        known = (state.listed if copy.entry_id == DUE else state.had)(ledger, copy.number, count)
+        new = full_mask(count) & ~known
+        if not new:
             return
-        if known:  # the batch was cut differently the last time
-            batch = select(EntryView(batch), range(known, header.count))
-        copied = self._copied(copy, known)
         self._topic.refuse_if_closing()
         self._topic.publish_gate.check_copies()
+        for index, batch in cut(copy.batch, new) if known else [(0, copy.batch)]:
+            self._store(batch, self._copied(copy, index, delayed=delayed))
+        end = max(copy.number + count, last.end if last else 0)
+        self._appended[ledger] = _Appended(end, self._entries, self._records)
+
+    def _store(self, batch: bytes, copied: Copied) -> None:
+        header = parse_header(batch)
         if header.delayed:
             self._topic.schedule.append(batch, delivery_times(batch), self._record_stored, copied)
             self._records += 1
         else:
-            self._topic.log.append(batch, header.count - known, self._entry_stored, copied=copied)
+            self._topic.log.append(batch, header.count, self._entry_stored, copied=copied)
             self._entries += 1
-        self._appended.advance(ledger, copy.number + header.count)
-        self.traffic.count(header.count - known, len(batch))
-        self._topic.meters.copied.count(header.count - known, len(batch))
+        self.traffic.count(header.count, len(batch))
+        self._topic.meters.copied.count(header.count, len(batch))
 
     def _entry_stored(self, result: StoredEntry | MagnetarError) -> None:
         if isinstance(result, MagnetarError):
@@ -167,7 +221,8 @@ class Receiver:
         ledger = OriginLedger(copy.origin, copy.ledger_id, scheduled=True)
         for place in await self._places([copy.moved]):
             if not self._replica.state.watermarks.passed(ledger, copy.number, 1):
-                await self._topic.schedule.move(place, copy.deliver_at_ms, self._copied(copy))
+                copied = self._copied(copy, delayed=True)
+                await self._topic.schedule.move(place, copy.deliver_at_ms, copied)
 
     async def _places(self, spans: Iterable[pb.Span]) -> list[SchedulePlace]:
         """Where these delayed messages are here, once the batches before them are stored."""
@@ -178,8 +233,10 @@ class Receiver:
             for run in replica.state.schedule.find(replica.ledger_of(span), span.number, 1)]
 
     async def _until_stored(self, entries: int, records: int) -> None:
-        await self._until(
-            lambda: self._stored_entries >= entries and self._stored_records >= records)
+        await self._until(lambda: self._has_stored(entries, records))
+
+    def _has_stored(self, entries: int, records: int) -> bool:
+        return self._stored_entries >= entries and self._stored_records >= records
 
     async def _confirm(self, link: Link, taken: asyncio.Queue[_Taken]) -> None:
         confirmed = 0

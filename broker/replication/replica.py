@@ -24,10 +24,12 @@ from broker.state.replication_state import ReplicationState
 from broker.state.schedule_positions import SchedulePositions
 from broker.state.state_records import StateRecord
 from broker.subscriptions.subscription import Subscription
+from ledger.position import Position
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
+from metadata.deletion_marks import DeletionMark
 from metadata.partitioned_topics import AnyTopicRecord
 from tenants.policies import TopicPolicies
 
@@ -42,6 +44,7 @@ class Site:
     random: Random
     level: Callable[[], int]
     topic_record: Callable[[TopicName], Awaitable[AnyTopicRecord]]
+    deletion_mark: Callable[[str], Awaitable[DeletionMark]]
     dialer: Dialer = field(default_factory=NoDialer)
 
 
@@ -78,6 +81,7 @@ class StateLedger(Protocol):
 
     replication: ReplicationState
     schedule: SchedulePositions
+    checkpoint_position: Position
 
     @property
     def subscriptions(self) -> Mapping[str, Subscription]: ...
@@ -107,6 +111,14 @@ class Replica:
         """All that is stored."""
         schedule = self.ledger.schedule
         return Progress(self.log.end_ordinal, schedule.position, schedule.next_sequence)
+
+    def lists(self, cluster: str) -> bool:
+        """Whether the policy names this cluster. Only then may it change a peer's subscriptions."""
+        return cluster in self.topic.policies.clusters
+
+    @property
+    def is_listed(self) -> bool:
+        return self.lists(self.site.peers.own_name)
 
     async def first_ordinal(self) -> int:
         """That of the oldest message that is kept."""

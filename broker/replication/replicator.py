@@ -4,40 +4,47 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
+from broker.replication.comparison import Comparison
 from broker.replication.cursor_changes import CursorChanges
-from broker.replication.link import TopicShape
+from broker.replication.link import OutboundLink, TopicShape
 from broker.replication.replica import Replica
 from broker.replication.routes import Route
 from broker.replication.selection import Selection
 from broker.replication.sender import Flight, Sender
 from broker.schedule.core import NOTHING
 from broker.schedule.records import decode_schedule_record
-from broker.state.origin_map import key_after, key_of
+from broker.state.origin_map import key_of
 from broker.state.replication_records import PeerCursor, Progress
+from broker.state.replication_state import Watermarks
 from broker.traffic import TrafficCounter
 from magnetar.admin.topic_values import ReplicationStats
 from magnetar.entry import ScheduleMark
-from magnetar.errors import MagnetarError
+from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner, TopicNotFound
 from magnetar.links.backoff import Backoff
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from metadata.partitioned_topics import PartitionedTopicRecord
-from tenants.policies import ReplicationStart
 
 SCANNED_AT_ONCE: Final = 1_000
 
 _log = logging.getLogger(__name__)
 
 
+def connecting_to(peer: str) -> str:
+    """Return the reason for waiting while no attempt to open a link has failed."""
+    return f"connecting to {peer}"
+
+
 class Replicator:
     """Runs from its creation until `stop`."""
 
-    def __init__(self, replica: Replica, route: Route) -> None:
+    def __init__(self, replica: Replica, route: Route, senders: Collection[str]) -> None:
         self._replica = replica
+        self._senders = senders
         self._route = route
         self._peer = route.peer
         self._selection = Selection(replica, route)
@@ -46,6 +53,7 @@ class Replicator:
         self.sender: Sender | None = None
         self._backoff = Backoff(replica.site.random, most_s=replica.limits.retry_most_s)
         self._problem = ""
+        self._is_healthy = False
         self._oldest_ms = 0
         """No message of the backlog was stored before this time; 0: not known."""
         self._dated: Progress | None = None
@@ -75,6 +83,9 @@ class Replicator:
         try:
             await self._connect_and_send()
         except Exception as error:
+            was_healthy, self._is_healthy = self._is_healthy, False
+            if was_healthy and isinstance(error, NotOwner | ConnectionFailed):
+                return  # the peer's topic may only be moving; the next attempt tells
             if not self._problem:
                 _log.warning(
                     "%s: replication to %s waits: %s", self._replica.topic.name, self._peer, error,
@@ -82,37 +93,50 @@ class Replicator:
             self._problem = f"cannot send to {self._peer}: {error}"
 
     async def _connect_and_send(self) -> None:
-        replica, site = self._replica, self._replica.site
+        replica = self._replica
         self._advance(Progress(await replica.first_ordinal()))
         await self._survey()
         await self.look_for_missed()
-        # A topic that was deleted at the peer comes back only for new messages.
-        if not self.cursor.topic_created_ms or self.backlog_messages:
-            await site.dialer.create_topic(self._peer, await self._shape())
-        link, reply = await site.dialer.open(pb.OpenReplication(
-            topic=replica.topic.name, sender=site.peers.own_name, receiver=self._peer,
-            ring=self._route.ring))
+        comparison = Comparison(replica, self._route, self._senders)
+        link, reply = await self._open()
         try:
-            if reply.topic_created_ms != self.cursor.topic_created_ms:
-                await self._meet(reply.topic_created_ms)
-            self.sender = Sender(replica, self._route, self.changes, self._confirmed)
+            first_kept = await replica.first_ordinal()
+            await self._continue_from(comparison.cursor_after(reply, first_kept))
+            self._selection.peer_verifies = reply.HasField("holdings")
+            self.changes.ignored = reply.ignores_subscriptions
+            self.sender = Sender(
+                replica, self._route, self._selection, self.changes, self._confirmed)
             await self.sender.run(link)
         finally:
             self.sender = None
             link.close()
 
-    async def _meet(self, topic_created_ms: int) -> None:
-        """If the peer's topic is not the one that confirmed, start as for a new peer (G3)."""
-        first = await self._replica.first_ordinal()
-        cursor = self.cursor
-        if cursor.topic_created_ms:
-            confirmed = cursor.confirmed
-            if self._replica.topic.policies.replication_start is ReplicationStart.EARLIEST:
-                confirmed = confirmed._replace(ordinal=first)
-            missed = ((0, key_after(confirmed.record)),)
-            cursor = replace(cursor, confirmed=confirmed, missed=missed)
-            self.changes, self._scanned = CursorChanges(self._replica), NOTHING
-        await self._replica.record_durably(replace(cursor, topic_created_ms=topic_created_ms))
+    async def _open(self) -> tuple[OutboundLink, pb.ReplicateReply]:
+        """A topic that was deleted at the peer comes back only for new messages; one that the peer
+        has lost, at once."""
+        site, name = self._replica.site, self._replica.topic.name
+        opening = pb.OpenReplication(
+            topic=name, sender=site.peers.own_name, receiver=self._peer, ring=self._route.ring)
+        if self.cursor.topic_created_ms and not self.backlog_messages:
+            try:
+                return await site.dialer.open(opening)
+            except TopicNotFound:
+                if self.cursor.check is None or await site.dialer.has_deleted(
+                    self._peer, name, self.cursor.topic_created_ms
+                ):
+                    raise
+        await site.dialer.create_topic(self._peer, await self._shape())
+        return await site.dialer.open(opening)
+
+    async def _continue_from(self, cursor: PeerCursor) -> None:
+        before = self.cursor
+        is_another = before.topic_created_ms not in (0, cursor.topic_created_ms)
+        if is_another or cursor.confirmed != before.confirmed:
+            self.changes = CursorChanges(self._replica)
+        if cursor != before:
+            self._scanned = NOTHING
+            await self._replica.record_durably(cursor)
+            await self.look_for_missed()
 
     async def _shape(self) -> TopicShape:
         base = TopicName.parse(self._replica.topic.name).base
@@ -123,14 +147,18 @@ class Replicator:
     def _confirmed(self, flight: Flight) -> None:
         for on_confirmed in flight.on_confirmed:
             on_confirmed()
+        if flight.sent and (check := self.cursor.check):
+            sent = tuple(Watermarks([*check.sent, *flight.sent]))
+            self._replica.state.apply(replace(self.cursor, check=replace(check, sent=sent)))
         self._advance(flight.end)
         self.traffic.count(flight.messages, flight.size_bytes)
         self._replica.topic.meters.replicated.count(flight.messages, flight.size_bytes)
         caught_up = flight.end == self._replica.end
         self._oldest_ms = 0 if caught_up else flight.oldest_ms or self._oldest_ms
-        if self._problem and (flight.messages or caught_up):
-            _log.info("%s: replication to %s continues", self._replica.topic.name, self._peer)
-            self._problem = ""
+        if not self._is_healthy and (flight.messages or caught_up):
+            if self._problem:
+                _log.info("%s: replication to %s continues", self._replica.topic.name, self._peer)
+            self._problem, self._is_healthy = "", True
             self._backoff.reset()
 
     def _advance(self, to: Progress) -> None:
@@ -143,8 +171,10 @@ class Replicator:
         dropped = sum(end - first for first, end in self._backlog(ordinal))
         self._advance(Progress(ordinal))
         if dropped:
-            self._replica.record(
-                replace(self.cursor, dropped_messages=self.cursor.dropped_messages + dropped))
+            cursor, check = self.cursor, self.cursor.check
+            self._replica.record(replace(
+                cursor, dropped_messages=cursor.dropped_messages + dropped,
+                check=check and replace(check, start=max(check.start, ordinal))))
 
     # --- the backlog
 
@@ -203,9 +233,11 @@ class Replicator:
         first, logged = self.cursor.confirmed.ordinal, self._logged_messages()
         messages, lags = logged + self._delayed_messages(), self.changes.lags()
         age_ms = clock.wall_ms() - self._oldest_ms if messages and self._oldest_ms else 0
-        waiting = sender.waiting if sender else self._problem or f"connecting to {self._peer}"
+        waiting = sender.waiting if sender else self._problem or connecting_to(self._peer)
         if self._has_missed and not waiting:
-            waiting = f"delayed messages from before {self._peer} was added are sent only when due"
+            waiting = (
+                f"delayed messages from before {self._peer} was added or restored are sent only"
+                " when due")
         return ReplicationStats(
             self._peer, connected=sender is not None, backlog_messages=messages,
             backlog_bytes=log.index.bytes_from(first) * logged // max(log.end_ordinal - first, 1),

@@ -7,8 +7,10 @@ from typing import Final
 
 from broker.peers.links import PeerLinks
 from broker.replication.link import OutboundLink, TopicShape
+from magnetar.admin.transport import ask
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound, TopicNotFound
 from magnetar.links.connection import SERVICE
+from magnetar.wire import admin_pb2
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 
@@ -42,6 +44,13 @@ class SdkDialer:
                 f" {found.partitions or 'none'} in {peer}; delete one of the two topics")
         if found.partitions < shape.partitions:
             await topics.grow(shape.name, shape.partitions)
+
+    async def has_deleted(self, peer: str, topic: str, created_ms: int) -> bool:
+        request = admin_pb2.ShareSettingsRequest(
+            from_cluster=self._links.own_name, to_cluster=peer, name=topic)
+        reply = await ask(
+            self._links.transport(peer), "ShareSettings", request, admin_pb2.ShareSettingsReply)
+        return not reply.HasField("deleted_created_ms") or reply.deleted_created_ms >= created_ms
 
     async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
         reply = pb.ReplicateReply()

@@ -16,8 +16,9 @@ from broker.replication.replica import Replica
 from broker.replication.routes import Route
 from broker.schedule.records import BatchScheduled, Cancelled, Moved, ScheduleRecord, Target
 from broker.state.cursor import full_mask
-from broker.state.origin_map import HERE, Run, key_of, schedule_number
-from broker.state.replication_state import Copied, fired_keys
+from broker.state.origin_map import HERE, OriginLedger, Run, cluster_of, key_of, schedule_number
+from broker.state.replication_records import PeerCursor
+from broker.state.replication_state import DUE, Copied, Watermarks, fired_keys
 from ledger.position import Position
 from magnetar import dead_letter
 from magnetar.cluster_names import CLUSTERS_PROPERTY
@@ -49,39 +50,73 @@ class Selection:
         self._replica = replica
         self._state = replica.state
         self._route = route
+        self._sent = Watermarks()
+        self.peer_verifies = False
+        """Whether the peer takes a due message under the id that it has in the schedule."""
+
+    def take_sent(self) -> tuple[tuple[OriginLedger, int], ...]:
+        """Return the watermarks of the copies added since the last call."""
+        sent, self._sent = self._sent, Watermarks()
+        return tuple(sent)
+
+    @property
+    def _cursor(self) -> PeerCursor:
+        return self._state.cursors[self._route.peer]
+
+    def _is_refilled(self, ordinal: int) -> bool:
+        check = self._cursor.check
+        return check is not None and ordinal < check.refill_below
+
+    def _may_send(self, origin: str) -> bool:
+        check = self._cursor.check
+        return self._route.carries(origin) or (check is not None and origin in check.origins)
 
     def may_want(self, run: Run) -> bool:
         """False if the origin ids alone show that these messages of the log are not to be sent."""
-        origin, _, scheduled = run.ledger
-        if not scheduled:
+        origin = run.ledger.origin
+        if self._is_refilled(run.first):
+            return self._may_send(origin)
+        if not run.ledger.scheduled:
             return self._route.carries(origin)
-        if origin != HERE or not self._state.cursors[self._route.peer].missed:
+        if not (self._may_send(origin) and (self._cursor.missed or self._route.ring)):
             return False
         known = next(self._state.schedule.find(run.ledger, run.number, 1), None)
         return known is None or self.was_missed(known.first)
 
     def was_missed(self, key: int) -> bool:
-        missed = self._state.cursors[self._route.peer].missed
-        return any(first <= key < end for first, end in missed)
+        return any(first <= key < end for first, end in self._cursor.missed)
 
     def add_entry(self, frame: pb.ReplicateRequest, entry: StoredEntry) -> int:
         prefix, batch = parse_prefix(entry.body)
+        first, mask = entry.first_ordinal, full_mask(entry.count)
         own = self._state.own_ledger(entry.ledger_id)
-        copied = (
-            Copied(Origin(HERE, own.ledger_id, entry.entry_id), entry.first_ordinal)
-            if prefix.origin is None else Copied(prefix.origin, prefix.watermark))
-        if not self._route.carries(copied.origin.cluster_id):
-            return 0
-        mask = full_mask(entry.count)
-        # The peer fires delayed messages itself, except those that its schedule never got (G4).
+        copied = Copied(Origin(HERE, own.ledger_id, entry.entry_id), first)
+        if prefix.origin is not None:
+            ledger = self._state.ledger_of(prefix.origin)
+            wanted = self._may_send if self._is_refilled(first) else self._route.carries
+            if not wanted(ledger.origin):
+                return 0
+            if self.peer_verifies or not ledger.scheduled:
+                origin = Origin(ledger.origin, ledger.ledger_id, prefix.origin.entry_id)
+                copied = Copied(origin, prefix.watermark)
+        # The peer fires delayed messages itself, except those that its schedule lacks (G4).
+        added = 0
         for index, key in enumerate(fired_keys(prefix, batch)):
-            if not (self.was_missed(key) and self._is_own(entry.first_ordinal + index)):
-                mask ^= 1 << index
-        return self._add_batch(frame, copied, batch, mask)
+            is_lacking = self.was_missed(key) or self._is_refilled(first)
+            run = self._state.log.at(first + index) if is_lacking else None
+            if run and run.ledger.scheduled and self.peer_verifies:
+                added += self._add_due(frame, run, batch, index)
+            elif is_lacking and (run is None or run.ledger.origin == HERE):
+                continue
+            mask ^= 1 << index
+        return added + self._add_batch(frame, copied, batch, mask)
 
-    def _is_own(self, ordinal: int) -> bool:
-        run = self._state.log.at(ordinal)
-        return run is None or run.ledger.origin == HERE
+    def _add_due(self, frame: pb.ReplicateRequest, run: Run, batch: Buffer, index: int) -> int:
+        origin, ledger_id, _ = run.ledger
+        if not self._may_send(origin):
+            return 0
+        copied = Copied(Origin(origin, ledger_id, DUE), run.number)
+        return self._add_batch(frame, copied, select(EntryView(batch, verify=False), [index]), 1)
 
     def add_record(self, frame: pb.ReplicateRequest, at: Position, record: ScheduleRecord) -> int:
         own = self._state.own_ledger(at.ledger_id, scheduled=True)
@@ -131,9 +166,10 @@ class Selection:
             return 0
         header = parse_header(batch)
         try:
-            mask &= ~_withheld(batch, header, self._route.peer)
+            if cluster_of(copied.origin.cluster_id) != self._route.peer:
+                mask &= ~_withheld(batch, header, self._route.peer)
             whole = mask == full_mask(header.count)
-            pieces = [(0, bytes(batch))] if whole else [*_cut(batch, mask)]
+            pieces = [(0, bytes(batch))] if whole else [*cut(batch, mask)]
         except InvalidFrame as error:  # as its producer made it: no consumer can read it either
             _log.error(
                 "%s: a malformed batch of %r is not replicated: %s", self._replica.topic.name,
@@ -141,6 +177,10 @@ class Selection:
             return 0
         for index, piece in pieces:
             self._add_copy(frame, copied, index).batch = piece
+        origin, number = copied
+        ledger = OriginLedger(
+            origin.cluster_id, origin.ledger_id, header.delayed or origin.entry_id == DUE)
+        self._sent.advance(ledger, number + mask.bit_length())
         return mask.bit_count()
 
     def _add_copy(self, frame: pb.ReplicateRequest, copied: Copied, index: int = 0) -> pb.Copy:
@@ -167,7 +207,8 @@ def _withheld(batch: Buffer, header: EntryHeader, peer: str) -> int:
     return mask
 
 
-def _cut(batch: Buffer, mask: int) -> Iterator[tuple[int, bytes]]:
+def cut(batch: Buffer, mask: int) -> Iterator[tuple[int, bytes]]:
+    """Yield each stretch of the messages `mask` as a batch, with the index of its first."""
     view = EntryView(batch, verify=False)
     for ones in re.finditer("1+", f"{mask:b}"[::-1]):
         yield ones.start(), select(view, range(*ones.span()))

@@ -16,7 +16,7 @@ from broker.replication.replica import Replica, until_first_ends
 from broker.replication.routes import Route
 from broker.replication.selection import Selection
 from broker.schedule.records import Cancelled, decode_schedule_record
-from broker.state.origin_map import HERE
+from broker.state.origin_map import HERE, OriginLedger
 from broker.state.replication_records import Progress
 from ledger.log_entry import LogEntry
 from magnetar.entry import parse_header
@@ -51,13 +51,15 @@ class Flight:
     messages: int = 0
     size_bytes: int = 0
     on_confirmed: list[OnConfirmed] = field(default_factory=list)
+    sent: tuple[tuple[OriginLedger, int], ...] = ()
+    """The watermarks of its copies."""
 
 
 class Sender:
     """Calls `confirmed` for each frame that the peer has stored, in order."""
 
     def __init__(
-        self, replica: Replica, route: Route, changes: CursorChanges,
+        self, replica: Replica, route: Route, selection: Selection, changes: CursorChanges,
         confirmed: Callable[[Flight], None],
     ) -> None:
         self._replica = replica
@@ -66,7 +68,7 @@ class Sender:
         self._confirmed = confirmed
         self._limits = replica.limits
         self._clock = replica.clock
-        self._selection = Selection(replica, route)
+        self._selection = selection
         self._work = asyncio.Event()
         self.wake = self._work.set
         self._reader = LogReader(
@@ -100,6 +102,7 @@ class Sender:
     async def run(self, link: Link) -> None:
         """Raises what ended the link."""
         self._changes.start_over()
+        self._selection.take_sent()
         try:
             await until_first_ends(self._listen(link), self._send(link), self._beat())
         finally:
@@ -179,6 +182,7 @@ class Sender:
         while self._claims and self._has_sent(self._claims[0].end):
             frame.complete_until_ms.update(self._claims.popleft().complete_until_ms)
         data = frame.SerializeToString()
+        flight.sent = self._selection.take_sent()
         flight.end, flight.size_bytes = self._sent, len(data) if frame.copies else 0
         if data or self._frame_due:
             self._frame_due = False

@@ -29,6 +29,8 @@ class SharedSubscriptions:
         self._state = replica.state
         self._subscriptions = replica.ledger.subscriptions
         self._applying = asyncio.Lock()
+        self.arriving: set[tuple[str, int]] = set()
+        """The origins and ledger ids of the copies that the receiver is storing."""
 
     def __contains__(self, name: str) -> bool:
         return name in self._state.shared and not self._state.shared[name].deleted
@@ -61,8 +63,16 @@ class SharedSubscriptions:
             self._replica.record(BacklogDropped(name, floor))
 
     def deleting(self, name: str) -> None:
-        if name in self:
+        """The deletion at an unlisted cluster gets generation 0, which is never sent."""
+        if name in self and self._replica.is_listed:
             self._replica.record(replace(self._next_generation(name), deleted=True))
+        elif name in self:
+            self._replica.record(SubscriptionShared(name, deleted=True))
+
+    def keep_local(self) -> None:
+        """Keep the acknowledgements so far from peers, also when this cluster is listed again."""
+        for name, subscription in self._subscriptions.items():
+            self.dropping(name, subscription.cursor.highest)
 
     def _next_generation(self, name: str) -> SubscriptionShared:
         """Based on the clock, so that the later of two concurrent changes wins."""
@@ -186,6 +196,8 @@ class SharedSubscriptions:
     def _may_come(self, ledger: OriginLedger, number: int, length: int) -> bool:
         """Whether any of these messages may still arrive or fire."""
         if any(self._state.schedule.find(ledger, number, length)):
+            return True
+        if (ledger.origin or self._replica.origin, ledger.ledger_id) in self.arriving:
             return True
         is_own = cluster_of(ledger.origin) in (HERE, self._replica.site.peers.own_name)
         return not is_own and self._state.watermarks.passed(ledger, number, length) < length

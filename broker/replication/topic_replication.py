@@ -44,6 +44,7 @@ class TopicReplication:
         self._collecting: asyncio.TimerHandle | None = None
         self._problem = "replication is starting"
         self._warned = False
+        self._one_way = False
 
     @property
     def routes(self) -> list[Route]:
@@ -66,6 +67,7 @@ class TopicReplication:
 
     async def load(self) -> None:
         """Call after the state and the schedule were loaded, before anything is appended."""
+        self._state.own_origin = self._replica.origin
         self._state.loaded()
         if self._state.tracking:
             self._replica.log.on_entry = self._entry_stored
@@ -109,7 +111,7 @@ class TopicReplication:
         ends = [*(first for first, _ in starts), log.end_ordinal][1:]
         for (first, ledger_id), end in zip(starts, ends, strict=True):
             state.log.add(Run(first, end - first, state.own_ledger(ledger_id), first))
-        state.tracking = True
+        state.tracking, state.own_origin = True, self._replica.origin
         log.on_entry = self._entry_stored
         self._replica.ledger.checkpoint(lambda _error: None)
 
@@ -117,6 +119,10 @@ class TopicReplication:
         if self._topic.closing:
             return
         routes = self.routes
+        self.receiver.follow()
+        was_one_way, self._one_way = self._one_way, bool(routes) and not self._replica.is_listed
+        if was_one_way or self._one_way:
+            self.subscriptions.keep_local()
         for route in [route for route in self._replicators if route not in routes]:
             self._replicators.pop(route).stop()
         for cursor in list(self._state.cursors.values()):
@@ -125,7 +131,7 @@ class TopicReplication:
         for route in routes:
             if route not in self._replicators:
                 self._state.apply(self._cursor_for(route.peer))
-                self._replicators[route] = Replicator(self._replica, route)
+                self._replicators[route] = Replicator(self._replica, route, self.receiver.links)
         for subscription in self._replica.ledger.subscriptions.values():
             self.subscribed(subscription, asked=False)
 
@@ -215,7 +221,9 @@ class TopicReplication:
             floor for one in self._replicators.values()
             for floor in one.changes.confirmed_floors())])
         state.forget_oldest(state.log, state.log.runs_below(needed) - TRIMMED_RUNS)
-        if not (schedule.count or schedule.in_flight) and all(
+        # Until a peer has seen the map, it may have delayed messages that a restore took from here.
+        was_compared = self.receiver.links or not self._replica.is_listed
+        if was_compared and not (schedule.count or schedule.in_flight) and all(
             record >= self._replica.end.record for record in state.unsent_records_after
         ):
             state.forget_oldest(state.schedule, len(state.schedule.runs))

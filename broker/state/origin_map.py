@@ -54,6 +54,11 @@ def cluster_of(origin: str) -> str:
     return origin.partition("/")[0]
 
 
+def created_ms_of(origin: str) -> int:
+    time_ms = origin.partition("/")[2]
+    return int(time_ms) if time_ms.isdecimal() else 0
+
+
 def schedule_number(entry_id: int, batch_index: int = 0) -> int:
     """A message's number within a ledger of a schedule."""
     return entry_id << _INDEX_BITS | batch_index

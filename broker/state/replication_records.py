@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Final, NamedTuple
 
@@ -45,6 +45,23 @@ class Progress(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
+class PeerCheck:
+    """What is needed to compare a topic with that of a peer, and to refill it (G9)."""
+
+    start: int = 0
+    """The peer is not meant to have the messages below this ordinal."""
+    ended_ms: int = 0
+    """The peer's topics that were created up to this time were deleted on purpose."""
+    sent: tuple[tuple[OriginLedger, int], ...] = ()
+    """The watermarks of the copies that the peer has confirmed."""
+    counted_below: int = 0
+    """What the peer lacks below this ordinal was counted as dropped."""
+    refill_below: int = 0
+    origins: tuple[str, ...] = ()
+    """Those whose messages the refill includes, although the route does not carry them."""
+
+
+@dataclass(frozen=True, slots=True)
 class PeerCursor:
     """What a peer has confirmed. It is kept, but not `active`, when the peer leaves the policy."""
 
@@ -55,7 +72,9 @@ class PeerCursor:
     """Identifies the peer's topic that confirmed it; 0 before the first link."""
     dropped_messages: int = 0
     missed: tuple[tuple[int, int], ...] = ()
-    """Ranges of schedule keys from times when the peer was not in the policy."""
+    """Ranges of schedule keys from times when the peer was not in the policy, or that it lost."""
+    check: PeerCheck | None = None
+    """None until both ends of a link could compare what they hold."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +152,7 @@ class _Kind(IntEnum):
     LEDGER_OFFSET = 54
     ORIGINS_FORGOTTEN = 55
     RUNS_LOST = 56
+    CHECKED_PEER_CURSOR = 57
 
 
 def write_replication(record: ReplicationRecord) -> Writer:
@@ -154,7 +174,7 @@ def write_replication(record: ReplicationRecord) -> Writer:
                 out.text(cluster)
                 out.number(time_ms)
         case PeerCursor():
-            out = Writer(_Kind.PEER_CURSOR)
+            out = Writer(_Kind.CHECKED_PEER_CURSOR if record.check else _Kind.PEER_CURSOR)
             out.text(record.cluster)
             ordinal, last, sequence = record.confirmed
             _write_numbers(
@@ -163,6 +183,8 @@ def write_replication(record: ReplicationRecord) -> Writer:
             for first, end in record.missed:
                 out.bitmap(first)
                 out.bitmap(end)
+            if record.check:
+                _write_check(out, record.check)
         case SubscriptionShared():
             out = Writer(_Kind.SUBSCRIPTION_SHARED)
             out.text(record.name)
@@ -217,6 +239,20 @@ def _read_ids(data: Reader) -> tuple[tuple[OriginLedger, int], ...]:
     return tuple((_read_ledger(data), data.number()) for _ in range(data.number()))
 
 
+def _write_check(out: Writer, check: PeerCheck) -> None:
+    _write_numbers(out, check.start, check.ended_ms)
+    _write_ids(out, check.sent)
+    _write_numbers(out, check.counted_below, check.refill_below, len(check.origins))
+    for origin in check.origins:
+        out.text(origin)
+
+
+def _read_check(data: Reader) -> PeerCheck:
+    return PeerCheck(
+        data.number(), data.number(), _read_ids(data), data.number(), data.number(),
+        tuple(data.text() for _ in range(data.number())))
+
+
 def _read_cursor(data: Reader) -> PeerCursor:
     cluster = data.text()
     ordinal, ledger_id, entry_id, sequence, active = (data.number() for _ in range(5))
@@ -233,6 +269,7 @@ REPLICATION_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] 
     _Kind.RECEIVED: lambda data: Received(
         _read_ids(data), tuple((data.text(), data.number()) for _ in range(data.number()))),
     _Kind.PEER_CURSOR: _read_cursor,
+    _Kind.CHECKED_PEER_CURSOR: lambda data: replace(_read_cursor(data), check=_read_check(data)),
     _Kind.BACKLOG_DROPPED: lambda data: BacklogDropped(data.text(), data.number()),
     _Kind.LEDGER_OFFSET: lambda data: LedgerOffset(data.number(), data.number(), data.number()),
     _Kind.ORIGINS_FORGOTTEN: lambda data: OriginsForgotten(_read_ids(data)),

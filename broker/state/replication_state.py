@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from broker.state.cursor import OrdinalBitmap
+from broker.state.cursor import OrdinalBitmap, full_mask
 from broker.state.origin_map import (
     HERE,
     OriginLedger,
@@ -39,6 +39,8 @@ from magnetar.runtime.network import Buffer
 
 RUNS_A_RECORD: Final = 2_000
 CHUNKS_A_RECORD: Final = 256
+DUE: Final = -1
+"""The entry id in the origin of a delayed message that was copied only when it was due."""
 
 
 class Copied(NamedTuple):
@@ -65,7 +67,7 @@ class Watermarks:
 
     def passed(self, ledger: OriginLedger, number: int, length: int) -> int:
         """How many of these messages are below the watermark. The ledger decides first, because
-        an origin with restored metadata uses ordinals again, but never ledger ids (R1)."""
+        a restored origin uses ordinals again, but never the ledger ids in origin ids (G8)."""
         last, end = self._ends.get((ledger.origin, ledger.scheduled), (ledger, 0))
         if ledger != last:
             return length if ledger < last else 0
@@ -76,10 +78,13 @@ class ReplicationState:
     def __init__(self) -> None:
         self.tracking = False
         """Whether origin ids are recorded. It is set for good by the first peer or copy."""
+        self.own_origin = HERE
+        """What peers call `HERE`. Copies have it if they return after a restore."""
         self.log = OriginMap()
         self.schedule = OriginMap()
         self.watermarks = Watermarks()
         self.forgotten = Watermarks()
+        """Of the messages that were removed from the maps."""
         self.offsets: list[LedgerOffset] = []
         self.complete_until_ms: dict[str, int] = {}
         self.cursors: dict[str, PeerCursor] = {}
@@ -101,6 +106,26 @@ class ReplicationState:
         """Return the name that one of this topic's ledgers has in origin ids."""
         at = self._offsets_up_to(ledger_id, scheduled)
         return OriginLedger(HERE, ledger_id + (self.offsets[at - 1].offset if at else 0), scheduled)
+
+    def ledger_of(self, origin: Origin) -> OriginLedger:
+        """Return the ledger of a copy in the log."""
+        name = HERE if origin.cluster_id == self.own_origin else origin.cluster_id
+        return OriginLedger(name, origin.ledger_id, scheduled=origin.entry_id == DUE)
+
+    def listed(self, ledger: OriginLedger, number: int, length: int) -> int:
+        """Return the mask of those of these messages that are in a map."""
+        mask = 0
+        for origins in (self.log, self.schedule):
+            for run in origins.find(ledger, number, length):
+                mask |= full_mask(run.length) << (run.number - number)
+        return mask
+
+    def had(self, ledger: OriginLedger, number: int, length: int) -> int:
+        """Return the mask of those of these messages that the topic has or had (G1)."""
+        if not self.verifies:
+            return full_mask(self.watermarks.passed(ledger, number, length))
+        forgotten = full_mask(self.forgotten.passed(ledger, number, length))
+        return forgotten | self.listed(ledger, number, length)
 
     def _offsets_up_to(self, ledger_id: int, scheduled: bool) -> int:
         first = attrgetter("first_schedule_ledger" if scheduled else "first_log_ledger")
@@ -136,9 +161,10 @@ class ReplicationState:
     def _add(self, ledger_id: int, prefix: Prefix, count: int, fired: Sequence[int]) -> None:
         first = prefix.first_ordinal
         if prefix.origin is not None:
-            ledger = OriginLedger(prefix.origin.cluster_id, prefix.origin.ledger_id)
+            ledger = self.ledger_of(prefix.origin)
             self.log.add(Run(first, count, ledger, prefix.watermark))
-            self.watermarks.advance(ledger, prefix.watermark + count)
+            if not ledger.scheduled:
+                self.watermarks.advance(ledger, prefix.watermark + count)
             return
         own = self.own_ledger(ledger_id)
         if not fired:

@@ -486,6 +486,7 @@ class Subscription:
                 self.counts.forget_below(self.cursor.floor)
             case CursorReset():
                 self.cursor.reset(record.floor)
+                self.start = min(self.start, record.floor)
                 self.counts.clear()
                 self.forward_plans.clear()
             case ForwardPlanned():
@@ -509,9 +510,12 @@ class Subscription:
 
     def snapshot(self) -> list[StateRecord]:
         """The whole state as records."""
+        floor = self.cursor.floor
         records: list[StateRecord] = [
-            SubscriptionCreated(self.name, self.kind, self.cursor.floor, self.created_ms)
+            SubscriptionCreated(self.name, self.kind, min(self.start, floor), self.created_ms)
         ]
+        if self.start < floor:  # peers treat consumed and skipped messages differently (G6)
+            records.append(Acknowledged(self.name, floor, ()))
         records += self.filter.snapshot()
         records += self.options.snapshot()
         records += self.forward_plans.values()

@@ -422,13 +422,14 @@ class Client(Handling, Closable):
         select them as in `subscribe` (`"dead_letter.reason LIKE '%timeout%'"`); the others stay. It
         can be repeated at any time, also after an interruption. Raises TopicNotFound, ConsumerBusy
         while another redrive runs, and ConnectionFailed if nothing was moved for `patience_millis`.
+
+        Dead letters stay at the site where they failed, so this covers every site of the service
+        URL. If one cannot be reached, it raises after the others are done.
         """
         name = self._topic(dead_letter_topic)
-        partitions = await self._partitions(name, must_exist=True)
-        logs = [name.with_partition(number).full for number in range(partitions)] or [name.full]
         options = RedriveOptions(
             subscription, to or "", max_messages or 0, filter, tags, patience_millis)
-        return await redrive(self._connections, logs, options, on_progress)
+        return await redrive(self._connections, name, options, on_progress)
 
     async def partitions_of(self, topic: str) -> int:
         """The topic's number of partitions; 0 if it is not partitioned."""

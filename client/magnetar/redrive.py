@@ -7,11 +7,11 @@ then acknowledged there, whatever crashes in between; this asks for it and tells
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import aclosing
-from dataclasses import dataclass, field
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field, replace
 
-from magnetar.dead_letter import REDRIVE
-from magnetar.errors import ConnectionFailed, InvalidArgument
+from magnetar.dead_letter import REDRIVE, TOPIC
+from magnetar.errors import ConnectionFailed, InvalidArgument, OperationTimeout, TopicNotFound
 from magnetar.links.connection import Connections
 from magnetar.links.owner_calls import OwnerCalls
 from magnetar.topic import TopicName
@@ -73,19 +73,68 @@ class RedriveOptions:
 
 
 async def redrive(
-    connections: Connections, topics: list[str], options: RedriveOptions, told: OnProgress
+    connections: Connections, topic: TopicName, options: RedriveOptions, told: OnProgress
 ) -> RedriveReport:
-    """One topic, or the partitions of one, after the other; see `Client.redrive`."""
-    if options.to and TopicName.parse(options.to).base == TopicName.parse(topics[0]).base:
+    """See `Client.redrive`."""
+    if options.to and TopicName.parse(options.to).base == topic.base:
         raise InvalidArgument(f"{options.to} is where the dead letters are; name another topic")
     if options.max_messages < 0 or options.patience_ms < 1:
         raise InvalidArgument("max_messages is 0 or more, patience_ms above 0")
-    total = RedriveReport()
-    for topic in topics:
+    if not connections.sites.several:
+        return await _at_site(connections, topic, options, RedriveReport(), told)
+    total = None
+    with suppress(TopicNotFound):
+        total = await _at_site(connections, topic, options, RedriveReport(), told)
+    total = await _at_other_sites(connections, topic, options, total, told)
+    if total is None:
+        raise TopicNotFound(f"{topic.full} does not exist at any site of the service URL")
+    return total
+
+
+async def _at_other_sites(
+    connections: Connections, topic: TopicName, options: RedriveOptions,
+    total: RedriveReport | None, told: OnProgress,
+) -> RedriveReport | None:
+    """`total` is None as long as no site had the topic. Other messages than dead letters are
+    replicated, so they are moved only at the site that serves the namespace."""
+    if options.to:
+        chosen = f" AND ({options.filter})" if options.filter.strip() else ""
+        options = replace(options, filter=f"{TOPIC} IS NOT NULL{chosen}")
+    served = () if total is None else connections.sites.addresses_for(
+        f"{topic.tenant}/{topic.namespace}")
+    problems = []
+    for site in connections.to_each_site():
+        try:
+            if site.addresses != served:
+                total = await _at_site(site, topic, options, total or RedriveReport(), told)
+        except TopicNotFound:
+            continue
+        except (ConnectionFailed, OperationTimeout) as error:
+            problems.append(f"{','.join(site.addresses)}: {error}")
+        finally:
+            await site.close()
+    if problems:
+        raise ConnectionFailed(
+            f"{total.moved if total else 0} messages were moved, but dead letters may remain at"
+            f" {'; '.join(problems)}; redrive again when that site is back, or leave it out of the"
+            " service URL")
+    return total
+
+
+async def _at_site(
+    connections: Connections, topic: TopicName, options: RedriveOptions, total: RedriveReport,
+    told: OnProgress,
+) -> RedriveReport:
+    """The topic, or its partitions one after the other."""
+    partitions = 0
+    if topic.partition < 0 and topic.persistent:
+        deadline_s = connections.clock.monotonic_s() + connections.settings.operation_timeout_s
+        partitions = await connections.partitions_of(topic.full, deadline_s, must_exist=True)
+    for one in [*map(topic.with_partition, range(partitions))] or [topic]:
         left = max(options.max_messages - total.moved, 0)
         if options.max_messages and not left:
             break
-        total = await _one(connections, topic, options, left, total, told)
+        total = await _one(connections, one.full, options, left, total, told)
     return total
 
 

@@ -14,6 +14,7 @@ from broker.state.replication_records import (
     BacklogDropped,
     LedgerOffset,
     OriginsForgotten,
+    PeerCheck,
     PeerCursor,
     Progress,
     Received,
@@ -57,6 +58,9 @@ RECORDS: dict[str, StateRecord] = {
     "ledger_offset": LedgerOffset(7, 9, 2**56),
     "origins_forgotten": OriginsForgotten(((EAST, 300),)),
     "runs_lost": RunsLost(True, 2**60, 2**100),
+    "checked_peer_cursor": PeerCursor(
+        "west", Progress(9, Position(4, 2), 7), True, 1, 3, ((0, 2**90),),
+        PeerCheck(2, 1_700_000_000_000, ((EAST, 12),), 4, 9, ("north/5",))),
     "received": Received(((EAST, 300),), (("east", 1_700_000_000_123),)),
     "peer_cursor": PeerCursor(
         "west", Progress(9, Position(4, 2), 7), False, 1, 3, ((0, 2**90),)),

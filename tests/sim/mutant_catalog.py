@@ -667,7 +667,7 @@ CATALOG: tuple[Mutant, ...] = (
         "copy_in_flight_stored_again",
         "G1: a copy that is still being written is not recognised",
         ("broker/replication/receiver.py",
-         "self._appended.advance(ledger, copy.number + header.count)", "pass"),
+         "self._appended[ledger] = _Appended(end, self._entries, self._records)", "pass"),
         workload="sites",
     ),
     _mutant(
@@ -709,7 +709,7 @@ CATALOG: tuple[Mutant, ...] = (
         "copy_of_fired_entry",
         "G4: what a schedule fired is copied as well",
         ("broker/replication/selection.py",
-         "self.was_missed(key) and ", ""),
+         "            mask ^= 1 << index\n        return added", "        return added"),
         workload="sites",
     ),
     _mutant(

@@ -264,6 +264,9 @@ class FailoverStatus:
     origins: tuple[OriginStats, ...] = ()
     gaps: tuple[str, ...] = ()
     """What could not cross, in words; at most 100, and not known with `force`."""
+    incomplete_subscriptions: int = 0
+    """How many subscriptions, counted per partition, lack a part of their backlog in the active
+    cluster or do not exist there. They come first in `gaps`."""
 
 
 @dataclass(frozen=True, slots=True)

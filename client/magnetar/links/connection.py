@@ -12,7 +12,7 @@ import os
 import re
 from asyncio import _get_running_loop
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
 from threading import local
@@ -416,6 +416,13 @@ class Connections:
         await self.sites.close()
         await self._renewals.close()
         await self._channels.close()
+
+    def to_each_site(self) -> list[Connections]:
+        """New connections for each site of the service URL alone. The caller closes them."""
+        settings = replace(self.settings, site_provider=None)
+        return [
+            Connections(ServiceUrl(site, self._url.tls), settings, self.clock, self.random)
+            for site in self._url.sites]
 
     def backoff(self) -> Backoff:
         """A new series of pauses between attempts to reach a broker."""

@@ -311,8 +311,10 @@ class FailoverStatus(_message.Message):
     WAITING_FIELD_NUMBER: _builtins.int
     ORIGINS_FIELD_NUMBER: _builtins.int
     GAPS_FIELD_NUMBER: _builtins.int
+    INCOMPLETE_SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
     active_cluster: _builtins.str
     waiting: _builtins.str
+    incomplete_subscriptions: _builtins.int
     @_builtins.property
     def origins(self) -> _containers.RepeatedCompositeFieldContainer[Global___OriginStats]: ...
     @_builtins.property
@@ -324,10 +326,11 @@ class FailoverStatus(_message.Message):
         waiting: _builtins.str = ...,
         origins: _abc.Iterable[Global___OriginStats] | None = ...,
         gaps: _abc.Iterable[_builtins.str] | None = ...,
+        incomplete_subscriptions: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_cluster", b"active_cluster", "gaps", b"gaps", "origins", b"origins", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_cluster", b"active_cluster", "gaps", b"gaps", "incomplete_subscriptions", b"incomplete_subscriptions", "origins", b"origins", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -423,6 +426,9 @@ class ShareSettingsReply(_message.Message):
 
     ERROR_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
+    DELETED_CREATED_MS_FIELD_NUMBER: _builtins.int
+    deleted_created_ms: _builtins.int
+    """For a topic's name without settings: the creation time of the last deleted topic of that name."""
     @_builtins.property
     def error(self) -> _broker_pb2.Error: ...
     @_builtins.property
@@ -432,12 +438,15 @@ class ShareSettingsReply(_message.Message):
         *,
         error: _broker_pb2.Error | None = ...,
         settings: _abc.Iterable[Global___StampedSetting] | None = ...,
+        deleted_created_ms: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_deleted_created_ms", b"_deleted_created_ms", "deleted_created_ms", b"deleted_created_ms", "error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "settings", b"settings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deleted_created_ms", b"_deleted_created_ms", "deleted_created_ms", b"deleted_created_ms", "error", b"error", "settings", b"settings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__deleted_created_ms: _TypeAlias = _typing.Literal["deleted_created_ms"]  # noqa: Y015
+    _WhichOneofArgType__deleted_created_ms: _TypeAlias = _typing.Literal["_deleted_created_ms", b"_deleted_created_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__deleted_created_ms) -> _WhichOneofReturnType__deleted_created_ms | None: ...
 
 Global___ShareSettingsReply: _TypeAlias = ShareSettingsReply  # noqa: Y015
 

@@ -1670,6 +1670,7 @@ class Copy(_message.Message):
     origin: _builtins.str
     ledger_id: _builtins.int
     entry_id: _builtins.int
+    """-1: a delayed message that is due, with the id of its schedule"""
     number: _builtins.int
     """of the first message, as in Span"""
     batch: _builtins.bytes
@@ -1831,6 +1832,38 @@ class ReplicateRequest(_message.Message):
 Global___ReplicateRequest: _TypeAlias = ReplicateRequest  # noqa: Y015
 
 @_typing.final
+class Holdings(_message.Message):
+    """The messages that a topic has or had. Each span begins at number 0."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LEDGERS_FIELD_NUMBER: _builtins.int
+    FORGOTTEN_FIELD_NUMBER: _builtins.int
+    DELETED_CREATED_MS_FIELD_NUMBER: _builtins.int
+    deleted_created_ms: _builtins.int
+    """creation time of the last deleted topic of this name"""
+    @_builtins.property
+    def ledgers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]: ...
+    @_builtins.property
+    def forgotten(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]:
+        """these, and all earlier ledgers of the same origin"""
+
+    def __init__(
+        self,
+        *,
+        ledgers: _abc.Iterable[Global___Span] | None = ...,
+        forgotten: _abc.Iterable[Global___Span] | None = ...,
+        deleted_created_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_created_ms", b"deleted_created_ms", "forgotten", b"forgotten", "ledgers", b"ledgers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Holdings: _TypeAlias = Holdings  # noqa: Y015
+
+@_typing.final
 class ReplicateReply(_message.Message):
     """The first reply accepts the stream."""
 
@@ -1839,13 +1872,21 @@ class ReplicateReply(_message.Message):
     ERROR_FIELD_NUMBER: _builtins.int
     CONFIRMED_FRAMES_FIELD_NUMBER: _builtins.int
     TOPIC_CREATED_MS_FIELD_NUMBER: _builtins.int
+    HOLDINGS_FIELD_NUMBER: _builtins.int
+    IGNORES_SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
     confirmed_frames: _builtins.int
     """so many frames after the first are durable"""
     topic_created_ms: _builtins.int
     """in the first reply; changes when the receiver lost its copies"""
+    ignores_subscriptions: _builtins.bool
+    """in the first reply: its policy does not list the sender"""
     @_builtins.property
     def error(self) -> Global___Error:
         """ends the stream"""
+
+    @_builtins.property
+    def holdings(self) -> Global___Holdings:
+        """in the first reply; absent if the receiver cannot tell"""
 
     def __init__(
         self,
@@ -1853,10 +1894,12 @@ class ReplicateReply(_message.Message):
         error: Global___Error | None = ...,
         confirmed_frames: _builtins.int = ...,
         topic_created_ms: _builtins.int = ...,
+        holdings: Global___Holdings | None = ...,
+        ignores_subscriptions: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "holdings", b"holdings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_frames", b"confirmed_frames", "error", b"error", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_frames", b"confirmed_frames", "error", b"error", "holdings", b"holdings", "ignores_subscriptions", b"ignores_subscriptions", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 
 import pytest
+import typer
 
 from broker.administration.failover import Failover
 from broker.conversation import ITSELF
 from magnetar import Client, DeadLetterPolicy, InitialPosition
-from magnetar.errors import InvalidArgument, NotOwner
+from magnetar.cli.admin import clusters
+from magnetar.cli.formats import Format
+from magnetar.errors import ConnectionFailed, InvalidArgument, NotOwner
 from tests.broker.peers.sites import eventually, sites, stored
 
 NAMESPACE = "public/default"
@@ -26,6 +30,18 @@ async def fail_over(asked, target: str) -> None:
         return (await asked.admin.clusters.failover(NAMESPACE, target)).waiting
 
     await eventually(waiting, "")
+
+
+async def first_status(asked, target: str):
+    """That of the call which completes the failover, and what the calls before it waited for."""
+    found = []
+
+    async def waiting():
+        found.append(await asked.admin.clusters.failover(NAMESPACE, target))
+        return found[-1].waiting
+
+    await eventually(waiting, "")
+    return found[-1], [one.waiting for one in found[:-1]]
 
 
 async def test_planned_failovers_under_load_lose_repeat_and_reorder_nothing():
@@ -147,3 +163,80 @@ async def test_a_planned_failover_says_what_could_not_cross():
         delayed, dropped = (await east.admin.clusters.failover(NAMESPACE, "west")).gaps
         assert "/later in east" in delayed and "delayed" in delayed
         assert dropped.endswith("/t in east: messages removed before west got them: 1")
+
+
+async def test_a_planned_failover_names_the_subscriptions_that_stay_behind():
+    async with sites("east", "west") as (east, west):
+        await replicate(east, replicate_subscriptions=False)
+        await east.admin.topics.create("t", partitions=2)
+        for name in ("local", "shared"):
+            await east.admin.subscriptions.create("t", name, InitialPosition.Earliest)
+        await east.admin.subscriptions.replicate("t", "shared")
+        await (await east.client.create_producer("t-partition-1")).send(b"x")
+
+        status, _ = await first_status(east, "west")
+
+        assert status.incomplete_subscriptions == len(status.gaps) == 2
+        assert (
+            "t-partition-1 in east: subscription 'local' with a backlog of 1 messages does not"
+            " exist in west") in status.gaps[1]
+        await west.admin.subscriptions.create("t", "local", InitialPosition.Latest)
+        [gap] = (await first_status(east, "west"))[0].gaps
+        assert "'local' has a backlog of 1 messages, but only 0 in west" in gap
+
+
+async def test_a_planned_failover_names_a_backlog_that_the_target_dropped(capsys):
+    async with sites("east", "west") as (east, west):
+        await replicate(east)
+        await east.admin.topics.create("t")
+        await east.admin.subscriptions.create("t", "s", InitialPosition.Earliest)
+        producer = await east.client.create_producer("t")
+        await producer.send(b"dropped")
+        assert not (await first_status(east, "east"))[0].gaps
+        await eventually(lambda: west.admin.subscriptions.peek("t", "s", 1))
+        await west.admin.topics.truncate("t")
+        await producer.send(b"kept")
+
+        with pytest.raises(typer.Exit) as ended:
+            await asyncio.to_thread(
+                clusters.failover.__wrapped__, NAMESPACE, "west", output=Format.TABLE, url=east.url)
+
+        assert ended.value.exit_code == 1
+        assert "'s' has a backlog of 2 messages, but only 1 in west" in capsys.readouterr().out
+
+
+async def test_a_healthy_failover_reports_no_broken_link_and_no_gap():
+    async with sites("east", "west") as (east, west):
+        await replicate(east)
+        await east.admin.topics.create("t", partitions=2)
+        await east.admin.subscriptions.create("t", "s", InitialPosition.Earliest)
+        await (await east.client.create_producer("t")).send(b"x")
+        await fail_over(east, "west")
+
+        for target in (east, west):
+            status, waited = await first_status(east, target.name)
+            assert not status.gaps
+            assert not [one for one in waited if "not connected" in one or "cannot" in one]
+
+
+async def test_a_redrive_covers_every_site_of_the_url():
+    async with sites("east", "west") as (east, west):
+        await replicate(east)
+        async with await east.client.subscribe(
+            "t", "s", dead_letter_policy=DeadLetterPolicy(1, "dead")
+        ) as consumer:
+            await (await east.client.create_producer("t")).send(b"poison")
+            consumer.negative_acknowledge(await consumer.receive(20_000), 0)
+            await eventually(lambda: stored(east.client, "dead"))
+        await fail_over(east, "west")
+
+        async with Client(f"{east.url};{west.url}", site_switch_seconds=0) as client:
+            assert (await client.redrive("dead", to="t")).moved == 1
+        assert (await (await west.client.subscribe("t", "s")).receive(20_000)).data == b"poison"
+
+        with socket.socket() as closed:
+            closed.bind(("127.0.0.1", 0))
+            url = f"{west.url};127.0.0.1:{closed.getsockname()[1]}"
+            async with Client(url, operation_timeout_seconds=1) as client:
+                with pytest.raises(ConnectionFailed, match="dead letters may remain at"):
+                    await client.redrive("dead")

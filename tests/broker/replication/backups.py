@@ -45,6 +45,11 @@ class Restorable(Cluster):
         await self.start(*backup)
         return backup
 
+    async def copy_while_running(self):
+        """Returns a backup; call it while nothing is written to the metadata."""
+        copy = shutil.copytree(self._metadata, next(self._folders))
+        return copy, self._disk.crash()
+
     async def restore(self, backup=()) -> None:
         """Without a backup, it starts with empty disks."""
         await self.stop()

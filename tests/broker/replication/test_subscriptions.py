@@ -92,6 +92,21 @@ async def test_where_a_subscription_begins_counts_only_for_a_cluster_without_it(
         assert await c.backlog() == ["new"]
 
 
+async def test_what_was_consumed_before_a_subscription_is_shared_is_not_taken_for_skipped() -> None:
+    async with clusters("east", "west") as (east, west):
+        await west.client.subscribe(TOPIC, "s")
+        async with await east.client.subscribe(TOPIC, "s") as consumer:
+            await east.publish("consumed")
+            await consumer.acknowledge(await consumer.receive(WAIT_MS))
+        await (await east.topic()).state.compact()
+        await east.client.admin.topics.unload(TOPIC)
+
+        await east.client.admin.subscriptions.replicate(TOPIC, "s")
+        await east.drained()
+
+        assert not await west.backlog()
+
+
 async def test_a_seek_and_a_deletion_cross_and_are_not_undone_by_the_peer() -> None:
     async with clusters("east", "west", retention_minutes=-1) as (east, west):
         async with await subscribe(east) as consumer:

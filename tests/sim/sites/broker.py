@@ -67,6 +67,9 @@ class SiteBroker(BrokerProcess):
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
         """The peer's application creates it."""
 
+    async def has_deleted(self, peer: str, topic: str, created_ms: int) -> bool:
+        return False
+
     async def open(self, opening: pb.OpenReplication) -> tuple[WideLink, pb.ReplicateReply]:
         link = WideLink()
         address = Address(f"{opening.receiver}-b{self._random.randrange(2)}", BROKER_PORT)

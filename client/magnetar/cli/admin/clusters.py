@@ -7,6 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
+from magnetar.admin.topic_values import FailoverStatus
 from magnetar.cli.admin.arguments import Namespace, Yes, administration, confirm
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.token import token_in
@@ -99,7 +100,8 @@ def failover(
     wait_s: Annotated[float, typer.Option(help="Seconds to wait for backlogs.")] = 300,
     output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Make one cluster active for a namespace. It first gets all messages."""
+    """Make one cluster active for a namespace. It first gets all messages. The exit status is 1
+    if a subscription lacks a part of its backlog there."""
     deadline_s, shown = time.monotonic() + wait_s, ""
     with administration(url) as admin:
         while (status := admin.clusters.failover(namespace, to, force=force)).waiting:
@@ -112,8 +114,17 @@ def failover(
             time.sleep(STEP_S)
     if output.structured:
         dump(output, status)
-        return
-    typer.echo(f"{to} is active for {namespace}")
+    else:
+        _print_failover(namespace, status, force=force)
+    if status.incomplete_subscriptions:
+        typer.echo(
+            f"subscriptions that are incomplete in {to}: {status.incomplete_subscriptions:,}",
+            err=True)
+        raise typer.Exit(1)
+
+
+def _print_failover(namespace: str, status: FailoverStatus, *, force: bool) -> None:
+    typer.echo(f"{status.active_cluster} is active for {namespace}")
     for origin in status.origins:
         until = when(origin.complete_until_ms) or "an unknown time"
         typer.echo(f"it has all messages of {origin.cluster}" + (

@@ -1,0 +1,44 @@
+"""Finds the subscriptions that would not get their whole backlog at a failover's target."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from magnetar.admin.topic_values import TopicStats
+
+
+def left_behind(
+    sources: Mapping[str, Sequence[TopicStats]], target: str, before: Sequence[TopicStats],
+    after: Sequence[TopicStats],
+) -> list[str]:
+    """Return one line for each such subscription of a topic or partition. `before` and `after` are
+    the target's statistics from before and after those of the sources were read."""
+    earlier = {topic.topic: topic for topic in before}
+    published = {topic.topic: topic.incoming.messages for topic in after}
+    found: list[str] = []
+    for source, topics in sources.items():
+        for topic in topics:
+            there = earlier.get(topic.topic, TopicStats(topic.topic))
+            new = max(published.get(topic.topic, 0) - there.incoming.messages, 0)
+            found += (
+                f"{topic.topic} in {source}: {gap}" for gap in _gaps(topic, there, new, target))
+    return found
+
+
+def _gaps(here: TopicStats, there: TopicStats, new: int, target: str) -> Iterator[str]:
+    """Delayed messages count as backlog, since the two sites do not fire them at the same time."""
+    backlogs = {one.name: one.backlog_messages for one in there.subscriptions}
+    for one in here.subscriptions:
+        if not one.durable:
+            continue
+        owed = one.backlog_messages + here.scheduled_messages
+        remedy = "" if one.replicated else (
+            "; replicate it with `magnetar admin subscriptions replicate`")
+        if one.name not in backlogs:
+            yield (
+                f"subscription {one.name!r} with a backlog of {owed:,} messages does not exist in"
+                f" {target}{remedy}")
+        elif (held := backlogs[one.name] + there.scheduled_messages + new) < owed:
+            yield (
+                f"subscription {one.name!r} has a backlog of {owed:,} messages, but only {held:,}"
+                f" in {target}{remedy or '; consume the others here'}")

@@ -1,0 +1,142 @@
+"""Compares a topic with what a peer holds, and moves the peer's cursor back to refill it (G9).
+
+The peer drops the copies that it has, so a refill only needs to begin early enough.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+
+from broker.replication.holdings import Holdings
+from broker.replication.replica import Replica
+from broker.replication.routes import Route
+from broker.state.origin_map import Run, cluster_of, created_ms_of, key_after
+from broker.state.replication_records import PeerCheck, PeerCursor, Progress
+from broker.state.replication_state import Watermarks
+from magnetar.wire import broker_pb2 as pb
+from tenants.policies import ReplicationStart
+
+_log = logging.getLogger(__name__)
+
+
+class Comparison:
+    """Create it before the link is opened: what arrives later may be newer than the peer's reply.
+    `senders` are the clusters that have a link to this topic."""
+
+    def __init__(self, replica: Replica, route: Route, senders: Collection[str]) -> None:
+        self._replica = replica
+        self._route = route
+        self._senders = senders
+        self._end = replica.end
+
+    def cursor_after(self, reply: pb.ReplicateReply, first_kept: int) -> PeerCursor:
+        """Return the cursor from which the link must send."""
+        before = self._replica.state.cursors[self._route.peer]
+        cursor = replace(before, topic_created_ms=reply.topic_created_ms)
+        is_another = before.topic_created_ms not in (0, reply.topic_created_ms)
+        if is_another:  # it starts as a new peer (G3)
+            missed = ((0, key_after(before.confirmed.record)),)
+            ordinal = first_kept if self._from_earliest else before.confirmed.ordinal
+            cursor = replace(
+                cursor, confirmed=before.confirmed._replace(ordinal=ordinal), missed=missed)
+        if not (self._replica.state.verifies and reply.HasField("holdings")):
+            return cursor
+        check, ended_ms = before.check, reply.holdings.deleted_created_ms
+        was_deleted = is_another and ended_ms >= before.topic_created_ms
+        if check is None or was_deleted:
+            skips = before.dropped_messages or not self._from_earliest
+            # Earlier releases left no mark when they deleted a topic.
+            check = PeerCheck(
+                cursor.confirmed.ordinal if skips else 0, max(before.topic_created_ms - 1, 0))
+        if before.check is None or is_another:
+            check = replace(check, counted_below=first_kept)
+        ended_ms = max(ended_ms, check.ended_ms)
+        check = replace(check, ended_ms=ended_ms, origins=tuple(
+            origin for origin in check.origins if self._passes_on(origin, ended_ms)))
+        held = Holdings(self._replica, reply.holdings)
+        return self._refilled(cursor, check, held, first_kept, is_first=before.check is None)
+
+    @property
+    def _from_earliest(self) -> bool:
+        return self._replica.topic.policies.replication_start is ReplicationStart.EARLIEST
+
+    def _passes_on(self, origin: str, ended_ms: int) -> bool:
+        """Whether the peer can get this origin's messages only from here, and not by the route."""
+        cluster, replica = cluster_of(origin), self._replica
+        if self._route.carries(origin):
+            return False
+        if cluster == self._route.peer:
+            return created_ms_of(origin) > ended_ms
+        return cluster == replica.site.peers.own_name or not (
+            cluster in replica.topic.policies.clusters or cluster in self._senders)
+
+    def _refilled(
+        self, cursor: PeerCursor, check: PeerCheck, held: Holdings, first_kept: int, *,
+        is_first: bool,
+    ) -> PeerCursor:
+        state, peer = self._replica.state, self._route.peer
+        # Messages that were not meant for the peer are absent too, so absence alone proves nothing.
+        lost = [ledger for ledger, end in check.sent if not held.reaches(ledger, end)]
+
+        def lacking(runs: Iterable[Run], confirmed: int, start: int) -> list[Run]:
+            found = []
+            for run in runs:
+                origin = run.ledger.origin
+                if self._passes_on(origin, check.ended_ms):
+                    part = run if cluster_of(origin) == peer else run.within(start, run.end)
+                elif self._route.carries(origin) and (lost or is_first):
+                    part = run.within(start, confirmed)
+                else:
+                    continue
+                if (part := held.lacking(part)).length > 0:
+                    found.append(part)
+            return found
+
+        logged = lacking(
+            state.log.between(0, self._end.ordinal), cursor.confirmed.ordinal, check.start)
+        delayed = lacking(
+            state.schedule.between(0, key_after(self._end.record)),
+            key_after(cursor.confirmed.record), 0)
+        kept = [run.within(first_kept, run.end) for run in logged if run.end > first_kept]
+        gone = sum(
+            self._once_held(run.within(check.counted_below, first_kept), check) for run in logged)
+        if lost or gone:
+            _log.warning(
+                "%s: %s has lost messages, perhaps by a restore; %d are sent again, %d are no"
+                " longer stored here", self._replica.topic.name, peer,
+                sum(run.length for run in kept), gone)
+        check = replace(
+            check, counted_below=first_kept if gone else check.counted_below,
+            sent=tuple(
+                one for ledger, end in check.sent
+                for one in (held.newest(ledger) if ledger in lost else [(ledger, end)])),
+            origins=tuple(sorted({*check.origins, *(
+                run.ledger.origin for run in (*kept, *delayed)
+                if not self._route.carries(run.ledger.origin))})))
+        if kept:
+            check = replace(check, refill_below=self._replica.end.ordinal)
+        ordinal = min([cursor.confirmed.ordinal, *(run.first for run in kept)])
+        return replace(
+            cursor, confirmed=Progress(ordinal, *cursor.confirmed[1:]), check=check,
+            missed=_joined([*cursor.missed, *((run.first, run.end) for run in delayed)]),
+            dropped_messages=cursor.dropped_messages + gone)
+
+    def _once_held(self, run: Run, check: PeerCheck) -> int:
+        """Return how many of these messages the peer has published or confirmed."""
+        if run.length <= 0:
+            return 0
+        if cluster_of(run.ledger.origin) == self._route.peer:
+            return run.length
+        return Watermarks(check.sent).passed(run.ledger, run.number, run.length)
+
+
+def _joined(ranges: Iterable[tuple[int, int]]) -> tuple[tuple[int, int], ...]:
+    joined: list[tuple[int, int]] = []
+    for first, end in sorted(ranges):
+        if joined and first <= joined[-1][1]:
+            joined[-1] = joined[-1][0], max(joined[-1][1], end)
+        else:
+            joined.append((first, end))
+    return tuple(joined)

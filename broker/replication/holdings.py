@@ -1,0 +1,54 @@
+"""What a topic has or had, in the form in which a receiver tells it to each new link (G9)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from broker.replication.replica import Replica
+from broker.state.origin_map import OriginLedger, Run
+from broker.state.replication_state import Watermarks
+from magnetar.wire import broker_pb2 as pb
+
+MAX_LEDGERS: Final = 10_000
+"""Of the log's and of the schedule's map. Older ledgers are described as forgotten."""
+
+
+def describe(replica: Replica, deleted_created_ms: int) -> pb.Holdings:
+    """Copies of one ledger arrive in order, so the end of each says what is there."""
+    state = replica.state
+    forgotten, ends = Watermarks(state.forgotten), dict[OriginLedger, int]()
+    for origins in (state.log, state.schedule):
+        found = [*origins.ledger_ends()]
+        for ledger, end in found[:-MAX_LEDGERS]:
+            forgotten.advance(ledger, end)
+        for ledger, end in found[-MAX_LEDGERS:]:
+            ends[ledger] = max(ends.get(ledger, 0), end)
+    return pb.Holdings(
+        ledgers=[replica.span_of(Run(0, end, ledger, 0)) for ledger, end in ends.items()],
+        forgotten=[replica.span_of(Run(0, end, ledger, 0)) for ledger, end in forgotten],
+        deleted_created_ms=deleted_created_ms)
+
+
+class Holdings:
+    """A peer's description, as the sender reads it."""
+
+    def __init__(self, replica: Replica, told: pb.Holdings) -> None:
+        self._ends = {replica.ledger_of(span): span.length for span in told.ledgers}
+        self._forgotten = Watermarks(
+            (replica.ledger_of(span), span.length) for span in told.forgotten)
+
+    def lacking(self, run: Run) -> Run:
+        """Return the part that the peer lacks; its length is not positive if there is none."""
+        held = max(
+            self._ends.get(run.ledger, 0) - run.number,
+            self._forgotten.passed(run.ledger, run.number, run.length))
+        return run.within(run.first + held, run.end)
+
+    def reaches(self, ledger: OriginLedger, end: int) -> bool:
+        return self.lacking(Run(0, 1, ledger, end - 1)).length <= 0
+
+    def newest(self, like: OriginLedger) -> list[tuple[OriginLedger, int]]:
+        """Return the peer's watermark for this ledger's origin, if it has one."""
+        return [
+            (ledger, end) for ledger, end in Watermarks([*self._ends.items(), *self._forgotten])
+            if (ledger.origin, ledger.scheduled) == (like.origin, like.scheduled)]
