@@ -30,6 +30,7 @@ from broker.balance.peer import Connect, unreachable
 from broker.catalog.topic_catalog import TopicCatalog
 from broker.catalog.topic_deletion import TopicDeletion
 from broker.catalog.topic_lifecycle import TopicLifecycle
+from broker.catalog.topic_subscriptions import TopicSubscriptions
 from broker.catalog.topic_watches import TopicWatches, namespace_of
 from broker.conversation import (
     ITSELF,
@@ -146,6 +147,7 @@ class Broker:
             store, self._common_level, settings.limits.topic_page_ledgers
         )
         self.catalog = TopicCatalog(store, resolver, clock)
+        self.topic_subscriptions = TopicSubscriptions(store, self.catalog, self._common_level)
         self.topic_watches = TopicWatches(self.catalog, resolver, clock, settings.limits)
         self._membership = Membership(
             store, probe, clock, random, settings, address, more_addresses or {}, self._replaced
@@ -254,7 +256,7 @@ class Broker:
         self.upkeep.start()
         self.balancer.start()
         loop = asyncio.get_running_loop()
-        self._tasks = [
+        self._tasks += [
             loop.create_task(self.peers.run(), name="peers"),
             loop.create_task(report_lag(
                 LagReports(self._store), self.settings.broker_id, self.registry, self.clock,
@@ -271,6 +273,10 @@ class Broker:
             self._tasks.append(loop.create_task(
                 self._admissions.reauthenticate(self.settings.access.limits.cache_s),
                 name="reauthentication"))
+
+    def spawn(self, work: Coroutine[object, object, None], name: str) -> None:
+        """Run a task until the broker stops."""
+        self._tasks.append(asyncio.get_running_loop().create_task(work, name=name))
 
     async def stop(self) -> None:
         """Leave in good order: hand over or close every topic, then take the registration back."""
@@ -466,7 +472,8 @@ class Broker:
         """See Topic.open_consumer."""
         name, request = await self._may_consume(principal, request)
         opened = await self._open(name, must_exist=request.must_exist)
-        request = replace(request, host=principal.host, peer=principal.peer)
+        request = await self.topic_subscriptions.admit(
+            opened, replace(request, host=principal.host, peer=principal.peer))
         session = await opened.open_consumer(request, deliver, ended, backlog_bytes, on_event)
         self._admissions.add(
             principal, CONSUME, Resource.of(name, request.subscription), session)
@@ -478,6 +485,7 @@ class Broker:
         """Messages for a client that asks call by call; see PullSessions.receive."""
         name, opening = await self._may_consume(principal, opening)
         opened = await self._open(name)
+        opening = await self.topic_subscriptions.admit(opened, opening)
         return await self._admissions.during(
             principal, CONSUME, Resource.of(name, opening.subscription),
             opened.pulls.receive(replace(opening, host=principal.host), asked))
@@ -656,6 +664,7 @@ class Broker:
         topic = self._make_topic(name, TopicLog(log, self.cache, self.clock), policies)
         try:
             await topic.load()
+            await self.topic_subscriptions.load(topic)
         except BaseException:
             topic.abandon()
             raise

@@ -132,6 +132,17 @@ class ConsumerEvent(Enum):
     ACKNOWLEDGE_AT_ONCE = "messages wait for what it acknowledges"
 
 
+class Joining(IntEnum):
+    """Whether a consumer may change the filter and the options of its subscription."""
+
+    NEW = 0
+    RECONNECTING = 1
+    MOVED = 2
+    """It reconnects at another site, or to a topic in memory: the subscription may be new there."""
+    AGREED = 3
+    """It is new, and its settings were already decided for all partitions."""
+
+
 class InitialPosition(IntEnum):
     """Where a new subscription starts."""
 
@@ -281,6 +292,14 @@ class OpenConsumer:
     """Where the client is; the broker fills it in."""
     peer: str = ""
     """Its connection; see `Principal`."""
+    joining: Joining = Joining.NEW
+    whole_topic: bool = False
+    """The consumer subscribes to all partitions, of which `topic` is one."""
+    subscribed_ms: int = 0
+    """When the consumer's pattern subscription began; 0 without a pattern."""
+    skipped_messages: int = 0
+    """What the subscription skipped in all partitions, if this request created it; the broker fills
+    it in."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -361,6 +380,23 @@ class HeldUp:
 
 
 @dataclass(frozen=True, slots=True)
+class Withdrawn:
+    """The messages up to and including this one were skipped; prefetched ones are to be dropped."""
+
+    through: MessagePosition
+
+
+@dataclass(frozen=True, slots=True)
+class Repositioned:
+    """The subscription was moved by a seek; deliveries of earlier epochs are to be dropped."""
+
+    epoch: int
+
+
+Notification = ConsumerEvent | HeldUp | Withdrawn | Repositioned
+
+
+@dataclass(frozen=True, slots=True)
 class LookupResult:
     """`here`: this broker is the owner, and serves the client where it asked. `relay`: the owner
     lives but the client cannot reach it; open here and ask for a relay.
@@ -388,7 +424,7 @@ OnReceipts = Callable[[list[Receipt]], None]
 OnDeliveries = Callable[[list[Delivery]], None]
 """Takes the deliveries of one frame."""
 
-OnEvent = Callable[[ConsumerEvent | HeldUp], None]
+OnEvent = Callable[[Notification], None]
 
 OnEnded = Callable[[MagnetarError], None]
 """The broker ends the session; called at most once, and never after the client's own close."""

@@ -10,6 +10,10 @@
     /topics/TENANT/NAMESPACE/BB/TOPIC           a topic: owner, ledgers, state ledgers; or a
                                                 partitioned topic: its number of partitions
     /partitioned/TENANT/NAMESPACE/BB/TOPIC      which of them are partitioned
+    /subscriptions/TENANT/NAMESPACE/BB/TOPIC-MS/KEY  a subscription of all partitions of the
+                                                topic that was created at that time
+    /patterns/TENANT/NAMESPACE/KEY              when a pattern subscription began
+    /operations/KEY                             an unfinished operation on all partitions
     /pages/TENANT/NAMESPACE/BB/TOPIC/PAGE       oldest ledgers of a topic that has very many
     /deleted/TENANT/NAMESPACE/BB/TOPIC          a topic of this name was deleted; only with peers
     /generations/TENANT/NAMESPACE               changes when a namespace's topics do
@@ -33,6 +37,7 @@ and a ledger's id is cut in three, so that no list of children comes near the 1 
 from __future__ import annotations
 
 import zlib
+from hashlib import blake2b
 from typing import Final
 from urllib.parse import quote, unquote
 
@@ -48,6 +53,7 @@ TENANTS: Final = "/tenants"
 TOPICS: Final = "/topics"
 ZOOKEEPER_OWN: Final = "/zookeeper"
 LEDGER_PAGES: Final = "/pages"
+OPERATIONS: Final = "/operations"
 SCHEDULED: Final = "/scheduled"
 NEXT_LEDGER: Final = "/ledgers/next"
 RESTORATIONS: Final = "/ledgers/restored"
@@ -134,6 +140,25 @@ def partitioned_topic(name: str) -> str:
 def deleted_topic(name: str) -> str:
     """The node of a topic's deletion mark; raises InvalidTopicName."""
     return f"/deleted/{_topic_part(name)}"
+
+
+def key_of(*names: str) -> str:
+    """Return a short part of a path for these names, which may be long."""
+    return blake2b("\0".join(names).encode(), digest_size=16).hexdigest()
+
+
+def subscriptions_of(name: str, created_ms: int) -> str:
+    """The folder of a partitioned topic's subscriptions; raises InvalidTopicName."""
+    return f"/subscriptions/{_topic_part(name)}-{created_ms}"
+
+
+def pattern_subscriptions_of(tenant_name: str, namespace_name: str) -> str:
+    """The folder of a namespace's pattern subscriptions."""
+    return f"/patterns/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
+
+
+def operation(key: str) -> str:
+    return f"{OPERATIONS}/{key}"
 
 
 def topic_generation(tenant_name: str, namespace_name: str) -> str:

@@ -76,6 +76,7 @@ RULES: Final[Mapping[str, Need]] = {
     "topics.redrive": Need.CONSUME,
     "topics.terminate": Need.TENANT,
     "topics.truncate": Need.TENANT,
+    "topics.operate": Need.CLUSTER,
     "topics.unload": Need.TENANT,
     "subscriptions.list": Need.CONSUME,
     "subscriptions.stats": Need.CONSUME,

@@ -18,13 +18,16 @@ from broker.administration.admission import Admission
 from broker.administration.catalog import AdministeredCatalog
 from broker.administration.failover import Failover
 from broker.administration.local import LocalAdministration
+from broker.administration.operation_values import PeerAdministration
+from broker.administration.partitioned_operations import PartitionedOperations
+from broker.administration.patterns import Patterns
 from broker.administration.routed import RoutedAdministration
 from broker.administration.routing import Routing
+from broker.administration.subscribing import Subscribing
 from broker.administration.unclaimed import UnclaimedAdministration
 from broker.broker import Broker
 from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
-from magnetar.admin.admin import Admin
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.tls import TlsSettings
 from metadata.store import MetadataStore
@@ -53,19 +56,25 @@ class Administration(NamedTuple):
     unclaimed: UnclaimedAdministration
     admission: Admission
     clock: Clock
+    subscribing: Subscribing
+    patterns: Patterns
 
 
 def administration_of(
     broker: Broker, store: MetadataStore, clock: Clock,
-    peer: Callable[[str], Admin], defaults: TopicPolicies | None = None,
+    peer: Callable[[str], PeerAdministration], defaults: TopicPolicies | None = None,
     links: PeerLinks | None = None,
 ) -> Administration:
     """`peer` is another broker's administration, by its address; `defaults` are the policies where
     nothing is stored; `links` reach other clusters."""
-    here = LocalAdministration(broker, clock)
+    here = LocalAdministration(broker, store, clock)
     catalog = AdministeredCatalog(store, broker.catalog, broker.directory)
-    topics = RoutedAdministration(
-        catalog, Routing(broker, here, peer, clock, catalog.partitions_of))
+    routing = Routing(broker, here, peer, clock, catalog.partitions_of)
+    operations = PartitionedOperations(broker, store, routing)
+    subscribing = Subscribing(operations, broker.topic_subscriptions)
+    topics = RoutedAdministration(catalog, routing, operations, subscribing)
+    broker.topic_subscriptions.subscribe = subscribing.join
+    broker.spawn(operations.resume_forever(), "unfinished operations")
     broker.rounds.finish_partitioned = topics.topics.finish_deletion
 
     async def permit_policies(names: Iterable[str]) -> None:
@@ -83,5 +92,6 @@ def administration_of(
         PolicyView(store, defaults=defaults), ClusterMembers(store), ClusterAdministration(store),
         sharing, Failover(broker, tenants, topics.topics, sharing, links.transport),
         UnclaimedAdministration(store, broker.ledgers, broker.catalog, broker.resolver),
-        Admission(broker.settings.limits.administration.calls), clock,
+        Admission(broker.settings.limits.administration.calls), clock, subscribing,
+        Patterns(store, broker.topic_subscriptions, clock),
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from broker.administration.listing import page_of
+from broker.administration.local_operations import LocalOperations
 from broker.administration.local_schedule import LocalSchedule
 from broker.administration.local_subscriptions import LocalSubscriptions
 from broker.administration.places import id_of, position_of
@@ -23,6 +24,7 @@ from magnetar.errors import NotSupported
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
+from metadata.store import MetadataStore
 
 FIRST_BYTES: Final = 1
 """An entry is read whole all the same."""
@@ -32,11 +34,12 @@ class LocalAdministration:
     """An `OwnerAdministration`. Every call takes one topic or partition by its full name, and
     raises NotOwner, having done nothing, when another broker serves it."""
 
-    def __init__(self, broker: Broker, clock: Clock) -> None:
+    def __init__(self, broker: Broker, store: MetadataStore, clock: Clock) -> None:
         self.topics = LocalTopics(broker, clock)
         self.subscriptions = LocalSubscriptions(broker, clock)
         self.messages = LocalMessages(broker)
         self.schedule = LocalSchedule(broker)
+        self.operations = LocalOperations(broker, store, clock)
 
 
 class LocalTopics:

@@ -12,6 +12,7 @@ from broker.administration.stats import stats_of
 from broker.administration.stored_messages import peek, refuse_foreign
 from broker.broker import Broker
 from broker.conversation import OpenConsumer
+from broker.state.subscription_name import group_of
 from broker.subscriptions.backlog import clear_backlog, expire_messages, skip_messages
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
@@ -51,6 +52,36 @@ def choose(topic: Topic, name: str, member: str) -> Chosen:
     return Chosen(topic, there)
 
 
+def refuse_if_consumed(chosen: Chosen, allowed: int = 0) -> None:
+    """Raise ResourceInUse if more than `allowed` consumers are connected."""
+    consumers = sum(len(one.consumers) for one in chosen.subscriptions)
+    if consumers > allowed:
+        raise has_consumers(chosen.topic.name, group_of(chosen.subscriptions[0].name), consumers)
+
+
+def has_consumers(topic: str, subscription: str, consumers: int) -> ResourceInUse:
+    """The refusal of a deletion."""
+    return ResourceInUse(
+        f"subscription {subscription!r} of {topic} has {consumers} consumers; close them first, or"
+        " force it")
+
+
+async def delete_chosen(chosen: Chosen) -> None:
+    """Disconnect the consumers, and delete the subscriptions."""
+    topic, subscriptions = chosen
+    for one in subscriptions:
+        one.deleted = True
+    for one in subscriptions:
+        for consumer in list(one.consumers):
+            consumer.end(SubscriptionNotFound(
+                f"subscription {group_of(one.name)!r} of {topic.name} was deleted"))
+    # Once begun it is done for all, also when nobody waits for it any more.
+    await asyncio.shield(asyncio.gather(*(
+        topic.delete_subscription(one.name) for one in subscriptions
+        if topic.state.subscriptions.get(one.name) is one  # lasting ones only
+    )))
+
+
 class LocalSubscriptions:
     """See `SubscriptionOperations`; of one topic or partition."""
 
@@ -88,24 +119,10 @@ class LocalSubscriptions:
     async def delete(
         self, topic: str, subscription: str, force: bool = False, *, member: str = ""
     ) -> None:
-        owner, chosen = await self._choose(topic, subscription, member)
-        consumers = [consumer for one in chosen for consumer in one.consumers]
-        if consumers and not force:
-            raise ResourceInUse(
-                f"subscription {subscription!r} of {topic} has {len(consumers)} consumers;"
-                " close them first, or force it"
-            )
-        for one in chosen:
-            one.deleted = True
-        for consumer in consumers:
-            consumer.end(SubscriptionNotFound(
-                f"subscription {subscription!r} of {topic} was deleted by an administrator"
-            ))
-        # Once begun it is done for all, also when nobody waits for it any more.
-        await asyncio.shield(asyncio.gather(*(
-            owner.delete_subscription(one.name) for one in chosen
-            if owner.state.subscriptions.get(one.name) is one  # lasting ones only
-        )))
+        chosen = await self._choose(topic, subscription, member)
+        if not force:
+            refuse_if_consumed(chosen)
+        await delete_chosen(chosen)
 
     async def seek(
         self, topic: str, subscription: str, where: Where, *, member: str = ""

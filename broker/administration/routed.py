@@ -8,9 +8,12 @@ from dataclasses import replace
 from broker.administration.catalog import AdministeredCatalog
 from broker.administration.listing import joined
 from broker.administration.merging import sum_of_topics
+from broker.administration.operation_values import Proposal
+from broker.administration.partitioned_operations import PartitionedOperations
 from broker.administration.routed_schedule import RoutedSchedule
 from broker.administration.routed_subscriptions import RoutedSubscriptions
 from broker.administration.routing import Routing
+from broker.administration.subscribing import Subscribing
 from broker.schedule.remaining import in_the_way
 from magnetar.admin.topic_values import (
     SpaceReport,
@@ -22,14 +25,18 @@ from magnetar.admin.topic_values import (
 from magnetar.errors import InvalidArgument, ResourceInUse
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
+from metadata.operations import OperationKind
 
 
 class RoutedAdministration:
     """A `TopicAdministration`."""
 
-    def __init__(self, catalog: AdministeredCatalog, routing: Routing) -> None:
-        self.topics = RoutedTopics(catalog, routing)
-        self.subscriptions = RoutedSubscriptions(routing)
+    def __init__(
+        self, catalog: AdministeredCatalog, routing: Routing, operations: PartitionedOperations,
+        subscribing: Subscribing,
+    ) -> None:
+        self.topics = RoutedTopics(catalog, routing, operations, subscribing)
+        self.subscriptions = RoutedSubscriptions(routing, operations, subscribing)
         self.messages = RoutedMessages(routing)
         self.schedule = RoutedSchedule(routing)
 
@@ -37,8 +44,13 @@ class RoutedAdministration:
 class RoutedTopics:
     """See `TopicOperations`."""
 
-    def __init__(self, catalog: AdministeredCatalog, routing: Routing) -> None:
+    def __init__(
+        self, catalog: AdministeredCatalog, routing: Routing, operations: PartitionedOperations,
+        subscribing: Subscribing,
+    ) -> None:
         self._catalog = catalog
+        self._operations = operations
+        self._subscribing = subscribing
         self._routing = routing
 
     async def create(
@@ -47,6 +59,12 @@ class RoutedTopics:
         return await self._catalog.create(topic, partitions, properties)
 
     async def grow(self, topic: str, partitions: int) -> TopicInfo:
+        name = TopicName.parse(topic)
+        if 0 < await self._catalog.partitions_of(name) < partitions:
+            if (whole := await self._operations.topic(topic)) is not None:
+                await self._subscribing.before_growth(whole)
+            else:
+                _refuse_growth_during_upgrade(await self.stats(topic))
         return await self._catalog.grow(topic, partitions)
 
     async def list(
@@ -72,12 +90,21 @@ class RoutedTopics:
         return found[0] if found[0].topic == base else sum_of_topics(base, found)
 
     async def terminate(self, topic: str) -> tuple[MessageId, ...]:
+        if (whole := await self._operations.topic(topic)) is not None:
+            await self._operations.run(whole, Proposal(OperationKind.TERMINATE))
+            return await RoutedMessages(self._routing).last_ids(topic)
+        if len(await self._routing.names(topic)) > 1:
+            stats = await self.stats(topic)
+            if stats.scheduled_messages:
+                raise in_the_way(stats.topic, stats.scheduled_messages, "terminate it after that")
         found = await self._routing.everywhere(
             topic, lambda owner, name: owner.topics.terminate(name)
         )
         return tuple(message_id for ids in found for message_id in ids)
 
     async def truncate(self, topic: str) -> int:
+        if (whole := await self._operations.topic(topic)) is not None:
+            return await self._operations.run(whole, Proposal(OperationKind.TRUNCATE))
         return sum(await self._routing.where_used(
             topic, lambda owner, name: owner.topics.truncate(name), lambda _: 0
         ))
@@ -125,6 +152,16 @@ class RoutedTopics:
         return SpaceReport(
             base, sum(one.storage_bytes for one in found), partitions=tuple(found)
         )
+
+
+def _refuse_growth_during_upgrade(stats: TopicStats) -> None:
+    """Brokers of release 0.2 give new partitions only the subscriptions of running consumers."""
+    for one in stats.subscriptions:
+        if not one.consumers:
+            raise ResourceInUse(
+                f"subscription {one.name!r} of {stats.topic} has no consumer and would miss the new"
+                " partitions; connect one, or wait until ten minutes after all brokers were"
+                " upgraded")
 
 
 def _refuse_if_used(stats: TopicStats) -> None:

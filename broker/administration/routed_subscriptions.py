@@ -2,25 +2,41 @@
 
 from __future__ import annotations
 
+from broker.administration.local_subscriptions import has_consumers
 from broker.administration.merging import sum_of_partitions
+from broker.administration.operation_values import Proposal
+from broker.administration.partitioned_operations import PartitionedOperations
+from broker.administration.places import place_of
 from broker.administration.routing import Routing
+from broker.administration.subscribing import Subscribing
+from broker.state.subscription_name import SEPARATOR
 from magnetar.admin.topic_values import PeekedMessages, SubscriptionStats, Where
 from magnetar.enums import InitialPosition
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, SubscriptionNotFound
 from magnetar.message_id import MessageId
+from magnetar.topic import TopicName
+from metadata.operations import OperationKind
 
 
 class RoutedSubscriptions:
-    """See `SubscriptionOperations`. A subscription of a partitioned topic need not be on all its
-    partitions, since some may be new: they are passed over."""
+    """See `SubscriptionOperations`. What changes a partitioned topic is an operation on all its
+    partitions. Otherwise the call goes to each one that has the subscription."""
 
-    def __init__(self, routing: Routing) -> None:
+    def __init__(
+        self, routing: Routing, operations: PartitionedOperations, subscribing: Subscribing
+    ) -> None:
         self._routing = routing
+        self._operations = operations
+        self._subscribing = subscribing
 
     async def create(
         self, topic: str, subscription: str, start: Where = InitialPosition.Latest
     ) -> None:
         await self._refuse_id(topic, start)
+        if (whole := await self._operations.topic(topic)) and not isinstance(start, MessageId):
+            place = place_of(start, TopicName.parse(topic))
+            await self._subscribing.create(whole, subscription, place.initial, place.time_ms)
+            return
         await self._routing.where_missing(
             topic, lambda owner, name: owner.subscriptions.create(name, subscription, start)
         )
@@ -43,6 +59,14 @@ class RoutedSubscriptions:
     async def delete(
         self, topic: str, subscription: str, force: bool = False, *, member: str = ""
     ) -> None:
+        if whole := await self._operations.topic(topic):
+            await self._operations.run(whole, Proposal(
+                OperationKind.UNSUBSCRIBE, _name(subscription, member), None if force else 0))
+            return
+        if not force and len(await self._routing.names(topic)) > 1:
+            stats = await self.stats(topic, subscription, member=member)
+            if stats.consumers:
+                raise has_consumers(topic, subscription, len(stats.consumers))
         await self._routing.where_subscribed(
             topic,
             lambda owner, name: owner.subscriptions.delete(
@@ -54,6 +78,12 @@ class RoutedSubscriptions:
         self, topic: str, subscription: str, where: Where, *, member: str = ""
     ) -> None:
         await self._refuse_id(topic, where)
+        if (whole := await self._operations.topic(topic)) and not isinstance(where, MessageId):
+            place = place_of(where, TopicName.parse(topic))
+            await self._operations.run(whole, Proposal(
+                OperationKind.SEEK, _name(subscription, member), None, place.initial,
+                place.time_ms))
+            return
         await self._routing.where_subscribed(
             topic,
             lambda owner, name: owner.subscriptions.seek(
@@ -64,6 +94,9 @@ class RoutedSubscriptions:
     async def skip(
         self, topic: str, subscription: str, messages: int, *, member: str = ""
     ) -> int:
+        if whole := await self._operations.topic(topic):
+            return await self._operations.run(
+                whole, Proposal(OperationKind.SKIP, _name(subscription, member), max(messages, 0)))
         return sum(await self._routing.where_subscribed(
             topic,
             lambda owner, name: owner.subscriptions.skip(
@@ -76,6 +109,9 @@ class RoutedSubscriptions:
             topic, lambda owner, name: owner.subscriptions.replicate(name, subscription))
 
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
+        if whole := await self._operations.topic(topic):
+            return await self._operations.run(
+                whole, Proposal(OperationKind.SKIP, _name(subscription, member)))
         return sum(await self._routing.where_subscribed(
             topic,
             lambda owner, name: owner.subscriptions.clear_backlog(
@@ -86,6 +122,9 @@ class RoutedSubscriptions:
     async def expire(
         self, topic: str, subscription: str, older_than_ms: int, *, member: str = ""
     ) -> int:
+        if older_than_ms >= 0 and (whole := await self._operations.topic(topic)):
+            return await self._operations.run(
+                whole, Proposal(OperationKind.EXPIRE, _name(subscription, member), older_than_ms))
         return sum(await self._routing.where_subscribed(
             topic,
             lambda owner, name: owner.subscriptions.expire(
@@ -116,3 +155,9 @@ class RoutedSubscriptions:
                 f"a message id is a place in one partition, {topic} has {len(names)}; name the"
                 f" partition, such as {names[0].full}, or a time"
             )
+
+
+def _name(subscription: str, member: str) -> str:
+    if not subscription:
+        raise SubscriptionNotFound("the name of the subscription is missing")
+    return f"{subscription}{SEPARATOR}{member}" if member else subscription

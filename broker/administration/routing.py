@@ -13,6 +13,7 @@ from broker.administration.limits import (
     OWNER_PAUSE_S,
     PARTITIONS_AT_ONCE,
 )
+from broker.administration.operation_values import PartitionOperations
 from broker.broker import Broker
 from broker.conversation import ITSELF, NotServing
 from magnetar.admin.topic_values import SpaceReport, TopicPage, TopicStats
@@ -76,6 +77,13 @@ class OwnerAdministration(Protocol):
     def schedule(self) -> ScheduleOperations: ...
 
 
+class Owner(OwnerAdministration, Protocol):
+    """A topic's owner as other brokers see it."""
+
+    @property
+    def operations(self) -> PartitionOperations: ...
+
+
 class OwnerUnreachable(ConnectionFailed):
     """No link to the owner came up, so it has certainly done nothing."""
 
@@ -83,7 +91,7 @@ class OwnerUnreachable(ConnectionFailed):
 UNDONE = (NotOwner, NotServing)
 """These mean that nothing was done to the topic or partition, so the client retries."""
 
-Work = Callable[[OwnerAdministration, str], Awaitable[Result]]
+Work = Callable[[Owner, str], Awaitable[Result]]
 """Is given the owner and the topic's full name."""
 
 
@@ -91,8 +99,8 @@ class Routing:
     """`peer` is another broker's administration, by its address."""
 
     def __init__(
-        self, broker: Broker, here: OwnerAdministration,
-        peer: Callable[[str], OwnerAdministration], clock: Clock,
+        self, broker: Broker, here: Owner,
+        peer: Callable[[str], Owner], clock: Clock,
         partitions_of: Callable[[TopicName], Awaitable[int]],
     ) -> None:
         self._broker = broker
@@ -175,6 +183,25 @@ class Routing:
                 return absent(name.full)
 
         return _all_done(await self._at_owners(await self.names(topic), at))
+
+    async def at_partitions(
+        self, topic: str, work: Work[Result], absent: Callable[[], Result] | None
+    ) -> list[Result]:
+        """As `where_used`, or without `absent` as `everywhere`, and raises errors as they are."""
+        async def at(name: TopicName) -> Result:
+            try:
+                return await self.at_owner(name, work, make=absent is None)
+            except TopicNotFound:
+                if absent is None:
+                    raise
+                return absent()
+
+        results: list[Result] = []
+        for result in await self._at_owners(await self.names(topic), at):
+            if isinstance(result, BaseException):
+                raise result
+            results.append(result)
+        return results
 
     async def where_subscribed(self, topic: str, work: Work[Result]) -> list[Result]:
         """As `everywhere`, passing over partitions that do not have the subscription (yet).

@@ -36,6 +36,7 @@ from metadata.partitioned_topics import (
     check_partitions,
 )
 from metadata.store import Cancel, MetadataStore
+from metadata.subscriptions import SubscriptionRepository
 from metadata.topic_generations import TopicGenerations
 from metadata.topics import TopicRecord, TopicRepository
 from tenants.global_order import check_partitions_keep_order
@@ -53,6 +54,7 @@ class TopicCatalog:
     def __init__(self, store: MetadataStore, resolver: PolicyResolver, clock: Clock) -> None:
         self._topics = TopicRepository(store)
         self._partitioned = PartitionedTopicRepository(store)
+        self._subscriptions = SubscriptionRepository(store)
         self._generations = TopicGenerations(store)
         self._resolver = resolver
         self._clock = clock
@@ -175,6 +177,9 @@ class TopicCatalog:
     async def forget_topic(self, name: TopicName) -> None:
         """Delete a partitioned topic's record after its partitions. Raises TopicNotFound."""
         try:
+            record, _ = await self._partitioned.get(name.full)
+            if record.deleting:
+                await self._subscriptions.delete_all(record)
             await self._partitioned.delete(name.full)
         except NotFound:
             raise TopicNotFound(f"there is no partitioned topic {name.full}") from None

@@ -6,12 +6,11 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from broker.conversation import (
-    ConsumerEvent,
     CredentialsEnded,
     Delivery,
-    HeldUp,
     InitialPosition,
     MessagePosition,
+    Notification,
     OnDeliveries,
     OnEnded,
     OnEvent,
@@ -225,7 +224,7 @@ class ConsumerSession:
             outgoing, self._outgoing, self._outgoing_bytes = self._outgoing, [], 0
             self._deliver(outgoing)
 
-    def tell(self, event: ConsumerEvent | HeldUp) -> None:
+    def tell(self, event: Notification) -> None:
         """Send an event, after all earlier deliveries."""
         if not self.closed:
             self.flush()

@@ -40,6 +40,7 @@ class PublishGate:
         self._quota = quota
         self._terminating: asyncio.Task[MessagePosition | None] | None = None
         self._undecided: list[Refuse] = []
+        self._refusing = False
 
     @property
     def terminated(self) -> bool:
@@ -75,6 +76,11 @@ class PublishGate:
             raise ConnectionFailed("the topic is about to be terminated")
         if (error := self._termination()) is not None:
             raise error
+
+    def refuse_from_now(self) -> None:
+        """Reject new messages although delayed ones still keep this partition from terminating,
+        because the other partitions are terminated."""
+        self._refusing = True
 
     async def terminate(
         self, drained: Callable[[], Coroutine[Any, Any, None]],
@@ -112,7 +118,7 @@ class PublishGate:
         if not task.cancelled():
             failure = task.exception()
             error = self._termination()
-            if isinstance(failure, ResourceInUse):
+            if isinstance(failure, ResourceInUse) and not self._refusing:
                 error = ConnectionFailed("the topic was about to be terminated; send it again")
         if error is not None:  # else the topic closes, and with it their sessions
             for refuse in undecided:
@@ -120,7 +126,7 @@ class PublishGate:
             self._release()
 
     def _termination(self) -> TopicTerminated | None:
-        if not self.terminated:
+        if not self.terminated and not self._refusing:
             return None
         name = self._log.managed.record.name
         return TopicTerminated(f"{name} was terminated and accepts no more messages")

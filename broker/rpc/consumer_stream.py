@@ -5,7 +5,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from broker.broker import Broker
-from broker.conversation import ConsumerEvent, Delivery, HeldUp, InitialPosition, Principal
+from broker.conversation import (
+    Delivery,
+    InitialPosition,
+    Notification,
+    Principal,
+)
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.rpc.stream_codec import (
     consume_request,
@@ -35,7 +40,7 @@ class ConsumerStream:
         low_bytes = broker.settings.limits.consumer_backlog_bytes // 2
         self._writer = StreamWriter(context, self._drained, low_bytes)
         self._session: ConsumerSession | None = None
-        self._early: list[ConsumerEvent | HeldUp] = []
+        self._early: list[Notification] = []
         """What happened before the client knew that its consumer is open."""
 
     async def run(self, opening: pb.OpenConsumer, frames: AsyncIterator[bytes]) -> None:
@@ -142,7 +147,7 @@ class ConsumerStream:
     def _deliver(self, deliveries: list[Delivery]) -> None:
         self._writer.put(deliveries_frame(deliveries))
 
-    def _event(self, event: ConsumerEvent | HeldUp) -> None:
+    def _event(self, event: Notification) -> None:
         if self._session is None:
             self._early.append(event)
         else:

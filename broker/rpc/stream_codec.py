@@ -16,10 +16,14 @@ from broker.conversation import (
     HeldUp,
     HoldFailedKeys,
     InitialPosition,
+    Joining,
     MessagePosition,
+    Notification,
     OpenConsumer,
     Receipt,
+    Repositioned,
     SubscriptionKind,
+    Withdrawn,
 )
 from broker.selector import parse_filter
 from magnetar.errors import InvalidFrame, MagnetarError, NotSupported
@@ -101,7 +105,16 @@ def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
         max_deliveries=request.max_deliveries, dead_letter_topic=request.dead_letter_topic,
         must_exist=request.must_exist, tells_beginnings=request.tells_beginnings,
         return_token=request.return_token, in_hand=positions_of(request.in_hand),
+        joining=_joining_of(request), whole_topic=request.whole_topic,
+        subscribed_ms=request.subscribed_ms,
     )
+
+
+def _joining_of(request: pb.OpenConsumer) -> Joining:
+    if request.site_changed:
+        return Joining.MOVED
+    # Clients of release 0.2 show it only by their token.
+    return Joining.RECONNECTING if request.reconnecting or request.return_token else Joining.NEW
 
 
 def receipts_frame(receipts: Sequence[Receipt]) -> bytes:
@@ -132,11 +145,17 @@ def done_frame(request_id: int, error: MagnetarError | None, epoch: int = 0) -> 
     return pb.ConsumeReply(done=[done], epoch=epoch).SerializeToString()
 
 
-def event_frame(event: ConsumerEvent | HeldUp) -> bytes:
+def event_frame(event: Notification) -> bytes:
     """A ConsumeReply that tells a consumer what became of it."""
     match event:
         case HeldUp():
             return pb.ConsumeReply(held_up=event.reason).SerializeToString()
+        case Withdrawn(through):
+            return pb.ConsumeReply(withdrawn_through=pb.Position(
+                ledger_id=through.ledger_id, entry_id=through.entry_id,
+                batch_index=through.batch_index)).SerializeToString()
+        case Repositioned(epoch):
+            return pb.ConsumeReply(epoch=epoch).SerializeToString()
         case ConsumerEvent.END_OF_TOPIC:
             return pb.ConsumeReply(end_of_topic=True).SerializeToString()
         case ConsumerEvent.ACKNOWLEDGE_AT_ONCE:

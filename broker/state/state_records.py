@@ -84,6 +84,16 @@ class OptionsSet:
 
 
 @dataclass(frozen=True, slots=True)
+class ConsumersCounted:
+    """The consumers that are connected or expected back, and their type. Written only while all
+    brokers read it: see `metadata.levels`."""
+
+    name: str
+    kind: SubscriptionKind
+    consumers: int
+
+
+@dataclass(frozen=True, slots=True)
 class RedeliveryCount:
     """The messages `mask` of the entry at `first_ordinal` have the redelivery count `count`.
 
@@ -236,7 +246,7 @@ class LogLength:
 StateRecord = (
     SubscriptionCreated | SubscriptionDeleted | Acknowledged | CursorReset | Redelivered
     | SourcesAdvanced | SourcesForgotten | Checkpoint | FilterSet | OptionsSet
-    | ForwardPlanned | Suspected
+    | ForwardPlanned | Suspected | ConsumersCounted
     | ScheduleProgress | ScheduleSourcesAdvanced | TopicEpoch | LogLength | ReplicationRecord
 )
 
@@ -260,6 +270,7 @@ class _Kind(IntEnum):
     FAILED = 36
     SUSPECTED = 40
     OPTIONS_WITH_ROLES = 41
+    CONSUMERS_COUNTED = 42
     # 48 to 57 are in `replication_records`.
 
 
@@ -294,6 +305,8 @@ def encode(record: StateRecord) -> bytes:
             out = Writer(_Kind.SUSPECTED)
             out.text(record.name)
             out.bitmaps(record.marks)
+        case ConsumersCounted():
+            out = _write_counted(record)
         case ForwardPlanned():
             out = _write_planned(record)
         case SourcesAdvanced():
@@ -329,6 +342,14 @@ def encode(record: StateRecord) -> bytes:
         case _:
             out = write_replication(record)
     return bytes(out.out)
+
+
+def _write_counted(record: ConsumersCounted) -> Writer:
+    out = Writer(_Kind.CONSUMERS_COUNTED)
+    out.text(record.name)
+    out.number(record.kind)
+    out.number(record.consumers)
+    return out
 
 
 def _write_options(record: OptionsSet) -> Writer:
@@ -494,6 +515,8 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
     _Kind.REDELIVERED: _read_redelivered,
     _Kind.FAILED: _read_failed,
     _Kind.SUSPECTED: _read_suspected,
+    _Kind.CONSUMERS_COUNTED: lambda data: ConsumersCounted(
+        data.text(), SubscriptionKind(data.number()), data.number()),
     _Kind.SOURCES_ADVANCED: lambda data: SourcesAdvanced(
         tuple(_read_source(data) for _ in range(data.number()))
     ),

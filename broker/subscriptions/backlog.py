@@ -18,16 +18,19 @@ from magnetar.errors import InvalidArgument
 
 async def skip_messages(log: TopicLog, subscription: Subscription, messages: int) -> int:
     """Skip up to this many unacknowledged messages. Raises InvalidArgument."""
+    return await skip_below(subscription, skip_target(log, subscription, messages))
+
+
+def skip_target(log: TopicLog, subscription: Subscription, messages: int) -> int:
+    """Return the ordinal after this many unacknowledged messages. Raises InvalidArgument."""
     if messages < 1:
         raise InvalidArgument(f"skip at least one message, not {messages}")
-    cursor = subscription.cursor
-    end = min(ordinal_after_unacknowledged(cursor, messages), log.end_ordinal)
-    return await _give_up_below(subscription, end)
+    return min(ordinal_after_unacknowledged(subscription.cursor, messages), log.end_ordinal)
 
 
 async def clear_backlog(log: TopicLog, subscription: Subscription) -> int:
     """Skip all messages stored so far."""
-    return await _give_up_below(subscription, log.end_ordinal)
+    return await skip_below(subscription, log.end_ordinal)
 
 
 async def expire_messages(subscription: Subscription, older_than_ms: int) -> int:
@@ -39,10 +42,12 @@ async def expire_messages(subscription: Subscription, older_than_ms: int) -> int
     return expired
 
 
-async def _give_up_below(subscription: Subscription, end: int) -> int:
+async def skip_below(subscription: Subscription, end: int) -> int:
+    """Skip all messages below this ordinal, also those that consumers have prefetched."""
     before = subscription.backlog_messages
     subscription.pass_trimmed(end)
     given_up = before - subscription.backlog_messages
+    await subscription.withdraw_below(end)
     await subscription.flushed()
     return given_up
 

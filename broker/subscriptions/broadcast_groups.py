@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from broker.conversation import OpenConsumer, SubscriptionKind
-from broker.state.subscription_name import check_name, group_of, member_name
+from broker.state.subscription_name import check_name, group_of, member_name, member_of
 from broker.subscriptions.by_name import Subscriptions
 from magnetar.errors import ConsumerBusy
 
@@ -15,22 +15,28 @@ from magnetar.errors import ConsumerBusy
 def named(request: OpenConsumer, existing: Subscriptions[Any]) -> OpenConsumer:
     """Put the internal subscription name into the request. A group and a subscription cannot share
     a name. Raises InvalidArgument or ConsumerBusy."""
-    name = request.subscription
     if request.kind is SubscriptionKind.BROADCAST:
-        own = member_name(name, request.consumer_name)
-        if name in existing:
+        own = member_name(request.subscription, request.consumer_name)
+        request = replace(request, subscription=own)
+    else:
+        check_name("a subscription name", request.subscription)
+    check_free(request.subscription, existing)
+    return request
+
+
+def check_free(name: str, existing: Subscriptions[Any]) -> None:
+    """Raise ConsumerBusy if a member's group is a subscription, or a subscription is a group."""
+    if member_of(name):
+        if group_of(name) in existing:
             raise ConsumerBusy(
-                f"subscription {name!r} is not a broadcast group; use another name, or delete it"
-                " first"
+                f"subscription {group_of(name)!r} is not a broadcast group; use another name, or"
+                " delete it first"
             )
-        return replace(request, subscription=own)
-    check_name("a subscription name", name)
-    if name not in existing and (members := existing.members_of(name)):
+    elif name not in existing and (members := existing.members_of(name)):
         raise ConsumerBusy(
             f"subscription {name!r} is a broadcast group of {len(members)} members: use another"
             " name, or delete it first"
         )
-    return request
 
 
 def shown_names(existing: Iterable[str]) -> list[str]:

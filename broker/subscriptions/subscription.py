@@ -7,7 +7,7 @@ Acknowledgements and their durability are in `acknowledging`, how messages reach
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Protocol
@@ -15,12 +15,15 @@ from typing import Protocol
 from broker.conversation import (
     ConsumerEvent,
     InitialPosition,
+    Joining,
     MessagePosition,
     OnDeliveries,
     OnEnded,
     OnEvent,
     OpenConsumer,
+    Repositioned,
     SubscriptionKind,
+    Withdrawn,
 )
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.dead_letter_port import DeadLetters
@@ -40,6 +43,7 @@ from broker.state.cursor import Cursor
 from broker.state.redelivery import RedeliveryCounts, records_of
 from broker.state.state_records import (
     Acknowledged,
+    ConsumersCounted,
     CursorReset,
     FilterSet,
     ForwardPlanned,
@@ -52,16 +56,20 @@ from broker.state.state_records import (
 from broker.state.subscription_name import group_of, member_of
 from broker.subscriptions.absences import Absences
 from broker.subscriptions.acknowledging import Acknowledging
+from broker.subscriptions.agreement import agreed_settings, settings_of
 from broker.subscriptions.backlog_expiry import BacklogExpiry
 from broker.subscriptions.bounds import BoundNotice
 from broker.subscriptions.dead_letter_recovery import DeadLetterRecovery
+from broker.subscriptions.expected_consumers import ExpectedConsumers
 from broker.subscriptions.subscription_filter import SubscriptionFilter
-from broker.subscriptions.subscription_options import SubscriptionOptions
+from broker.subscriptions.subscription_options import SubscriptionOptions, holds
 from ledger.position import Position
+from magnetar.concurrency.together import all_done
 from magnetar.dead_letter import default_dead_letter_topic
 from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError, SubscriptionNotFound
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
+from metadata.subscriptions import SubscriptionSettings
 from tenants.policies import TopicPolicies
 
 
@@ -149,6 +157,11 @@ class Subscription:
         self.dead_letter_recovery = DeadLetterRecovery(
             self, self.dispatcher.returns, log, limits, clock)
         self.absences = Absences(self)
+        self.expected = ExpectedConsumers(self)
+        self.delete_record: Callable[[], Awaitable[None]] | None = None
+        """Set if the subscription covers a partitioned topic: deletes the record that says so."""
+        self.last_seek = ""
+        """The id of the last seek of the whole topic, which a retry must not repeat."""
         self._start = asyncio.Lock()
         self._started = False
         self.deleted = False
@@ -162,7 +175,7 @@ class Subscription:
         """The write that makes a durable subscription; await it before the first use."""
 
     def _mode(self, kind: SubscriptionKind) -> Mode:
-        return Mode(kind, self.options.holds(kind) and bool(self.name), self._partition)
+        return Mode(kind, holds(self.options.hold, kind) and bool(self.name), self._partition)
 
     @property
     def topic_name(self) -> str:
@@ -181,6 +194,18 @@ class Subscription:
     @property
     def consumers(self) -> list[ConsumerSession]:
         return self.dispatcher.consumers
+
+    @property
+    def in_use(self) -> bool:
+        """Whether a consumer is connected or expected back."""
+        return bool(self.consumers or self.expected)
+
+    @property
+    def settings(self) -> SubscriptionSettings:
+        options = self.options
+        return SubscriptionSettings(
+            self.filter.tags, self.filter.expression, options.hold, options.max_deliveries,
+            options.dead_letter_topic, options.roles)
 
     @property
     def durable_floor(self) -> int:
@@ -292,24 +317,17 @@ class Subscription:
         self, request: OpenConsumer, deliver: OnDeliveries, ended: OnEnded,
         backlog_bytes: Callable[[], int], on_event: OnEvent,
     ) -> ConsumerSession:
-        """Add a consumer. Raises ConsumerBusy or InvalidArgument."""
+        """Add a consumer. Raises ConsumerBusy, and the errors of `agreed_settings`."""
         async with self._start:
             self.absences.replace(request.return_token)
             self.absences.refuse_if_reserved(request)
             self._refuse_if_busy(request.kind)
-            changes = [
-                change for change in (
-                    self.options.agree(request), self.filter.agree(request.filter)
-                ) if change is not None
-            ]
+            await self._store_settings(agreed_settings(
+                self.settings, self, request.kind, settings_of(request, self.topic_name),
+                request.joining))
             mode = self._mode(request.kind)
-            if any(isinstance(change, FilterSet) for change in changes) or (
-                mode != self.dispatcher.mode
-            ):
+            if mode != self.dispatcher.mode:
                 self._started = False
-            if self.durable:
-                for change in changes:
-                    await self.write(change)
             if not self._started:
                 self.absences.clear()
                 self.dispatcher.change_mode(mode)
@@ -325,7 +343,41 @@ class Subscription:
                 backlog_bytes, on_event, self._limits.frame_bytes,
             )
             self.absences.admit(session, request, self._log.epoch)
+            if request.joining is Joining.RECONNECTING:
+                self.expected.settle()
+            self.expected.store_soon()
             return session
+
+    async def change_settings(self, settings: SubscriptionSettings) -> None:
+        """Store the settings of the whole topic. Consumers that joined with others meanwhile are
+        disconnected, and get an error when they reconnect."""
+        async with self._start:
+            for consumer in list(self.consumers):
+                try:
+                    agreed_settings(settings, self, self.kind, self.settings, Joining.AGREED)
+                except ConsumerBusy as error:
+                    consumer.end(error)
+            await self._store_settings(settings)
+
+    def set_settings(self, settings: SubscriptionSettings) -> list[StateRecord]:
+        """Take these settings, and return the records to store."""
+        before, records = self.settings, list[StateRecord]()
+        if (settings.tags, settings.expression) != (before.tags, before.expression):
+            self.filter.restore(FilterSet(self.name, settings.tags, settings.expression))
+            records.append(FilterSet(self.name, settings.tags, settings.expression))
+            self._started = False
+        if settings != self.settings:
+            options = OptionsSet(
+                self.name, settings.hold_failed_keys, settings.max_deliveries,
+                settings.dead_letter_topic, settings.roles)
+            self.options.restore(options)
+            records.append(options)
+        return records
+
+    async def _store_settings(self, settings: SubscriptionSettings) -> None:
+        records = self.set_settings(settings)
+        if self.durable and records:
+            await all_done(map(self.write, records))
 
     def _refuse_if_busy(self, kind: SubscriptionKind) -> None:
         name = group_of(self.name)
@@ -361,6 +413,7 @@ class Subscription:
             self.detach(session)
             return
         self.absences.begin(session)
+        self.expected.expect()
         if not self.consumers:
             self._host.subscription_idle(self)
 
@@ -381,6 +434,7 @@ class Subscription:
         if self.dispatcher.lost_track:
             self._started = False
         self.dispatcher.leave(session)
+        self.expected.store_soon()
         self._acknowledging.schedule_flush()
         if not self.consumers:
             self._host.subscription_idle(self)
@@ -403,6 +457,7 @@ class Subscription:
         """Stop all work; the topic goes away or the subscription is deleted."""
         self._closed = True
         self.absences.clear()
+        self.expected.close()
         self.dead_letter_recovery.close()
         self.dispatcher.close()
         self._acknowledging.close()
@@ -446,6 +501,16 @@ class Subscription:
         self.dropping(ordinal)
         self.pass_trimmed(ordinal)
 
+    async def withdraw_below(self, ordinal: int) -> None:
+        """Have consumers drop what they prefetched below this ordinal; call after skipping it."""
+        if not self.consumers or ordinal < 1:
+            return
+        entry = await self._log.next_readable(await self._log.before_ordinal(ordinal - 1))
+        if entry is not None and entry.first_ordinal < ordinal <= self.cursor.floor:
+            index = ordinal - 1 - entry.first_ordinal
+            for consumer in self.consumers:
+                consumer.tell(Withdrawn(MessagePosition(entry.ledger_id, entry.entry_id, index)))
+
     def pass_trimmed(self, first_ordinal: int) -> None:
         """Acknowledge everything below this ordinal."""
         self._acknowledging.pass_trimmed(first_ordinal)
@@ -475,7 +540,7 @@ class Subscription:
         self,
         record: (
             Acknowledged | CursorReset | Redelivered | FilterSet | OptionsSet | ForwardPlanned
-            | Suspected
+            | Suspected | ConsumersCounted
         ),
     ) -> None:
         """Apply the next record of the state ledger."""
@@ -495,6 +560,8 @@ class Subscription:
                 self.filter.restore(record)
             case OptionsSet():
                 self.options.restore(record)
+            case ConsumersCounted():
+                self.expected.restore(record)
             case Redelivered():
                 for counted in record.counts:
                     self.counts.restore(counted)
@@ -507,6 +574,7 @@ class Subscription:
         """Finish recovery after the last `restore`."""
         self.counts.forget_acknowledged(self.cursor)
         self.dead_letter_recovery.start()
+        self.expected.loaded()
 
     def snapshot(self) -> list[StateRecord]:
         """The whole state as records."""
@@ -518,6 +586,7 @@ class Subscription:
             records.append(Acknowledged(self.name, floor, ()))
         records += self.filter.snapshot()
         records += self.options.snapshot()
+        records += self.expected.snapshot()
         records += self.forward_plans.values()
         chunks = self.cursor.chunks()
         for start in range(0, len(chunks), 256):
@@ -610,6 +679,15 @@ class Subscription:
                 self._host.seeking(self, floor)
             return await self._reset(after, floor)
 
+    async def seek_ordinal(self, floor: int) -> None:
+        """Seek to the message with this ordinal, or to the first one after it that is stored."""
+        async with self._start:
+            after = await self._log.before_ordinal(floor)
+            floor = max(floor, await self._log.ordinal_after(after))
+            if not self.deleted:
+                self._host.seeking(self, floor)
+            await self._reset(after, floor)
+
     async def rewind(self, ordinal: int) -> None:
         """Follow a seek in another cluster: deliver again from this ordinal at the latest."""
         async with self._start:
@@ -635,6 +713,7 @@ class Subscription:
         acknowledging.durable_floor = min(acknowledging.durable_floor, floor)
         for consumer in self.consumers:
             consumer.told_end = False
+            consumer.tell(Repositioned(self.epoch))
         try:
             if self.durable:
                 await self.write(CursorReset(self.name, floor))

@@ -8,6 +8,7 @@ from broker.dispatch.subscription_stats import Block, Blocked, ConsumerSnapshot,
 from broker.dispatch.waiting import Wait
 from broker.subscriptions.bounds import text_of
 from broker.subscriptions.subscription import Subscription
+from broker.subscriptions.subscription_options import holds
 
 
 def snapshot_of(subscription: Subscription) -> SubscriptionStats:
@@ -24,7 +25,8 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
         held_keys=0 if dispatcher.order is None else dispatcher.order.held_keys,
         draining_keys=draining,
         filter=subscription.filter.expression, tags=subscription.filter.tags,
-        hold_failed_keys=options.holds(subscription.kind), max_deliveries=options.max_deliveries,
+        hold_failed_keys=holds(options.hold, subscription.kind),
+        max_deliveries=options.max_deliveries,
         dead_letter_topic=subscription.dead_letter_target if subscription.name else "",
         consumers=tuple(
             ConsumerSnapshot(

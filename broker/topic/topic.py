@@ -10,12 +10,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
 from broker.conversation import (
     InitialPosition,
+    Joining,
     MessagePosition,
     OnDeliveries,
     OnEnded,
@@ -44,15 +45,17 @@ from broker.schedule.remaining import in_the_way
 from broker.schedule.schedule import Schedule
 from broker.settings import BrokerLimits
 from broker.state.state_records import StateRecord, SubscriptionCreated, SubscriptionDeleted
-from broker.state.subscription_name import SEPARATOR
+from broker.state.subscription_name import SEPARATOR, group_of
 from broker.subscriptions import broadcast_groups
+from broker.subscriptions.agreement import settings_of
+from broker.subscriptions.start import missing_subscription, start_of, stored_messages
 from broker.subscriptions.subscription import Subscription
 from broker.topic.backlog_quota import BacklogQuota
 from broker.topic.dead_letter_detection import has_dead_letters, is_dead_letter_batch
 from broker.topic.memory_keeper import MemoryKeeper
 from broker.topic.retention import Retention
 from broker.topic.topic_state import TopicState
-from broker.topic.truncation import truncate
+from broker.topic.truncation import close_ledgers, truncate
 from broker.traffic import TrafficCounter
 from ledger.managed_log import LogPolicy
 from magnetar.concurrency.together import all_done
@@ -72,6 +75,7 @@ from magnetar.errors import (
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
 from metadata.brokers import BrokerRegistration
+from metadata.subscriptions import SubscriptionSettings
 from tenants.policies import TopicPolicies
 
 _log = logging.getLogger(__name__)
@@ -264,21 +268,26 @@ class Topic:
         """Open a consumer or reader. Raises ConsumerBusy or InvalidArgument."""
         self.refuse_if_closing()
         self.subscribe_rate.admit(request, self._clock.monotonic_s())
+        if request.joining is Joining.RECONNECTING and (self.memory or not request.durable):
+            request = replace(request, joining=Joining.MOVED)
         marker = f"consumer of {request.subscription}"
         self._opening.add(marker)
-        skipped = 0
+        skipped = request.skipped_messages
         try:
             if request.subscription:
                 if not self.state.subscriptions.shown(request.subscription):
                     self.check_room_for_consumer()  # or it would keep a backlog for nobody
-                    skipped = await self._skipped_by(request)
+                    if request.start is None and start_of(
+                        request, self.log.managed.record.created_ms
+                    ) is InitialPosition.LATEST:
+                        skipped = await stored_messages(self.log)
                 subscription = await self._subscription(request)
             else:
                 subscription = await self._reader(request)
             try:
                 session = await subscription.attach(
                     request, deliver, ended, backlog_bytes, on_event)
-            except ConsumerBusy:
+            except (ConsumerBusy, InvalidArgument):
                 if not subscription.consumers:
                     self.subscription_idle(subscription)
                 raise
@@ -291,14 +300,6 @@ class Topic:
             self.refuse_if_closing()
         session.skipped_messages = skipped
         return session
-
-    async def _skipped_by(self, request: OpenConsumer) -> int:
-        """The stored messages that a new subscription at the end does not get."""
-        if request.initial_position is InitialPosition.LATEST and request.start is None:
-            with suppress(MagnetarError):  # unreadable old messages must not refuse the consumer
-                _, first = await self.log.locate(None, InitialPosition.EARLIEST, 0)
-                return self.log.end_ordinal - first
-        return 0
 
     def check_room_for_consumer(self) -> None:
         """Raises ConsumerBusy."""
@@ -317,33 +318,58 @@ class Topic:
 
     async def _subscription(self, request: OpenConsumer) -> Subscription:
         request = broadcast_groups.named(request, self.state.subscriptions)
-        name = request.subscription
+        name, settings = request.subscription, settings_of(request, self._name)
+        floor = 0
+        if name not in self.state.subscriptions:
+            self._refuse_if_deleted(request)
+            self.check_room_for_subscription()
+            _, floor = await self.log.locate(
+                request.start, start_of(request, self.log.managed.record.created_ms),
+                request.start_time_ms, inclusive=request.start_inclusive,
+            )
+            if name not in self.state.subscriptions:
+                self.check_room_for_subscription()
+        found = await self.obtain_subscription(
+            name, request.kind, floor, settings, durable=request.durable)
+        self.replication.subscribed(found, asked=request.replicated)
+        return found
+
+    def _refuse_if_deleted(self, request: OpenConsumer) -> None:
+        """Raise if the consumer counts on a subscription that is gone. A pattern subscribes to a
+        re-created topic again, and beside brokers of release 0.2 a partition may be new."""
+        if request.joining is Joining.AGREED:
+            raise ConnectionFailed(f"a subscription of {self._name} was just deleted; try again")
+        had_it = request.return_token or not request.whole_topic
+        if request.joining is Joining.RECONNECTING and had_it and not request.must_exist:
+            raise missing_subscription(self._name, group_of(request.subscription))
+
+    def check_room_for_subscription(self) -> None:
+        """Raises InvalidArgument."""
+        if len(self.state.subscriptions) >= self._limits.subscriptions_a_topic:
+            raise InvalidArgument(
+                f"subscription limit of {self._name} reached"
+                f" ({self._limits.subscriptions_a_topic:,} per topic;"
+                " setting subscriptions_a_topic)")
+        most = self.policies.max_subscriptions_per_topic
+        if 0 < most <= len(self.state.subscriptions):
+            raise InvalidArgument(
+                f"subscription limit of {self._name} reached ({most:,}; policy"
+                " max_subscriptions_per_topic); delete a subscription or raise the limit")
+
+    async def obtain_subscription(
+        self, name: str, kind: SubscriptionKind, floor: int, settings: SubscriptionSettings, *,
+        durable: bool = True,
+    ) -> Subscription:
+        """Return the subscription once it is stored. The other arguments apply if it is new."""
         found = self.state.subscriptions.get(name)
         if found is None:
-            if len(self.state.subscriptions) >= self._limits.subscriptions_a_topic:
-                raise InvalidArgument(
-                    f"subscription limit of {self._name} reached"
-                    f" ({self._limits.subscriptions_a_topic:,} per topic;"
-                    " setting subscriptions_a_topic)")
-            _, floor = await self.log.locate(
-                request.start, request.initial_position, request.start_time_ms,
-                inclusive=request.start_inclusive,
-            )
-            found = self.state.subscriptions.get(name)
-        if found is None:
-            most = self.policies.max_subscriptions_per_topic
-            if 0 < most <= len(self.state.subscriptions):
-                raise InvalidArgument(
-                    f"subscription limit of {self._name} reached ({most:,}; policy"
-                    " max_subscriptions_per_topic); delete a subscription or raise the limit")
-            found = self.state.subscriptions[name] = self._make(request, floor)
-            if found.durable:
-                found.created = asyncio.ensure_future(self._write(SubscriptionCreated(
-                    name, request.kind, floor, found.created_ms
-                )))
+            found = self.state.subscriptions[name] = self._make(name, kind, floor, durable=durable)
+            created = SubscriptionCreated(name, kind, floor, found.created_ms)
+            records = [created, *found.set_settings(settings)]
+            if durable:
+                found.created = asyncio.ensure_future(self._write(*records))
         if found.created is not None:
             await asyncio.shield(found.created)  # concurrent callers wait for the same write
-        self.replication.subscribed(found, asked=request.replicated)
         return found
 
     def add_subscription(self, name: str, kind: SubscriptionKind, floor: int) -> Subscription:
@@ -357,15 +383,16 @@ class Topic:
         _, floor = await self.log.locate(
             request.start, request.initial_position, 0, inclusive=request.start_inclusive
         )
-        reader = self._make(request, floor)
+        reader = self._make("", request.kind, floor, durable=False)
         self._temporary.append(reader)
         return reader
 
-    def _make(self, request: OpenConsumer, floor: int) -> Subscription:
+    def _make(
+        self, name: str, kind: SubscriptionKind, floor: int, *, durable: bool
+    ) -> Subscription:
         return Subscription(
-            self, self.log, request.subscription, request.kind,
-            request.durable and bool(request.subscription), floor, self._clock.wall_ms(),
-            self._limits, self._clock,
+            self, self.log, name, kind, durable, floor, self._clock.wall_ms(), self._limits,
+            self._clock,
         )
 
     def _restored_subscription(self, record: SubscriptionCreated) -> Subscription:
@@ -392,6 +419,12 @@ class Topic:
             self._forget(found)
 
     async def _delete(self, subscription: Subscription) -> None:
+        if subscription.delete_record is not None:
+            try:
+                await subscription.delete_record()  # or a later partition would bring it back
+            except MagnetarError as error:
+                self.fail(error)
+                raise
         await self._write(SubscriptionDeleted(subscription.name))
         self._forget(subscription)
 
@@ -490,8 +523,10 @@ class Topic:
         """Why writes to the state ledger are stuck, or None."""
         return self.log.managed.state.blocked_reason
 
-    async def _write(self, record: StateRecord) -> None:
-        await done(partial(self.state.write, record))
+    async def _write(self, *records: StateRecord) -> None:
+        for record in records[:-1]:
+            self.state.write(record, lambda _error: None)  # a failure also fails the last one
+        await done(partial(self.state.write, records[-1]))
 
     def follow(self, policies: TopicPolicies, log_policy: LogPolicy) -> None:
         """Apply new policies. Producers learn of a new size limit when they reconnect."""
@@ -550,11 +585,14 @@ class Topic:
         waiting = self.schedule.count
         return in_the_way(self._name, waiting, otherwise) if waiting else None
 
-    async def truncate(self) -> int:
-        """See TopicLifecycle.truncate."""
+    async def truncate(self, last_ledger: int | None = None) -> int:
+        """See TopicLifecycle.truncate. With `last_ledger`, later ledgers stay."""
         self.refuse_if_closing()
+        if last_ledger is None:
+            last_ledger = await close_ledgers(self.log)
         return await truncate(
-            self.log, self.subscriptions(), self.durable_epoch, self.replication.give_up_below)
+            self.log, last_ledger, self.subscriptions(), self.durable_epoch,
+            self.replication.give_up_below)
 
     async def mark_deleted(self) -> None:
         """Mark the topic as deleted, and end all sessions. Raises LedgerFenced, which also closes

@@ -19,6 +19,7 @@ from broker.state.state_records import (
     SOURCES_A_RECORD,
     Acknowledged,
     Checkpoint,
+    ConsumersCounted,
     CursorReset,
     FilterSet,
     ForwardPlanned,
@@ -44,7 +45,7 @@ from ledger.position import BEFORE_FIRST, Position
 from magnetar.entry import MAX_MESSAGES_A_BATCH, parse_header, parse_prefix
 from magnetar.errors import LedgerClosed, MagnetarError
 from magnetar.ids import EntryId, LedgerId
-from metadata.levels import STORED_ROLES, SUSPECTS
+from metadata.levels import STORED_ROLES, SUSPECTS, TOPIC_SUBSCRIPTIONS
 
 _log = logging.getLogger(__name__)
 
@@ -155,7 +156,7 @@ class TopicState:
                 )
             case (
                 Acknowledged() | CursorReset() | Redelivered() | FilterSet()
-                | OptionsSet()
+                | OptionsSet() | ConsumersCounted()
                 | ForwardPlanned() | Suspected()
             ):
                 subscription = self.subscriptions.get(record.name)
@@ -188,6 +189,8 @@ class TopicState:
         return encode(record)
 
     def _is_read_by_all(self, record: StateRecord) -> bool:
+        if isinstance(record, ConsumersCounted):
+            return self._level() >= TOPIC_SUBSCRIPTIONS
         return not isinstance(record, Suspected) or self._level() >= SUSPECTS
 
     def entry_stored(self, size_bytes: int) -> None:

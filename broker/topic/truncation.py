@@ -10,27 +10,35 @@ from ledger.position import Position
 from magnetar.ids import EntryId
 
 
+async def close_ledgers(log: TopicLog) -> int | None:
+    """Close the open ledger, and return the id of the last closed one, if there is any."""
+    await log.managed.roll()
+    closed = [info.ledger_id for info in log.managed.record.ledgers if info.closed_ms]
+    return closed[-1] if closed else None
+
+
 async def truncate(
-    log: TopicLog, subscriptions: Sequence[Subscription],
+    log: TopicLog, last_ledger: int | None, subscriptions: Sequence[Subscription],
     checkpointed: Callable[[], Awaitable[None]], give_up_below: Callable[[int], None],
 ) -> int:
-    """Move every subscription past the stored messages and delete them; returns their number.
-    Raises LedgerFenced or NotOwner.
+    """Move every subscription past the ledgers up to `last_ledger` and delete them; returns the
+    number of their messages. Raises LedgerFenced or NotOwner.
 
     `checkpointed` waits until the state ledger holds all that an emptied log must not forget.
     `give_up_below` moves the peers' cursors.
     """
-    await log.managed.roll()
     ledgers = log.managed.record.ledgers
-    closed = [info for info in ledgers if info.closed_ms]
-    if not closed:
+    place = next((at for at, info in enumerate(ledgers) if info.ledger_id == last_ledger), None)
+    if place is None:
         return 0
+    closed = ledgers[: place + 1]
     first = await log.first_ordinal_of(closed[0].ledger_id)
     end = await _ordinal_after(log, len(closed))
     give_up_below(end)
     for subscription in subscriptions:
         subscription.drop_below(end)
     for subscription in subscriptions:
+        await subscription.withdraw_below(end)
         await subscription.flushed()
     await checkpointed()
     last = closed[-1]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.conversation import ConsumerEvent, InitialPosition, SubscriptionKind
+from broker.conversation import ConsumerEvent, InitialPosition, Repositioned, SubscriptionKind
 from tests.broker.world import Publisher, Subscriber, positions_of, settle, until, world
 
 EARLIEST = InitialPosition.EARLIEST
@@ -63,7 +63,7 @@ async def test_a_consumer_that_comes_late_is_told_and_so_is_one_that_seeks_back(
         await until(lambda: late.events == [END])
         await late.session.seek(initial_position=EARLIEST)
 
-        await until(lambda: late.events == [END, END])
+        await until(lambda: late.events == [END, Repositioned(1), END])
         assert late.payloads == [b"1", b"1"]
 
 

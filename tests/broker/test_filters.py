@@ -135,6 +135,7 @@ async def test_what_does_not_match_is_acknowledged_for_good() -> None:
         await until(lambda: topic.state.subscriptions["s"].durable_floor == 5)
         await made.kill(node)
         successor = await made.broker("b2")
+        await successor.expect_nobody()
         again = await Subscriber.open(successor)  # without a filter now
 
         await publish(await Publisher.open(successor), [b"5"], ["B"])
@@ -152,7 +153,9 @@ async def test_unmatched_messages_survive_the_owner_as_acknowledged_without_any_
         await subscription.flushed()
         await made.kill(node)
 
-        again = await Subscriber.open(await made.broker("b2"))
+        successor = await made.broker("b2")
+        await successor.expect_nobody()
+        again = await Subscriber.open(successor)
 
         await until(lambda: len(again.deliveries) == 1)
         assert again.payloads == [b"1"] and again.deliveries[0].skip == b"\x05"
@@ -212,6 +215,7 @@ async def test_the_filter_is_remembered_and_replaced_when_nobody_is_there() -> N
         remembered = (await successor.topic()).state.subscriptions["s"].filter
         assert (remembered.tags, remembered.expression) == ("A", "x = 1")
 
+        await successor.expect_nobody()
         replaced = await Subscriber.open(successor, filter=wanted("B"))
         await until(lambda: received(replaced) == [b"1"])
         assert (remembered.tags, remembered.expression) == ("B", "")

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from broker.administration.routed import RoutedAdministration
+from broker.catalog.topic_subscriptions import TopicSubscriptions
 from broker.conversation import LookupResult, NotServing, Principal
 from broker.settings import BrokerLimits
 from magnetar.admin.topic_values import TopicSummary
@@ -148,7 +149,8 @@ async def test_partitions_beyond_the_last_do_not_exist() -> None:
                 await admin.topics.stats(name)
 
 
-async def test_an_error_tells_how_far_the_call_came() -> None:
+async def test_during_an_upgrade_an_error_tells_how_far_the_call_came(monkeypatch) -> None:
+    monkeypatch.setattr(TopicSubscriptions, "supported", False)
     async with two_brokers() as (nodes, admin):
         topic = nodes[0].broker.registry.get(PARTITIONS[0])
         assert topic is not None
@@ -286,7 +288,8 @@ async def test_a_topic_that_is_being_deleted_does_not_grow() -> None:
             await admin.topics.grow(TOPIC, 5)
 
 
-async def test_what_is_done_in_part_is_not_told_as_not_done() -> None:
+async def test_what_is_done_in_part_is_not_told_as_not_done(monkeypatch) -> None:
+    monkeypatch.setattr(TopicSubscriptions, "supported", False)  # as during an upgrade
     async with two_brokers() as (nodes, admin):
         await admin.subscriptions.create(TOPIC, "s", EARLIEST)
         lookup = nodes[1].broker.lookup

@@ -103,6 +103,7 @@ async def test_what_may_be_in_a_former_dead_letter_topic_goes_to_no_other() -> N
         assert subscription.forward_plans
         second = await next_owner(made, node)
         made.forwarder.lose_answers = False
+        await second.expect_nobody()
 
         two = await Subscriber.open(
             second, shared=True, max_deliveries=1, dead_letter_topic="other")

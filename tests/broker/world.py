@@ -100,6 +100,12 @@ class Node:
         return topic
 
 
+    async def expect_nobody(self, name: str = TOPIC) -> None:
+        """End the time in which the consumers of the previous owner may reconnect."""
+        for subscription in (await self.topic(name)).subscriptions():
+            while subscription.expected:
+                subscription.expected.settle()
+
     async def take(self, name: str = TOPIC) -> None:
         """The topic, from an owner that lives and looks silent."""
         record, _ = await TopicRepository(self.session).get(name)

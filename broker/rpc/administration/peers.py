@@ -13,10 +13,11 @@ from google.protobuf.message import Message
 from broker.access.asking import asking
 from broker.access.control import AccessControl
 from broker.administration.limits import REACH_S
+from broker.administration.operation_values import PeerAdministration
 from broker.administration.routing import OwnerUnreachable
+from broker.rpc.administration.operation_calls import RemoteOperations
 from broker.rpc.credentials import Metadata, passed_on
 from broker.rpc.peer_channels import OpenChannel, plain_channel
-from magnetar.admin.admin import Admin
 from magnetar.admin.transport import SERVICE, Transport
 from magnetar.errors import ConnectionFailed, OperationTimeout
 
@@ -37,8 +38,9 @@ class Peers:
         self._access = access
         self._channels: OrderedDict[str, _Peer] = OrderedDict()
 
-    def __call__(self, address: str) -> Admin:
-        return Admin(self.transport(address))
+    def __call__(self, address: str) -> PeerAdministration:
+        transport = self.transport(address)
+        return PeerAdministration(transport, RemoteOperations(transport))
 
     def transport(self, address: str) -> Transport:
         return _Passing(self, address)

@@ -22,6 +22,7 @@ from broker.rpc.administration.access_calls import AccessCalls
 from broker.rpc.administration.balance_calls import BalanceCalls
 from broker.rpc.administration.calls import Calls, Fill
 from broker.rpc.administration.cluster_calls import ClusterCalls
+from broker.rpc.administration.operation_calls import OperationCalls
 from broker.rpc.administration.permission_calls import PermissionCalls
 from broker.rpc.administration.tenant_calls import TenantCalls
 from broker.rpc.administration.topic_calls import TopicCalls
@@ -37,6 +38,8 @@ from magnetar.wire import broker_pb2
 
 SHOWN_CHARACTERS = 500
 """Requests are truncated to this length in the log."""
+UNAUDITED = frozenset({"ShareSettings", "PrepareOperation", "ApplyOperation"})
+"""The first logs what it changes. The others are steps of a call that was audited."""
 
 _log = logging.getLogger(__name__)
 
@@ -55,6 +58,7 @@ class AdminService:
             **PermissionCalls(administration.permissions).calls(),
             **BalanceCalls(broker.balancer).calls(),
             **AccessCalls(administration.access).calls(), **ClusterCalls(administration).calls(),
+            **OperationCalls(administration.here.operations).calls(),
             **UnclaimedCalls(administration.unclaimed).calls(),
         }
         self.calls = 0
@@ -100,7 +104,7 @@ class AdminService:
             raise InvalidFrame(f"invalid {name} request: {error}") from error
         asking.set(principal)
         await self._broker.permit(principal, OPERATIONS[name], _resource_of(request))
-        quiet = name in READS or name == "ShareSettings"  # which logs only what it changes
+        quiet = name in READS or name in UNAUDITED
         with nullcontext() if quiet else audited(principal, f"{name}: {_shown(request)}"):
             await work(request, reply)
 

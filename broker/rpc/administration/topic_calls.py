@@ -30,6 +30,8 @@ class TopicCalls:
         self._topics: TopicAdministration = administration.topics
         self._here: OwnerAdministration = administration.here
         self._clock = administration.clock
+        self._subscribing = administration.subscribing
+        self._patterns = administration.patterns
 
     def calls(self) -> Calls:
         """By method name."""
@@ -51,6 +53,9 @@ class TopicCalls:
                 pb.SubscriptionRequest, pb.SubscriptionStatsReply, self._subscription_stats),
             "DeleteSubscription": (
                 pb.DeleteSubscriptionRequest, pb.DoneReply, self._delete_subscription),
+            "SubscribePattern": (
+                pb.SubscriberRequest, pb.SubscribePatternReply, self._subscribe_pattern),
+            "Unsubscribe": (pb.SubscriberRequest, pb.DoneReply, self._unsubscribe),
             "SeekSubscription": (
                 pb.SeekSubscriptionRequest, pb.DoneReply, self._seek_subscription),
             "SkipMessages": (pb.SkipMessagesRequest, pb.CountReply, self._skip_messages),
@@ -146,6 +151,21 @@ class TopicCalls:
         await self._for(request).subscriptions.delete(
             request.topic, request.subscription, request.force, member=request.member
         )
+
+    async def _subscribe_pattern(
+        self, request: pb.SubscriberRequest, reply: pb.SubscribePatternReply
+    ) -> None:
+        if request.topic:  # permissions were checked for the topic, not for the namespace
+            raise InvalidArgument("a pattern subscription has a namespace, and no topic")
+        reply.subscribed_ms = await self._patterns.subscribe(
+            request.namespace, request.pattern, request.subscription, request.member)
+
+    async def _unsubscribe(self, request: pb.SubscriberRequest, _: pb.DoneReply) -> None:
+        if request.topic:
+            await self._subscribing.leave(request.topic, request.subscription, request.member)
+        else:
+            await self._patterns.unsubscribe(
+                request.namespace, request.pattern, request.subscription, request.member)
 
     async def _seek_subscription(
         self, request: pb.SeekSubscriptionRequest, _: pb.DoneReply

@@ -21,7 +21,8 @@ READS = frozenset({
 """Calls that change nothing."""
 REPEATABLE = READS | {
     "CancelScheduled", "MoveScheduled", "GrantPermission", "RevokePermission", "RevokeToken",
-    "RestoreToken", "RenameCluster", "UpdateCluster", "Failover", "ShareSettings", "DrainBroker"}
+    "RestoreToken", "RenameCluster", "UpdateCluster", "Failover", "ShareSettings", "DrainBroker",
+    "SubscribePattern", "Unsubscribe"}
 """Calls that end the same when they are made twice, so that they are made again when an answer
 was lost."""
 

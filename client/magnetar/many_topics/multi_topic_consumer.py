@@ -16,6 +16,7 @@ from magnetar.errors import InvalidArgument, OperationTimeout, TopicNotFound
 from magnetar.links.connection import Connections
 from magnetar.links.topic_watch import TopicWatches
 from magnetar.many_topics.prefetch_limiter import PrefetchLimiter
+from magnetar.many_topics.stored_subscription import StoredSubscription
 from magnetar.many_topics.topic_choice import TopicPattern
 from magnetar.many_topics.topic_members import TopicMembers
 from magnetar.message import Message
@@ -50,6 +51,7 @@ class MultiTopicConsumer(Consumer):
         self._choice = choice
         self._options = options
         self._connections = connections
+        self._stored = StoredSubscription(connections, options)
         self._paused = False
         self._active = False
         self._members: TopicMembers[TopicConsumer] = TopicMembers(
@@ -68,7 +70,11 @@ class MultiTopicConsumer(Consumer):
             options = replace(options, on_active_changed=self._member_active)
         if later:
             # All of its messages came after this subscription began.
-            options = replace(options, initial_position=InitialPosition.Earliest)
+            options = replace(
+                options, initial_position=InitialPosition.Earliest,
+                reconnecting=not isinstance(self._choice, TopicPattern))
+        if name.partition >= 0 and self._members.takes_all(name.base):
+            options = replace(options, whole_topic=True)
         one = topic_consumer(self._connections, name, options)
         one.share_poison_guard(self.poison_guard)
         return one
@@ -79,6 +85,9 @@ class MultiTopicConsumer(Consumer):
 
     async def open(self, deadline_s: float) -> None:
         """Open all topics; called once by the client."""
+        if isinstance(self._choice, TopicPattern):
+            subscribed_ms = await self._stored.begin(self._choice)
+            self._options = replace(self._options, subscribed_ms=subscribed_ms)
         await self._members.open(deadline_s)
 
     # What it is.
@@ -259,9 +268,14 @@ class MultiTopicConsumer(Consumer):
     async def unsubscribe(self) -> None:
         """Delete the subscription in every topic, and close the consumer."""
         self._refuse_if_ended()
+        for topic in map(TopicName.parse, self._members.bases):
+            if self._members.takes_all(topic):
+                await self._stored.delete(topic)
         await self._members.for_all(lambda one: one.unsubscribe())
         await self._members.open_no_more()
         await self._members.for_all(lambda one: one.unsubscribe())  # of what came meanwhile
+        if isinstance(self._choice, TopicPattern):
+            await self._stored.end(self._choice)
         await self.close()
 
     @where_it_lives

@@ -69,6 +69,10 @@ class TopicMembers(Generic[Link]):
         """The full names of the topics, without partitions."""
         return list(self._partitions)
 
+    def takes_all(self, topic: TopicName) -> bool:
+        """Whether the topic is partitioned, and all its partitions are wanted."""
+        return bool(self._partitions.get(topic.full))
+
     def why_ended(self, topic: str) -> MagnetarError | None:
         """Why the topic has no link any more, if that was reported."""
         return self._ended.get(topic)

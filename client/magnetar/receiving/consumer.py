@@ -17,6 +17,7 @@ from magnetar.errors import (
     MagnetarError,
     OperationTimeout,
     SiteChanged,
+    SubscriptionNotFound,
 )
 from magnetar.links.connection import Connections
 from magnetar.message import Message, id_of
@@ -73,7 +74,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         timeout_ms = options.unacked_messages_timeout_ms
         self._timeouts = AcknowledgementTimer(
             timeout_ms / 1000, connections.clock, self._give_up_waiting) if timeout_ms else None
-        self._active = False
+        self._active = self._site_changed = False
         self.share_poison_guard(PoisonGuard(connections.clock))
 
     def share_poison_guard(self, poison_guard: PoisonGuard) -> None:
@@ -314,6 +315,8 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._connections.clock.monotonic_s()
             + self._connections.settings.operation_timeout_s)
         while not await self._say(lambda request: setattr(request, "unsubscribe", True)):
+            if isinstance(self._end, SubscriptionNotFound):
+                break  # the answer was lost, or another partition's came first
             if self._end is not None:
                 raise self._end
             if isinstance(self._link_error, ConsumerBusy):
@@ -380,6 +383,7 @@ class TopicConsumer(ConsumerLink, Consumer):
     def _open_request(self) -> pb.OpenConsumer:
         opening = self._options.open_request()
         opening.tells_beginnings = True
+        opening.site_changed = self._site_changed and not self._return_token
         if self._return_token:
             opening.return_token = self._return_token
             self._said_in_hand = self._queue.in_hand()
@@ -387,7 +391,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         return opening
 
     def _moved(self, error: SiteChanged) -> None:
-        self._return_token = ""
+        self._return_token, self._site_changed = "", True
         self._queue.forget_positions()
         self._returns.forget()
         self._acknowledger.fail(None)

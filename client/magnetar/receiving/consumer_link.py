@@ -343,10 +343,22 @@ class ConsumerLink(KeptLink):
         return True
 
     async def _reconnect(self) -> Stream:
-        stream = await self._connect(None, RETRYABLE_LATER)
+        stream = await self._connect_again()
         self._unsent = [fill for fill, _ in self._requests.values()]
         self._linked_again()
         return stream
+
+    async def _connect_again(self) -> Stream:
+        """Retry while brokers fail. Raise ConsumerBusy if another consumer keeps this one's place
+        for the operation timeout."""
+        attempts = None
+        while True:
+            try:
+                return await self._connect(None, RETRYABLE)
+            except ConsumerBusy as error:
+                attempts = attempts or self._connections.attempts_for(
+                    self._connections.settings.operation_timeout_s)
+                await attempts.failed(error)
 
     def _serve(self, stream: Stream) -> tuple[Coroutine[Any, Any, NoReturn], ...]:
         return self._write(stream), self._read(stream)
@@ -440,6 +452,12 @@ class ConsumerLink(KeptLink):
                 self._at_end_of_topic = False
             if not self._resolve(done.request_id, reply, done):
                 self._answered(done)
+        if reply.epoch and not reply.done:
+            self._queue.begin_epoch(reply.epoch)
+            self._at_end_of_topic = False
+        if reply.HasField("withdrawn_through"):
+            last = reply.withdrawn_through
+            self._queue.withdraw_through((last.ledger_id, last.entry_id), last.batch_index)
         if reply.HasField("last_message_id"):
             self._resolve(reply.last_message_id.request_id, reply, None)
         if reply.HasField("active_changed"):

@@ -52,6 +52,12 @@ class ConsumerOptions:
     interceptors: tuple[ConsumerInterceptor, ...] = ()
     ack_grouping_time_ms: int = 50
     replicated: bool = False
+    whole_topic: bool = False
+    """Whether the consumer takes all partitions of its topic."""
+    reconnecting: bool = False
+    """Whether it already has the subscription, in other partitions."""
+    subscribed_ms: int = 0
+    """When its pattern subscription began."""
 
     def __post_init__(self) -> None:
         if not self.subscription_name:
@@ -106,6 +112,9 @@ class ConsumerOptions:
             tags=self.tags,
             hold_failed_keys=_HOLDS[self.hold_failed_keys],
             replicate_subscription=self.replicated,
+            whole_topic=self.whole_topic,
+            reconnecting=self.reconnecting,
+            subscribed_ms=self.subscribed_ms,
         )
         if (policy := self.dead_letter_policy) is not None:
             opening.max_deliveries = policy.max_deliveries

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 
 from magnetar.concurrency.closable import Closable, where_it_lives
 from magnetar.concurrency.together import all_done
@@ -17,7 +18,7 @@ from magnetar.links.connection import Connections
 from magnetar.message import Message, id_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.consumer_options import ConsumerOptions
-from magnetar.receiving.pull_log import PullLog, Settlement
+from magnetar.receiving.pull_log import PullLog, Settlement, Subscribed
 from magnetar.redelivery_backoff import Delay, delay_ms_of
 from magnetar.topic import TopicName
 
@@ -48,6 +49,7 @@ class PullConsumer(Closable):
         self._partitions = partitions
         self._asked_s = connections.clock.monotonic_s()
         self._logs: dict[int, PullLog] = {}
+        self._subscribed = Subscribed()
         self._next = 0
         self._pulling: set[asyncio.Task[list[Message]]] = set()
         self._closed = False
@@ -75,11 +77,11 @@ class PullConsumer(Closable):
         self._add(await self._partitions())
 
     def _add(self, partitions: int) -> None:
-        topic = self._topic
+        topic, options = self._topic, replace(self._options, whole_topic=partitions > 0)
         for name in [topic.with_partition(number) for number in range(partitions)] or [topic]:
             if name.partition not in self._logs:
                 self._logs[name.partition] = PullLog(
-                    self._connections, name, self._options, self._lease_ms)
+                    self._connections, name, options, self._lease_ms, self._subscribed)
 
     async def _look_for_partitions(self) -> None:
         """There may be more of them by now."""

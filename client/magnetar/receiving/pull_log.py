@@ -41,17 +41,26 @@ class Settlement:
     close: bool = False
 
 
+@dataclass(slots=True)
+class Subscribed:
+    """Where a puller last had its subscription, in any partition; see `Sites.cluster_of`."""
+
+    cluster: int | None = None
+
+
 class PullLog:
     """Makes the calls to the owner of one log."""
 
     def __init__(
-        self, connections: Connections, topic: TopicName, options: ConsumerOptions, lease_ms: int
+        self, connections: Connections, topic: TopicName, options: ConsumerOptions, lease_ms: int,
+        subscribed: Subscribed,
     ) -> None:
         self._connections = connections
         self._topic = topic
         self._options = options
         self._lease_ms = lease_ms
         self._calls = OwnerCalls(connections, topic.full)
+        self._subscribed = subscribed
         self._pulled = False
         self._pulled_at: int | None = None
         self.at_end = False
@@ -79,6 +88,8 @@ class PullLog:
             until_s = until_s or now_s() + wait_ms / 1000
             cluster = self._connections.sites.cluster_of(opening.topic)
             opening.relay = relay
+            opening.reconnecting = self._subscribed.cluster == cluster
+            opening.site_changed = self._subscribed.cluster not in (None, cluster)
             return pb.ReceiveRequest(
                 consumer=opening, max_messages=max_messages, max_bytes=max_bytes,
                 wait_ms=left_ms, lease_ms=self._lease_ms,
@@ -95,6 +106,7 @@ class PullLog:
         if reply.HasField("error"):
             raise to_exception(reply.error)
         self.at_end, self._pulled_at = reply.end_of_topic, cluster
+        self._subscribed.cluster = cluster
         return [message for one in reply.deliveries for message in self._messages(one, cluster)]
 
     def _messages(self, delivery: pb.Delivery, cluster: int) -> Iterable[Message]:

@@ -250,6 +250,16 @@ class ReceiveQueue:
         self._drop(lambda _: True)
         return found
 
+    def withdraw_through(self, position: Position, index: int) -> None:
+        """Drop the queued messages up to and including this one, which the broker has skipped."""
+        for entry in self._entries:
+            if entry.position <= position:
+                bits = self.withdraw(entry, -1 if entry.position < position else (2 << index) - 1)
+                self.acknowledged(entry.position, bits)
+            if entry.next_index == len(entry.meant):
+                self._hand_out_rest(entry)
+        self._drop(lambda entry: entry.next_index == len(entry.meant))
+
     def in_hand(self) -> dict[Position, int]:
         """What was handed out and is neither durably acknowledged nor given back, once
         everything queued was withdrawn."""

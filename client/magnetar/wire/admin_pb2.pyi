@@ -2480,6 +2480,268 @@ class SubscriptionStatsReply(_message.Message):
 Global___SubscriptionStatsReply: _TypeAlias = SubscriptionStatsReply  # noqa: Y015
 
 @_typing.final
+class SubscriberRequest(_message.Message):
+    """Has either a topic, or a namespace and a pattern."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTION_FIELD_NUMBER: _builtins.int
+    MEMBER_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    namespace: _builtins.str
+    pattern: _builtins.str
+    subscription: _builtins.str
+    member: _builtins.str
+    """of a broadcast group"""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        pattern: _builtins.str = ...,
+        subscription: _builtins.str = ...,
+        member: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["member", b"member", "namespace", b"namespace", "pattern", b"pattern", "subscription", b"subscription", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SubscriberRequest: _TypeAlias = SubscriberRequest  # noqa: Y015
+
+@_typing.final
+class SubscribePatternReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    SUBSCRIBED_MS_FIELD_NUMBER: _builtins.int
+    subscribed_ms: _builtins.int
+    """for OpenConsumer"""
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        subscribed_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "subscribed_ms", b"subscribed_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SubscribePatternReply: _TypeAlias = SubscribePatternReply  # noqa: Y015
+
+@_typing.final
+class SubscriptionSettings(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TAGS_FIELD_NUMBER: _builtins.int
+    FILTER_FIELD_NUMBER: _builtins.int
+    HOLD_FAILED_KEYS_FIELD_NUMBER: _builtins.int
+    MAX_DELIVERIES_FIELD_NUMBER: _builtins.int
+    DEAD_LETTER_TOPIC_FIELD_NUMBER: _builtins.int
+    ROLES_FIELD_NUMBER: _builtins.int
+    tags: _builtins.str
+    filter: _builtins.str
+    hold_failed_keys: _builtins.int
+    max_deliveries: _builtins.int
+    dead_letter_topic: _builtins.str
+    @_builtins.property
+    def roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        tags: _builtins.str = ...,
+        filter: _builtins.str = ...,
+        hold_failed_keys: _builtins.int = ...,
+        max_deliveries: _builtins.int = ...,
+        dead_letter_topic: _builtins.str = ...,
+        roles: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead_letter_topic", b"dead_letter_topic", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "max_deliveries", b"max_deliveries", "roles", b"roles", "tags", b"tags"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SubscriptionSettings: _TypeAlias = SubscriptionSettings  # noqa: Y015
+
+@_typing.final
+class PrepareOperationRequest(_message.Message):
+    """The fields are those of broker.administration.operation_values."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTION_FIELD_NUMBER: _builtins.int
+    AMOUNT_FIELD_NUMBER: _builtins.int
+    INITIAL_POSITION_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    TYPE_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    JOINING_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    forwarded: _builtins.bool
+    kind: _builtins.str
+    subscription: _builtins.str
+    amount: _builtins.int
+    initial_position: _builtins.int
+    time_ms: _builtins.int
+    type: _builtins.int
+    joining: _builtins.int
+    @_builtins.property
+    def settings(self) -> Global___SubscriptionSettings: ...
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+        kind: _builtins.str = ...,
+        subscription: _builtins.str = ...,
+        amount: _builtins.int | None = ...,
+        initial_position: _builtins.int = ...,
+        time_ms: _builtins.int = ...,
+        type: _builtins.int = ...,
+        settings: Global___SubscriptionSettings | None = ...,
+        joining: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_amount", b"_amount", "amount", b"amount", "settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_amount", b"_amount", "amount", b"amount", "forwarded", b"forwarded", "initial_position", b"initial_position", "joining", b"joining", "kind", b"kind", "settings", b"settings", "subscription", b"subscription", "time_ms", b"time_ms", "topic", b"topic", "type", b"type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__amount: _TypeAlias = _typing.Literal["amount"]  # noqa: Y015
+    _WhichOneofArgType__amount: _TypeAlias = _typing.Literal["_amount", b"_amount"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__amount) -> _WhichOneofReturnType__amount | None: ...
+
+Global___PrepareOperationRequest: _TypeAlias = PrepareOperationRequest  # noqa: Y015
+
+@_typing.final
+class PartitionSubscription(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    TYPE_FIELD_NUMBER: _builtins.int
+    CREATED_MS_FIELD_NUMBER: _builtins.int
+    IN_USE_FIELD_NUMBER: _builtins.int
+    REPLICATED_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    type: _builtins.int
+    created_ms: _builtins.int
+    in_use: _builtins.bool
+    replicated: _builtins.bool
+    @_builtins.property
+    def settings(self) -> Global___SubscriptionSettings: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        type: _builtins.int = ...,
+        created_ms: _builtins.int = ...,
+        in_use: _builtins.bool = ...,
+        replicated: _builtins.bool = ...,
+        settings: Global___SubscriptionSettings | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "in_use", b"in_use", "name", b"name", "replicated", b"replicated", "settings", b"settings", "type", b"type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PartitionSubscription: _TypeAlias = PartitionSubscription  # noqa: Y015
+
+@_typing.final
+class PrepareOperationReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class TargetsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    TARGETS_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    TERMINATED_FIELD_NUMBER: _builtins.int
+    SKIPPED_MESSAGES_FIELD_NUMBER: _builtins.int
+    terminated: _builtins.bool
+    skipped_messages: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def targets(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
+    @_builtins.property
+    def subscriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionSubscription]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        targets: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        subscriptions: _abc.Iterable[Global___PartitionSubscription] | None = ...,
+        terminated: _builtins.bool = ...,
+        skipped_messages: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "skipped_messages", b"skipped_messages", "subscriptions", b"subscriptions", "targets", b"targets", "terminated", b"terminated"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PrepareOperationReply: _TypeAlias = PrepareOperationReply  # noqa: Y015
+
+@_typing.final
+class ApplyOperationRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    OPERATION_ID_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    forwarded: _builtins.bool
+    key: _builtins.str
+    """of the operation's record in the metadata"""
+    operation_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+        key: _builtins.str = ...,
+        operation_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "key", b"key", "operation_id", b"operation_id", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ApplyOperationRequest: _TypeAlias = ApplyOperationRequest  # noqa: Y015
+
+@_typing.final
 class DeleteSubscriptionRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

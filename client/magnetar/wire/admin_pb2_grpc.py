@@ -229,6 +229,16 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.DeleteSubscriptionRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
                 _registered_method=True)
+        self.SubscribePattern = channel.unary_unary(
+                '/magnetar.v1.Admin/SubscribePattern',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SubscriberRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.SubscribePatternReply.FromString,
+                _registered_method=True)
+        self.Unsubscribe = channel.unary_unary(
+                '/magnetar.v1.Admin/Unsubscribe',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SubscriberRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.SeekSubscription = channel.unary_unary(
                 '/magnetar.v1.Admin/SeekSubscription',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.SeekSubscriptionRequest.SerializeToString,
@@ -258,6 +268,16 @@ class AdminStub:
                 '/magnetar.v1.Admin/PeekMessages',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.PeekMessagesRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.PeekMessagesReply.FromString,
+                _registered_method=True)
+        self.PrepareOperation = channel.unary_unary(
+                '/magnetar.v1.Admin/PrepareOperation',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.PrepareOperationRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.PrepareOperationReply.FromString,
+                _registered_method=True)
+        self.ApplyOperation = channel.unary_unary(
+                '/magnetar.v1.Admin/ApplyOperation',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ApplyOperationRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
                 _registered_method=True)
         self.GetMessage = channel.unary_unary(
                 '/magnetar.v1.Admin/GetMessage',
@@ -588,6 +608,20 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SubscribePattern(self, request, context):
+        """By consumers. The first records when a pattern subscription began. The second ends such a
+        subscription, or deletes that of a partitioned topic unless others than the caller use it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Unsubscribe(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SeekSubscription(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -622,6 +656,19 @@ class AdminServicer:
     def PeekMessages(self, request, context):
         """The next unacknowledged messages, which stay where they are.
         """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PrepareOperation(self, request, context):
+        """Between brokers: the two steps of a call on a partitioned topic, at a partition's owner.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ApplyOperation(self, request, context):
+        """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -924,6 +971,16 @@ def add_AdminServicer_to_server(servicer, server):
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.DeleteSubscriptionRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
+            'SubscribePattern': grpc.unary_unary_rpc_method_handler(
+                    servicer.SubscribePattern,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SubscriberRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.SubscribePatternReply.SerializeToString,
+            ),
+            'Unsubscribe': grpc.unary_unary_rpc_method_handler(
+                    servicer.Unsubscribe,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SubscriberRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
             'SeekSubscription': grpc.unary_unary_rpc_method_handler(
                     servicer.SeekSubscription,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.SeekSubscriptionRequest.FromString,
@@ -953,6 +1010,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.PeekMessages,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.PeekMessagesRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.PeekMessagesReply.SerializeToString,
+            ),
+            'PrepareOperation': grpc.unary_unary_rpc_method_handler(
+                    servicer.PrepareOperation,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.PrepareOperationRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.PrepareOperationReply.SerializeToString,
+            ),
+            'ApplyOperation': grpc.unary_unary_rpc_method_handler(
+                    servicer.ApplyOperation,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ApplyOperationRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.CountReply.SerializeToString,
             ),
             'GetMessage': grpc.unary_unary_rpc_method_handler(
                     servicer.GetMessage,
@@ -2099,6 +2166,60 @@ class Admin:
             _registered_method=True)
 
     @staticmethod
+    def SubscribePattern(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/SubscribePattern',
+            magnetar_dot_wire_dot_admin__pb2.SubscriberRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.SubscribePatternReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Unsubscribe(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/Unsubscribe',
+            magnetar_dot_wire_dot_admin__pb2.SubscriberRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def SeekSubscription(request,
             target,
             options=(),
@@ -2250,6 +2371,60 @@ class Admin:
             '/magnetar.v1.Admin/PeekMessages',
             magnetar_dot_wire_dot_admin__pb2.PeekMessagesRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.PeekMessagesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PrepareOperation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/PrepareOperation',
+            magnetar_dot_wire_dot_admin__pb2.PrepareOperationRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.PrepareOperationReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ApplyOperation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ApplyOperation',
+            magnetar_dot_wire_dot_admin__pb2.ApplyOperationRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
             options,
             channel_credentials,
             insecure,

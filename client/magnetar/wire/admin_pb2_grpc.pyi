@@ -82,6 +82,11 @@ class AdminStub:
     ListSubscriptions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.NamesReply]
     SubscriptionStats: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.SubscriptionStatsReply]
     DeleteSubscription: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteSubscriptionRequest, _admin_pb2.DoneReply]
+    SubscribePattern: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SubscriberRequest, _admin_pb2.SubscribePatternReply]
+    """By consumers. The first records when a pattern subscription began. The second ends such a
+    subscription, or deletes that of a partitioned topic unless others than the caller use it.
+    """
+    Unsubscribe: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SubscriberRequest, _admin_pb2.DoneReply]
     SeekSubscription: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SeekSubscriptionRequest, _admin_pb2.DoneReply]
     SkipMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SkipMessagesRequest, _admin_pb2.CountReply]
     """These three acknowledge without consuming, and answer how many."""
@@ -90,6 +95,9 @@ class AdminStub:
     ExpireMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ExpireMessagesRequest, _admin_pb2.CountReply]
     PeekMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PeekMessagesRequest, _admin_pb2.PeekMessagesReply]
     """The next unacknowledged messages, which stay where they are."""
+    PrepareOperation: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PrepareOperationRequest, _admin_pb2.PrepareOperationReply]
+    """Between brokers: the two steps of a call on a partitioned topic, at a partition's owner."""
+    ApplyOperation: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ApplyOperationRequest, _admin_pb2.CountReply]
     GetMessage: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetMessageRequest, _admin_pb2.GetMessageReply]
     LastMessageIds: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.MessageIdsReply]
     FirstMessageIds: _grpc.UnaryUnaryMultiCallable[_admin_pb2.FirstMessageIdsRequest, _admin_pb2.MessageIdsReply]
@@ -163,6 +171,11 @@ class AdminAsyncStub(AdminStub):
     ListSubscriptions: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
     SubscriptionStats: _aio.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.SubscriptionStatsReply]  # type: ignore[assignment]
     DeleteSubscription: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteSubscriptionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    SubscribePattern: _aio.UnaryUnaryMultiCallable[_admin_pb2.SubscriberRequest, _admin_pb2.SubscribePatternReply]  # type: ignore[assignment]
+    """By consumers. The first records when a pattern subscription began. The second ends such a
+    subscription, or deletes that of a partitioned topic unless others than the caller use it.
+    """
+    Unsubscribe: _aio.UnaryUnaryMultiCallable[_admin_pb2.SubscriberRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     SeekSubscription: _aio.UnaryUnaryMultiCallable[_admin_pb2.SeekSubscriptionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     SkipMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.SkipMessagesRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     """These three acknowledge without consuming, and answer how many."""
@@ -171,6 +184,9 @@ class AdminAsyncStub(AdminStub):
     ExpireMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.ExpireMessagesRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     PeekMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.PeekMessagesRequest, _admin_pb2.PeekMessagesReply]  # type: ignore[assignment]
     """The next unacknowledged messages, which stay where they are."""
+    PrepareOperation: _aio.UnaryUnaryMultiCallable[_admin_pb2.PrepareOperationRequest, _admin_pb2.PrepareOperationReply]  # type: ignore[assignment]
+    """Between brokers: the two steps of a call on a partitioned topic, at a partition's owner."""
+    ApplyOperation: _aio.UnaryUnaryMultiCallable[_admin_pb2.ApplyOperationRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     GetMessage: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetMessageRequest, _admin_pb2.GetMessageReply]  # type: ignore[assignment]
     LastMessageIds: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.MessageIdsReply]  # type: ignore[assignment]
     FirstMessageIds: _aio.UnaryUnaryMultiCallable[_admin_pb2.FirstMessageIdsRequest, _admin_pb2.MessageIdsReply]  # type: ignore[assignment]
@@ -477,6 +493,23 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
 
     @_abc_1.abstractmethod
+    def SubscribePattern(
+        self,
+        request: _admin_pb2.SubscriberRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.SubscribePatternReply, _abc.Awaitable[_admin_pb2.SubscribePatternReply]]:
+        """By consumers. The first records when a pattern subscription began. The second ends such a
+        subscription, or deletes that of a partitioned topic unless others than the caller use it.
+        """
+
+    @_abc_1.abstractmethod
+    def Unsubscribe(
+        self,
+        request: _admin_pb2.SubscriberRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
     def SeekSubscription(
         self,
         request: _admin_pb2.SeekSubscriptionRequest,
@@ -519,6 +552,21 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.PeekMessagesReply, _abc.Awaitable[_admin_pb2.PeekMessagesReply]]:
         """The next unacknowledged messages, which stay where they are."""
+
+    @_abc_1.abstractmethod
+    def PrepareOperation(
+        self,
+        request: _admin_pb2.PrepareOperationRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.PrepareOperationReply, _abc.Awaitable[_admin_pb2.PrepareOperationReply]]:
+        """Between brokers: the two steps of a call on a partitioned topic, at a partition's owner."""
+
+    @_abc_1.abstractmethod
+    def ApplyOperation(
+        self,
+        request: _admin_pb2.ApplyOperationRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.CountReply, _abc.Awaitable[_admin_pb2.CountReply]]: ...
 
     @_abc_1.abstractmethod
     def GetMessage(

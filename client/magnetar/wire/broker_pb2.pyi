@@ -739,6 +739,10 @@ class OpenConsumer(_message.Message):
     TELLS_BEGINNINGS_FIELD_NUMBER: _builtins.int
     RETURN_TOKEN_FIELD_NUMBER: _builtins.int
     IN_HAND_FIELD_NUMBER: _builtins.int
+    RECONNECTING_FIELD_NUMBER: _builtins.int
+    SITE_CHANGED_FIELD_NUMBER: _builtins.int
+    WHOLE_TOPIC_FIELD_NUMBER: _builtins.int
+    SUBSCRIBED_MS_FIELD_NUMBER: _builtins.int
     REPLICATE_SUBSCRIPTION_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     subscription: _builtins.str
@@ -769,6 +773,14 @@ class OpenConsumer(_message.Message):
     """This client says `begin` of suspects before it hands them out, and comes back after a cut."""
     return_token: _builtins.str
     """On a reconnect: what ConsumerOpened gave, and what the application has of what came before."""
+    reconnecting: _builtins.bool
+    """This consumer had the subscription before, so it neither creates nor changes it."""
+    site_changed: _builtins.bool
+    """It had the subscription at another site. The options that it leaves out stay as they are."""
+    whole_topic: _builtins.bool
+    """It subscribes to all partitions of the topic, including later ones."""
+    subscribed_ms: _builtins.int
+    """From SubscribePattern. In a topic created since then, a new subscription starts at EARLIEST."""
     replicate_subscription: _builtins.bool
     """its acknowledgements go to the topic's other clusters"""
     @_builtins.property
@@ -799,11 +811,15 @@ class OpenConsumer(_message.Message):
         tells_beginnings: _builtins.bool = ...,
         return_token: _builtins.str = ...,
         in_hand: _abc.Iterable[Global___Position] | None = ...,
+        reconnecting: _builtins.bool = ...,
+        site_changed: _builtins.bool = ...,
+        whole_topic: _builtins.bool = ...,
+        subscribed_ms: _builtins.int = ...,
         replicate_subscription: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "start", b"start", "start_inclusive", b"start_inclusive", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "filter", b"filter", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "keep_alive_ms", b"keep_alive_ms", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "reconnecting", b"reconnecting", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1157,9 +1173,10 @@ class ConsumeReply(_message.Message):
     END_OF_TOPIC_FIELD_NUMBER: _builtins.int
     ACKNOWLEDGE_AT_ONCE_FIELD_NUMBER: _builtins.int
     HELD_UP_FIELD_NUMBER: _builtins.int
+    WITHDRAWN_THROUGH_FIELD_NUMBER: _builtins.int
     closed: _builtins.bool
     epoch: _builtins.int
-    """with the RequestDone of a seek"""
+    """with the RequestDone of a seek, or alone after another's seek"""
     end_of_topic: _builtins.bool
     """the topic is terminated, and everything was delivered"""
     acknowledge_at_once: _builtins.bool
@@ -1180,6 +1197,10 @@ class ConsumeReply(_message.Message):
 
     @_builtins.property
     def active_changed(self) -> Global___ActiveChanged: ...
+    @_builtins.property
+    def withdrawn_through(self) -> Global___Position:
+        """An administrator skipped the messages up to and including this one: drop those prefetched."""
+
     def __init__(
         self,
         *,
@@ -1194,10 +1215,11 @@ class ConsumeReply(_message.Message):
         end_of_topic: _builtins.bool = ...,
         acknowledge_at_once: _builtins.bool = ...,
         held_up: _builtins.str = ...,
+        withdrawn_through: Global___Position | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["active_changed", b"active_changed", "error", b"error", "last_message_id", b"last_message_id", "opened", b"opened"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["active_changed", b"active_changed", "error", b"error", "last_message_id", b"last_message_id", "opened", b"opened", "withdrawn_through", b"withdrawn_through"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledge_at_once", b"acknowledge_at_once", "active_changed", b"active_changed", "closed", b"closed", "deliveries", b"deliveries", "done", b"done", "end_of_topic", b"end_of_topic", "epoch", b"epoch", "error", b"error", "held_up", b"held_up", "last_message_id", b"last_message_id", "opened", b"opened"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledge_at_once", b"acknowledge_at_once", "active_changed", b"active_changed", "closed", b"closed", "deliveries", b"deliveries", "done", b"done", "end_of_topic", b"end_of_topic", "epoch", b"epoch", "error", b"error", "held_up", b"held_up", "last_message_id", b"last_message_id", "opened", b"opened", "withdrawn_through", b"withdrawn_through"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,241 @@
+"""Runs an operation on all partitions of a topic, or on none.
+
+    lock       record the operation; others on the same subscription wait
+    prepare    each owner checks it, and says how far it goes there; a refusal ends it
+    decide     add those targets to the record
+    apply      each owner does its part
+    unlock     delete the record
+
+A decided operation is always finished: by its broker, or after a crash by another one. Since its
+targets are fixed, finishing it late does not affect messages that were published meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
+
+from broker.access.asking import asking
+from broker.administration.operation_values import Prepared, Proposal
+from broker.administration.routing import Owner, Routing
+from broker.broker import Broker
+from broker.conversation import ITSELF
+from broker.state.subscription_name import SEPARATOR, group_of
+from magnetar.errors import (
+    AlreadyExists,
+    ConnectionFailed,
+    MagnetarError,
+    SubscriptionNotFound,
+)
+from magnetar.topic import TopicName
+from metadata.operations import Operation, OperationKind, OperationRepository
+from metadata.partitioned_topics import PartitionedTopicRecord
+from metadata.store import MetadataStore
+from metadata.subscriptions import SubscriptionRecord
+
+LOCK_TIMEOUT_S: Final = 20.0
+LOCK_POLL_S: Final = 0.02
+RETRY_S: Final = 0.5
+"""The pause before a broker continues operations that failed or whose broker is gone."""
+
+_log = logging.getLogger(__name__)
+
+
+class Plan(NamedTuple):
+    """The answers of all partitions, and the record to store for a subscription."""
+
+    partitions: Sequence[Prepared]
+    record: SubscriptionRecord | None = None
+
+
+Planner = Callable[[PartitionedTopicRecord, Proposal], Awaitable[Plan | None]]
+"""Checks the partitions; returns None if there is nothing to do."""
+
+
+class PartitionedOperations:
+    def __init__(self, broker: Broker, store: MetadataStore, routing: Routing) -> None:
+        self._broker = broker
+        self._routing = routing
+        self._subscriptions = broker.topic_subscriptions
+        self._operations = OperationRepository(store)
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._left_over = asyncio.Event()
+
+    async def topic(self, topic: str) -> PartitionedTopicRecord | None:
+        """Return the record of a partitioned topic. None for any other name, and while a broker of
+        release 0.2 runs: callers then go to each partition themselves."""
+        name = TopicName.parse(topic)
+        if not name.persistent or name.partition >= 0 or not self._subscriptions.supported:
+            return None
+        return await self._subscriptions.base_of(name)
+
+    async def prepare(self, topic: PartitionedTopicRecord, proposal: Proposal) -> list[Prepared]:
+        """Return the answer of each partition; raises the first refusal."""
+        async def ask(owner: Owner, name: str) -> Prepared:
+            asking.set(ITSELF)
+            return await owner.operations.prepare(name, proposal)
+
+        return await self._routing.at_partitions(
+            topic.name, ask, None if _makes_partitions(proposal.kind) else Prepared)
+
+    async def run(
+        self, topic: PartitionedTopicRecord, proposal: Proposal, planner: Planner | None = None
+    ) -> int:
+        """Run the operation, and return the number of messages that it discarded or skipped.
+
+        Raises a partition's refusal, with nothing changed. If the operation fails after it was
+        decided, the ConnectionFailed says that it will be finished.
+        """
+        assert proposal.kind is not None
+        broker = self._broker
+        operation = Operation(
+            f"{broker.random.getrandbits(64):016x}", proposal.kind, topic.name, topic.created_ms,
+            proposal.subscription, broker.settings.broker_id, broker.incarnation)
+        async with self._locks.setdefault(operation.key, asyncio.Lock()):
+            try:
+                await self._lock(operation)
+                return await self._run_locked(topic, operation, proposal, planner or self._plan)
+            except BaseException:
+                self._left_over.set()
+                raise
+
+    async def _lock(self, operation: Operation) -> None:
+        clock = self._broker.clock
+        deadline_s = clock.monotonic_s() + LOCK_TIMEOUT_S
+        while clock.monotonic_s() < deadline_s:
+            with contextlib.suppress(AlreadyExists):
+                return await self._operations.create(operation)
+            if not await self._resume(operation.key):
+                await clock.sleep(LOCK_POLL_S)
+        raise ConnectionFailed(
+            f"an earlier operation on {operation.topic} is not finished after {LOCK_TIMEOUT_S:g} s;"
+            " nothing was changed, try again")
+
+    async def _run_locked(
+        self, topic: PartitionedTopicRecord, operation: Operation, proposal: Proposal,
+        planner: Planner,
+    ) -> int:
+        try:
+            plan = await planner(topic, proposal)
+        except MagnetarError:
+            await self._operations.delete(operation)
+            raise
+        if plan is None:
+            await self._operations.delete(operation)
+            return 0
+        decided = replace(
+            operation, targets=tuple(one.targets for one in plan.partitions), record=plan.record)
+        await self._operations.replace(operation, decided)
+        return await self._finish(decided) + sum(one.skipped_messages for one in plan.partitions)
+
+    async def _plan(self, topic: PartitionedTopicRecord, proposal: Proposal) -> Plan:
+        partitions = await self.prepare(topic, proposal)
+        if proposal.subscription and not any(one.targets for one in partitions):
+            name, _, member = proposal.subscription.partition(SEPARATOR)
+            of = f" with a member {member!r}" if member else ""
+            raise SubscriptionNotFound(f"{topic.name} has no subscription {name!r}{of}")
+        return Plan(partitions)
+
+    async def _finish(self, operation: Operation) -> int:
+        try:
+            topic = await self._subscriptions.base_of(TopicName.parse(operation.topic))
+            discarded = 0
+            if topic is not None and topic.created_ms == operation.topic_created_ms:
+                await self._store_subscription(topic, operation)
+                discarded = await self._apply(operation)
+            await self._operations.delete(operation)
+        except MagnetarError as error:
+            raise ConnectionFailed(
+                f"the {operation.kind} operation on {operation.topic} is recorded and will be"
+                f" finished, but not all partitions are done: {error}") from error
+        return discarded
+
+    async def _store_subscription(
+        self, topic: PartitionedTopicRecord, operation: Operation
+    ) -> None:
+        """Comes before the partitions are counted again, so that none is missed: one that is added
+        later reads the result when it loads."""
+        records = self._subscriptions.records
+        if operation.record is not None:
+            await records.put(topic, operation.record)
+        elif operation.kind is OperationKind.UNSUBSCRIBE:
+            group = group_of(operation.subscription)
+            for member in sorted({key for one in operation.targets or () for key in one}):
+                await records.delete(topic, f"{group}{SEPARATOR}{member}" if member else group)
+
+    async def _apply(self, operation: Operation) -> int:
+        async def apply(owner: Owner, name: str) -> int:
+            asking.set(ITSELF)
+            return await owner.operations.apply(name, operation.key, operation.id)
+
+        return sum(await self._routing.at_partitions(
+            operation.topic, apply, None if _makes_partitions(operation.kind) else int))
+
+    # --- after failures
+
+    async def resume_forever(self) -> None:
+        """Finish the operations that failed here, and those of brokers that are gone."""
+        broker = self._broker
+        cancel = broker.directory.on_change(self._left_over.set)
+        try:
+            while True:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(broker.settings.limits.topic_round_interval_s):
+                        await self._left_over.wait()
+                await broker.clock.sleep(RETRY_S)
+                self._left_over.clear()
+                if not broker.serving or not await self.resume_all():
+                    self._left_over.set()
+        finally:
+            cancel()
+
+    async def resume_all(self) -> bool:
+        """Go through the recorded operations once; returns whether none failed."""
+        done = True
+        try:
+            keys = await self._operations.keys()
+        except MagnetarError:
+            return False
+        for key in keys:
+            lock = self._locks.setdefault(key, asyncio.Lock())
+            if lock.locked():
+                continue
+            try:
+                async with lock:
+                    await self._resume(key)
+            except MagnetarError as error:
+                _log.info("an unfinished operation was postponed: %s", error)
+                done = False
+        return done
+
+    async def _resume(self, key: str) -> bool:
+        """Finish or drop the operation with this key. Returns False if another broker runs it. The
+        caller holds this broker's lock of the key."""
+        found = await self._operations.find(key)
+        if found is None:
+            return True
+        me = self._broker.settings.broker_id
+        runner = next((
+            one for one in self._broker.directory.all()
+            if (one.broker_id, one.incarnation) == (found.broker_id, found.incarnation)), None)
+        if runner is not None and runner.broker_id != me:
+            return False
+        if found.targets is None:
+            await self._operations.delete(found)
+            return True
+        mine = replace(found, broker_id=me, incarnation=self._broker.incarnation)
+        if mine != found:
+            _log.info("finishing the %s operation on %s", found.kind, found.topic)
+            await self._operations.replace(found, mine)
+        await self._finish(mine)
+        return True
+
+
+def _makes_partitions(kind: OperationKind | None) -> bool:
+    """Whether the operation also concerns partitions that were never used."""
+    return kind in (OperationKind.SUBSCRIBE, OperationKind.TERMINATE)

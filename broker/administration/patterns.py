@@ -1,0 +1,38 @@
+"""Records when pattern subscriptions begin and end."""
+
+from __future__ import annotations
+
+from broker.administration.listing import split_namespace
+from broker.catalog.topic_subscriptions import TopicSubscriptions
+from magnetar.errors import NotFound, NotSupported, ResourceNotFound
+from magnetar.runtime.clock import Clock
+from metadata import paths
+from metadata.store import MetadataStore
+from metadata.subscriptions import PatternSubscriptions
+from metadata.tenants import NamespaceRepository
+
+
+class Patterns:
+    """A pattern subscription is named by its namespace, pattern, name and broadcast member."""
+
+    def __init__(
+        self, store: MetadataStore, subscriptions: TopicSubscriptions, clock: Clock
+    ) -> None:
+        self._namespaces = NamespaceRepository(store)
+        self._records = PatternSubscriptions(store)
+        self._subscriptions = subscriptions
+        self._clock = clock
+
+    async def subscribe(self, namespace: str, *names: str) -> int:
+        """Return when the subscription began. Raises ResourceNotFound or NotSupported."""
+        if not self._subscriptions.supported:
+            raise NotSupported("a broker of release 0.2 still runs, or stopped minutes ago")
+        tenant, local = split_namespace(namespace)
+        try:
+            await self._namespaces.get(tenant, local)
+        except NotFound:
+            raise ResourceNotFound(f"there is no namespace {namespace}") from None
+        return await self._records.begin(tenant, local, paths.key_of(*names), self._clock.wall_ms())
+
+    async def unsubscribe(self, namespace: str, *names: str) -> None:
+        await self._records.end(*split_namespace(namespace), paths.key_of(*names))

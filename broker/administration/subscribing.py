@@ -1,0 +1,138 @@
+"""Creates and changes the subscriptions of partitioned topics, for all partitions at once."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+
+from broker.administration.operation_values import PartitionSubscription, Prepared, Proposal
+from broker.administration.partitioned_operations import PartitionedOperations, Plan
+from broker.catalog.topic_subscriptions import TopicSubscriptions
+from broker.conversation import InitialPosition, Joining, OpenConsumer
+from broker.state.subscription_name import check_name, group_of, member_name
+from broker.subscriptions.agreement import settings_of
+from broker.subscriptions.start import missing_subscription, start_of
+from magnetar.errors import (
+    ConsumerBusy,
+    InvalidArgument,
+    NotSupported,
+    ResourceExists,
+    ResourceInUse,
+    TopicTerminated,
+)
+from metadata import paths
+from metadata.operations import OperationKind
+from metadata.partitioned_topics import PartitionedTopicRecord
+from metadata.subscriptions import SubscriptionRecord, SubscriptionSettings
+
+
+class Subscribing:
+    def __init__(
+        self, operations: PartitionedOperations, subscriptions: TopicSubscriptions
+    ) -> None:
+        self._operations = operations
+        self._records = subscriptions.records
+
+    async def join(self, topic: PartitionedTopicRecord, request: OpenConsumer) -> int:
+        """Create or change the subscription as a consumer asks, and return how many messages a new
+        one skips. Raises the errors of `agreed_settings`, and SubscriptionNotFound if the consumer
+        reconnects and it is gone."""
+        proposal = Proposal(
+            OperationKind.SUBSCRIBE, request.subscription, None,
+            start_of(request, topic.created_ms), request.start_time_ms, request.kind,
+            settings_of(request, topic.name), request.joining)
+        return await self._operations.run(topic, proposal, partial(self._plan_joining, request))
+
+    async def leave(self, topic: str, subscription: str, member: str) -> None:
+        """Delete the subscription for a consumer that is still connected. Raises ConsumerBusy if
+        others use it, and NotSupported if the consumer must go to each partition itself."""
+        whole = await self._operations.topic(topic)
+        if whole is None:
+            raise NotSupported(f"unsubscribe from each partition of {topic}")
+        name = member_name(subscription, member) if member else subscription
+        try:
+            await self._operations.run(whole, Proposal(OperationKind.UNSUBSCRIBE, _given(name), 1))
+        except ResourceInUse:
+            raise ConsumerBusy(f"other consumers use subscription {subscription!r}") from None
+
+    async def create(
+        self, topic: PartitionedTopicRecord, name: str, initial: InitialPosition, time_ms: int
+    ) -> None:
+        """Create a subscription without a consumer. Raises ResourceExists."""
+        name = _given(check_name("a subscription name", name))
+        await self._operations.run(
+            topic, Proposal(OperationKind.SUBSCRIBE, name, None, initial, time_ms),
+            self._plan_creating)
+
+    async def before_growth(self, topic: PartitionedTopicRecord) -> None:
+        """Store each subscription that all partitions have as one of the whole topic, since release
+        0.2, its clients and other clusters create them partition by partition. Raises
+        TopicTerminated, because new partitions would take messages again."""
+        partitions = await self._operations.prepare(topic, Proposal())
+        if all(one.terminated for one in partitions):
+            raise TopicTerminated(f"{topic.name} was terminated, so it cannot get more partitions")
+        counts = Counter(one.name for prepared in partitions for one in prepared.subscriptions)
+        for one in partitions[0].subscriptions:
+            if counts[one.name] < len(partitions):
+                continue
+            stored = await self._records.find(topic, paths.key_of(one.name))
+            if stored is None or (stored.settings, stored.replicated) != (
+                one.settings, one.replicated
+            ):
+                await self._operations.run(
+                    topic, Proposal(OperationKind.SUBSCRIBE, one.name), self._plan_storing)
+
+    async def _plan_joining(
+        self, request: OpenConsumer, topic: PartitionedTopicRecord, proposal: Proposal
+    ) -> Plan:
+        partitions, found = await self._prepare(topic, proposal)
+        if not found and request.joining is Joining.RECONNECTING and not request.must_exist:
+            raise missing_subscription(topic.name, group_of(request.subscription))
+        assert proposal.settings is not None
+        # A partition that is in use answers with the settings that its consumers keep.
+        agreed = sorted(found, key=lambda one: not one.in_use)
+        replicated = request.replicated or any(one.replicated for one in found)
+        return Plan(partitions, SubscriptionRecord(
+            proposal.subscription, len(partitions), request.kind,
+            agreed[0].settings if agreed else proposal.settings, replicated))
+
+    async def _plan_creating(self, topic: PartitionedTopicRecord, proposal: Proposal) -> Plan:
+        partitions, found = await self._prepare(topic, proposal)
+        if len(found) == len(partitions):
+            raise ResourceExists(f"{topic.name} has a subscription {proposal.subscription!r}")
+        return Plan(partitions, _record_of(proposal, len(partitions), found))
+
+    async def _plan_storing(self, topic: PartitionedTopicRecord, proposal: Proposal) -> Plan | None:
+        partitions, found = await self._prepare(topic, proposal)
+        return Plan(partitions, _record_of(proposal, len(partitions), found)) if found else None
+
+    async def _prepare(
+        self, topic: PartitionedTopicRecord, proposal: Proposal
+    ) -> tuple[list[Prepared], list[PartitionSubscription]]:
+        """If only some partitions have the subscription, the others owe it what was published since
+        it was created."""
+        partitions = await self._operations.prepare(topic, proposal)
+        found = [one for prepared in partitions for one in prepared.subscriptions]
+        is_earliest = proposal.initial is InitialPosition.EARLIEST and not proposal.time_ms
+        if 0 < len(found) < len(partitions) and not is_earliest:
+            since_ms = min(one.created_ms for one in found)
+            time_ms = min(since_ms, proposal.time_ms or since_ms)
+            partitions = await self._operations.prepare(topic, replace(proposal, time_ms=time_ms))
+        return partitions, found
+
+
+def _given(name: str) -> str:
+    if not name:
+        raise InvalidArgument("the name of the subscription is missing")
+    return name
+
+
+def _record_of(
+    proposal: Proposal, partitions: int, found: Sequence[PartitionSubscription]
+) -> SubscriptionRecord:
+    return SubscriptionRecord(
+        proposal.subscription, partitions, found[0].type if found else proposal.type,
+        found[0].settings if found else SubscriptionSettings(),
+        any(one.replicated for one in found))

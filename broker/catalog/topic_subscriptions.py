@@ -1,0 +1,116 @@
+"""Keeps a partition's subscriptions in line with those of its whole topic.
+
+A partition that was added later gets the topic's subscriptions when it loads, before it takes a
+message. A consumer that would create or change a subscription does so for all partitions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+
+from broker.catalog.topic_catalog import TopicCatalog
+from broker.conversation import InitialPosition, Joining, OpenConsumer, SubscriptionKind
+from broker.subscriptions import broadcast_groups
+from broker.subscriptions.agreement import agreed_settings, settings_of
+from broker.subscriptions.subscription import Subscription
+from broker.topic.topic import Topic
+from magnetar.errors import TopicNotFound
+from magnetar.topic import TopicName
+from metadata import paths
+from metadata.levels import TOPIC_SUBSCRIPTIONS
+from metadata.partitioned_topics import PartitionedTopicRecord
+from metadata.store import MetadataStore
+from metadata.subscriptions import SubscriptionRecord, SubscriptionRepository
+
+Subscribe = Callable[[PartitionedTopicRecord, OpenConsumer], Awaitable[int]]
+"""Creates or changes a subscription in all partitions, as the consumer asks. Returns how many
+stored messages a new one skips."""
+
+
+class TopicSubscriptions:
+    """Every method may raise MetadataError."""
+
+    def __init__(
+        self, store: MetadataStore, catalog: TopicCatalog, level: Callable[[], int]
+    ) -> None:
+        self.records = SubscriptionRepository(store)
+        self._catalog = catalog
+        self._level = level
+        self.subscribe: Subscribe | None = None
+        """Injected, because it involves other brokers."""
+
+    @property
+    def supported(self) -> bool:
+        """Whether all brokers know subscriptions of a whole topic."""
+        return self._level() >= TOPIC_SUBSCRIPTIONS
+
+    async def base_of(self, name: TopicName) -> PartitionedTopicRecord | None:
+        """Return the partitioned topic that `name` is or belongs to, unless it is being deleted."""
+        try:
+            record = await self._catalog.existing(name.base)
+        except TopicNotFound:
+            return None
+        if isinstance(record, PartitionedTopicRecord) and not record.deleting:
+            return record
+        return None
+
+    async def load(self, topic: Topic) -> None:
+        """Give a partition that has just been loaded the subscriptions of its topic."""
+        name = TopicName.parse(topic.name)
+        if name.partition < 0 or (base := await self.base_of(name)) is None:
+            return
+        keys = await self.records.keys(base)
+        present = {paths.key_of(one.name): one for one in topic.durable_subscriptions()}
+        for key in keys:
+            if key in present:
+                self._link(present[key], base)
+                continue
+            record = await self.records.find(base, key)
+            if record is not None and name.partition >= record.partitions:
+                await self.adopt(topic, base, record, None)
+
+    async def adopt(
+        self, topic: Topic, base: PartitionedTopicRecord, record: SubscriptionRecord,
+        floor: int | None,
+    ) -> None:
+        """Make the partition's subscription match the record. If it is missing, it starts at the
+        ordinal `floor`; None: at the first message."""
+        if floor is None:
+            _, floor = await topic.log.locate(None, InitialPosition.EARLIEST, 0)
+        subscription = await topic.obtain_subscription(
+            record.name, SubscriptionKind(record.type), floor, record.settings)
+        topic.replication.subscribed(subscription, asked=record.replicated)
+        self._link(subscription, base)
+        await subscription.change_settings(record.settings)
+
+    async def admit(self, topic: Topic, request: OpenConsumer) -> OpenConsumer:
+        """Create or change the topic's subscription if the consumer asks for that, and return the
+        request with which it joins this partition. Raises the errors of `agreed_settings`."""
+        name = TopicName.parse(topic.name)
+        lasting = name.persistent and request.durable and request.subscription
+        if name.partition < 0 or not lasting or self.subscribe is None or not self.supported:
+            return request
+        own_name = broadcast_groups.named(request, topic.state.subscriptions).subscription
+        found = topic.state.subscriptions.get(own_name)
+        if found is not None and not found.deleted:
+            if request.joining is Joining.RECONNECTING:
+                return request
+            if found.delete_record is None and not request.whole_topic:
+                return request
+            wanted = settings_of(request, topic.name)
+            agreed = agreed_settings(found.settings, found, request.kind, wanted, request.joining)
+            if found.delete_record is not None and agreed == found.settings:
+                return replace(request, joining=Joining.AGREED)
+        base = await self.base_of(name)
+        if base is None or not (
+            request.whole_topic or await self.records.find(base, paths.key_of(own_name))
+        ):
+            return request
+        topic.check_room_for_consumer()
+        skipped = await self.subscribe(base, replace(request, subscription=own_name))
+        return replace(request, joining=Joining.AGREED, skipped_messages=skipped)
+
+    def _link(self, subscription: Subscription, base: PartitionedTopicRecord) -> None:
+        subscription.delete_record = partial(self.records.delete, base, subscription.name)

@@ -1,0 +1,128 @@
+"""Decides which filter and options a subscription has after a consumer joins.
+
+A new consumer sets them, even to the defaults, if no other is connected or expected back. Otherwise
+it must have the same filter, and the same options or none. A consumer that reconnects changes
+nothing.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Protocol
+
+from broker.conversation import HoldFailedKeys, Joining, OpenConsumer, SubscriptionKind
+from broker.dispatch.consumer_session import ConsumerSession
+from broker.selector import FilterSyntaxError, parse_filter
+from broker.state.subscription_name import group_of
+from broker.subscriptions.subscription_options import dead_letter_name, holds
+from magnetar.errors import ConnectionFailed, ConsumerBusy, InvalidArgument
+from magnetar.topic import TopicName
+from metadata.subscriptions import SubscriptionSettings
+
+
+class Joined(Protocol):
+    """The subscription that a consumer joins."""
+
+    name: str
+    kind: SubscriptionKind
+
+    @property
+    def consumers(self) -> list[ConsumerSession]: ...
+
+    @property
+    def in_use(self) -> bool: ...
+
+    @property
+    def dead_letter_target(self) -> str: ...
+
+
+def settings_of(request: OpenConsumer, topic: str) -> SubscriptionSettings:
+    """Return what the consumer asks for. Raises InvalidArgument."""
+    target = request.dead_letter_topic and dead_letter_name(request.dead_letter_topic).full
+    if target in (topic, TopicName.parse(topic).base.full):
+        raise InvalidArgument("the dead-letter topic of a subscription is another topic")
+    wanted = request.filter
+    return SubscriptionSettings(
+        wanted.tags_text if wanted else "", wanted.expression_text if wanted else "",
+        request.hold_failed_keys, request.max_deliveries, target, request.roles)
+
+
+def agreed_settings(
+    current: SubscriptionSettings, subscription: Joined, kind: SubscriptionKind,
+    wanted: SubscriptionSettings, joining: Joining,
+) -> SubscriptionSettings:
+    """Return what the `current` settings become when this consumer joins, and change nothing.
+
+    On a conflict, raises InvalidArgument for a consumer that reconnects, ConnectionFailed (so that
+    the client retries) if the others are only expected back, and otherwise ConsumerBusy.
+    """
+    if _same_filter(current, wanted):
+        wanted = replace(wanted, tags=current.tags, expression=current.expression)
+    if not subscription.in_use and joining is Joining.NEW:
+        return wanted
+    if joining is Joining.MOVED:
+        if not subscription.in_use:
+            return _with_omitted(wanted, current)
+        current = replace(_with_omitted(current, wanted), hold_failed_keys=current.hold_failed_keys)
+    conflict = _conflict(subscription, kind, wanted, current)
+    if conflict is None:
+        # An application can move to a new role while it runs.
+        return replace(current, roles=wanted.roles or current.roles)
+    name, (has, asked) = group_of(subscription.name), conflict
+    if joining is Joining.RECONNECTING:
+        raise InvalidArgument(
+            f"subscription {name!r} was changed while this consumer was away: it is used {has}, not"
+            f" {asked}; subscribe again with its new settings, or under another name")
+    if subscription.in_use and not subscription.consumers:
+        raise ConnectionFailed(
+            f"subscription {name!r} waits for a consumer that uses it {has}, not {asked}; try again"
+            " when that one has not reconnected in time (policy consumer_return_ms)")
+    raise ConsumerBusy(
+        f"subscription {name!r} is in use {has}, not {asked}; all its consumers take the same type"
+        " and filter, and the same options or none")
+
+
+def _same_filter(one: SubscriptionSettings, other: SubscriptionSettings) -> bool:
+    """Whether the two filters differ at most in their spelling."""
+    if (one.tags, one.expression) == (other.tags, other.expression):
+        return True
+    try:
+        return parse_filter(one.tags, one.expression) == parse_filter(other.tags, other.expression)
+    except FilterSyntaxError:  # stored by a version with a larger syntax
+        return False
+
+
+def _with_omitted(
+    settings: SubscriptionSettings, fallback: SubscriptionSettings
+) -> SubscriptionSettings:
+    named = settings if settings.dead_letter_topic or settings.max_deliveries else fallback
+    return replace(
+        settings, hold_failed_keys=settings.hold_failed_keys or fallback.hold_failed_keys,
+        max_deliveries=named.max_deliveries, dead_letter_topic=named.dead_letter_topic,
+        roles=named.roles)
+
+
+def _conflict(
+    subscription: Joined, kind: SubscriptionKind, wanted: SubscriptionSettings,
+    current: SubscriptionSettings,
+) -> tuple[str, str] | None:
+    """Return the first difference: what the subscription has, and what the consumer asks for."""
+    if subscription.in_use and kind is not subscription.kind:
+        return f"as {subscription.kind.name.lower()}", f"as {kind.name.lower()}"
+    if (wanted.tags, wanted.expression) != (current.tags, current.expression):
+        return f"with {_filter_text(current)}", f"with {_filter_text(wanted)}"
+    now = holds(HoldFailedKeys(current.hold_failed_keys), kind)
+    if wanted.hold_failed_keys and now is not (wanted.hold_failed_keys == HoldFailedKeys.HOLD):
+        return f"with hold_failed_keys {'hold' if now else 'pass'}", "pass" if now else "hold"
+    if wanted.max_deliveries and wanted.max_deliveries != current.max_deliveries:
+        limit = current.max_deliveries or "without bound"
+        return f"with max_deliveries {limit}", str(wanted.max_deliveries)
+    target = current.dead_letter_topic or subscription.dead_letter_target
+    if wanted.dead_letter_topic and wanted.dead_letter_topic != target:
+        return f"with dead_letter_topic {target}", wanted.dead_letter_topic
+    return None
+
+
+def _filter_text(settings: SubscriptionSettings) -> str:
+    parts = (("tags", settings.tags), ("filter", settings.expression))
+    return " and ".join(f"{what} {text!r}" for what, text in parts if text) or "no filter"

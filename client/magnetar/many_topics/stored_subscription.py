@@ -1,0 +1,58 @@
+"""The calls about a subscription as a whole, which any broker takes.
+
+Brokers of release 0.2 do not know them. The consumer then works with each topic and partition.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from magnetar.admin.any_broker import AnyBroker
+from magnetar.admin.transport import ask
+from magnetar.enums import ConsumerType
+from magnetar.errors import NotSupported, ResourceNotFound, SubscriptionNotFound, Unauthorized
+from magnetar.links.connection import Connections
+from magnetar.many_topics.topic_choice import TopicPattern
+from magnetar.receiving.consumer_options import ConsumerOptions
+from magnetar.topic import TopicName
+from magnetar.wire import admin_pb2 as pb
+
+NOT_STORED = (NotSupported, ResourceNotFound, Unauthorized)
+"""Why a pattern subscription may have no record. A role can have grants for single topics only."""
+
+
+class StoredSubscription:
+    def __init__(self, connections: Connections, options: ConsumerOptions) -> None:
+        self._connections = connections
+        self._name = options.subscription_name
+        is_member = options.consumer_type is ConsumerType.Broadcast
+        self._member = options.consumer_name if is_member else ""
+
+    async def begin(self, pattern: TopicPattern) -> int:
+        """Return when the pattern subscription began; 0 if that is not recorded."""
+        with suppress(*NOT_STORED):
+            reply = await ask(
+                AnyBroker(self._connections, pattern.namespace), "SubscribePattern",
+                self._request(pattern), pb.SubscribePatternReply)
+            return reply.subscribed_ms
+        return 0
+
+    async def end(self, pattern: TopicPattern) -> None:
+        with suppress(*NOT_STORED):
+            await ask(
+                AnyBroker(self._connections, pattern.namespace), "Unsubscribe",
+                self._request(pattern), pb.DoneReply)
+
+    async def delete(self, topic: TopicName) -> None:
+        """Delete it in all partitions or, with ConsumerBusy, in none."""
+        request = pb.SubscriberRequest(
+            topic=topic.full, subscription=self._name, member=self._member)
+        with suppress(NotSupported, SubscriptionNotFound):
+            await ask(
+                AnyBroker(self._connections, f"{topic.tenant}/{topic.namespace}"), "Unsubscribe",
+                request, pb.DoneReply)
+
+    def _request(self, pattern: TopicPattern) -> pb.SubscriberRequest:
+        return pb.SubscriberRequest(
+            namespace=pattern.namespace, pattern=pattern.expression, subscription=self._name,
+            member=self._member)

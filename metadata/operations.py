@@ -1,0 +1,121 @@
+"""Operations on all partitions of a topic that have begun and are not finished.
+
+A record is first a lock, held while the partitions are checked. Once it has `targets`, the
+operation is decided, and any broker can finish it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+
+from magnetar.errors import NotFound
+from metadata import paths
+from metadata.cas import create_settled, delete_settled, put_settled
+from metadata.records import Json, RecordReader, encode_record
+from metadata.store import MetadataStore, child_names
+from metadata.subscriptions import SubscriptionRecord, read_subscription, subscription_fields
+
+Targets = Mapping[str, int]
+"""How far an operation goes in one partition: an ordinal, a time or a ledger id. The key is a
+member of a broadcast group, or empty for everything. Without a key there is nothing to do."""
+
+
+class OperationKind(StrEnum):
+    SUBSCRIBE = "subscribe"
+    UNSUBSCRIBE = "unsubscribe"
+    SEEK = "seek"
+    SKIP = "skip"
+    EXPIRE = "expire"
+    TRUNCATE = "truncate"
+    TERMINATE = "terminate"
+
+
+@dataclass(frozen=True, slots=True)
+class Operation:
+    """`broker_id` and `incarnation` name the broker that runs it."""
+
+    id: str
+    kind: OperationKind
+    topic: str
+    topic_created_ms: int
+    subscription: str
+    broker_id: str
+    incarnation: str
+    targets: tuple[Targets, ...] | None = None
+    """By partition; None until the operation is decided."""
+    record: SubscriptionRecord | None = None
+    """What SUBSCRIBE stores."""
+
+    @property
+    def key(self) -> str:
+        """Operations with the same key run one after the other."""
+        scope = "" if self.subscription else self.kind.value
+        return paths.key_of(self.topic, str(self.topic_created_ms), self.subscription, scope)
+
+
+def encode_operation(operation: Operation) -> bytes:
+    fields: dict[str, Json] = {
+        "id": operation.id, "kind": operation.kind.value, "topic": operation.topic,
+        "topic_created_ms": operation.topic_created_ms, "subscription": operation.subscription,
+        "broker": operation.broker_id, "incarnation": operation.incarnation,
+    }
+    if operation.targets is not None:
+        fields["targets"] = [dict(targets) for targets in operation.targets]
+    if operation.record is not None:
+        fields["record"] = subscription_fields(operation.record)
+    return encode_record(fields)
+
+
+def decode_operation(value: bytes) -> Operation:
+    """Raises InvalidFrame or NotSupported."""
+    reader = RecordReader("operation", value)
+    kind, targets, record = reader.text("kind"), reader.take("targets"), reader.take("record")
+    if kind not in set(OperationKind):
+        raise reader.malformed("kind")
+    return Operation(
+        reader.text("id"), OperationKind(kind), reader.text("topic"),
+        reader.number("topic_created_ms"), reader.text("subscription"), reader.text("broker"),
+        reader.text("incarnation"), None if targets is None else tuple(targets),
+        None if record is None else read_subscription(RecordReader.nested("subscription", record)))
+
+
+class OperationRepository:
+    def __init__(self, store: MetadataStore) -> None:
+        self._store = store
+
+    async def keys(self) -> list[str]:
+        return await child_names(self._store, paths.OPERATIONS)
+
+    async def find(self, key: str) -> Operation | None:
+        found = await self._get(key)
+        return None if found is None else found[0]
+
+    async def create(self, operation: Operation) -> None:
+        """Raises AlreadyExists while another operation has the key."""
+        await create_settled(
+            self._store, paths.operation(operation.key), encode_operation(operation))
+
+    async def replace(self, before: Operation, after: Operation) -> None:
+        """Raises NotFound or BadVersion if another broker has changed it."""
+        found = await self._get(before.key)
+        if found is None or found[0] != before:
+            raise NotFound(f"another broker took over the {before.kind} of {before.topic}")
+        await put_settled(
+            self._store, paths.operation(before.key), encode_operation(after), found[1])
+
+    async def delete(self, operation: Operation) -> None:
+        """Delete the record, unless it is gone or another broker has taken it over."""
+        found = await self._get(operation.key)
+        if found is not None and found[0] == operation:
+            with contextlib.suppress(NotFound):
+                await delete_settled(self._store, paths.operation(operation.key), found[1])
+
+    async def _get(self, key: str) -> tuple[Operation, int] | None:
+        try:
+            record = await self._store.get(paths.operation(key))
+        except NotFound:
+            return None
+        return decode_operation(record.value), record.version

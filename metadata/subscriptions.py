@@ -1,0 +1,137 @@
+"""Subscriptions that cover more than one log: all partitions of a topic, or a pattern's topics.
+
+A position is kept in the state ledger of its partition. The records here say that a subscription
+exists, so that partitions and topics that come later get it too.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from magnetar.errors import AlreadyExists, NotEmpty, NotFound
+from metadata import paths
+from metadata.cas import create_settled, delete_settled, put_settled
+from metadata.partitioned_topics import PartitionedTopicRecord
+from metadata.records import Json, RecordReader, encode_record
+from metadata.store import MetadataStore, child_names
+
+
+@dataclass(frozen=True, slots=True)
+class SubscriptionSettings:
+    """The filter and the options that all consumers of a subscription share."""
+
+    tags: str = ""
+    expression: str = ""
+    hold_failed_keys: int = 0
+    max_deliveries: int = 0
+    dead_letter_topic: str = ""
+    roles: tuple[str, ...] = ()
+    """The roles of the client that named the dead-letter topic."""
+
+
+@dataclass(frozen=True, slots=True)
+class SubscriptionRecord:
+    """A subscription of a partitioned topic."""
+
+    name: str
+    partitions: int
+    """How many the topic had when this was stored. Later ones start at their first message."""
+    type: int
+    settings: SubscriptionSettings
+    replicated: bool = False
+    unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+
+
+def subscription_fields(record: SubscriptionRecord) -> dict[str, Json]:
+    """Return the stored fields."""
+    settings = record.settings
+    return {
+        **record.unknown_fields, "name": record.name, "partitions": record.partitions,
+        "type": record.type, "replicated": record.replicated, "tags": settings.tags,
+        "filter": settings.expression, "hold_failed_keys": settings.hold_failed_keys,
+        "max_deliveries": settings.max_deliveries,
+        "dead_letter_topic": settings.dead_letter_topic, "roles": list(settings.roles),
+    }
+
+
+def read_subscription(reader: RecordReader) -> SubscriptionRecord:
+    """Read what `subscription_fields` returned. Raises InvalidFrame."""
+    settings = SubscriptionSettings(
+        reader.text("tags"), reader.text("filter"), reader.number("hold_failed_keys"),
+        reader.number("max_deliveries"), reader.text("dead_letter_topic"), reader.texts("roles"))
+    return SubscriptionRecord(
+        reader.text("name"), reader.number("partitions"), reader.number("type"), settings,
+        reader.flag("replicated"), reader.rest())
+
+
+class SubscriptionRepository:
+    """The subscriptions of partitioned topics. A re-created topic has none of its predecessor's."""
+
+    def __init__(self, store: MetadataStore) -> None:
+        self._store = store
+
+    async def keys(self, topic: PartitionedTopicRecord) -> list[str]:
+        """Return `paths.key_of` each subscription's name."""
+        return await child_names(self._store, _folder(topic))
+
+    async def find(self, topic: PartitionedTopicRecord, key: str) -> SubscriptionRecord | None:
+        try:
+            value = (await self._store.get(f"{_folder(topic)}/{key}")).value
+        except NotFound:
+            return None
+        return read_subscription(RecordReader("subscription", value))
+
+    async def put(self, topic: PartitionedTopicRecord, record: SubscriptionRecord) -> None:
+        """Create or replace the record. Callers take turns through `metadata.operations`."""
+        path = f"{_folder(topic)}/{paths.key_of(record.name)}"
+        value = encode_record(subscription_fields(record))
+        try:
+            await create_settled(self._store, path, value)
+        except AlreadyExists:
+            await put_settled(self._store, path, value, (await self._store.get(path)).version)
+
+    async def delete(self, topic: PartitionedTopicRecord, name: str) -> None:
+        """Delete the record, if there is one."""
+        with contextlib.suppress(NotFound):
+            await delete_settled(self._store, f"{_folder(topic)}/{paths.key_of(name)}")
+
+    async def delete_all(self, topic: PartitionedTopicRecord) -> None:
+        await _delete_folder(self._store, _folder(topic))
+
+
+class PatternSubscriptions:
+    """When each pattern subscription began. Topics created since then are consumed from their first
+    message, also if the consumer was not running."""
+
+    def __init__(self, store: MetadataStore) -> None:
+        self._store = store
+
+    async def begin(self, tenant: str, namespace: str, key: str, now_ms: int) -> int:
+        """Record the time unless there is one, and return the recorded time."""
+        path = f"{paths.pattern_subscriptions_of(tenant, namespace)}/{key}"
+        with contextlib.suppress(AlreadyExists):
+            await create_settled(self._store, path, encode_record({"created_ms": now_ms}))
+            return now_ms
+        value = (await self._store.get(path)).value
+        return RecordReader("pattern subscription", value).number("created_ms")
+
+    async def end(self, tenant: str, namespace: str, key: str) -> None:
+        with contextlib.suppress(NotFound):
+            await delete_settled(
+                self._store, f"{paths.pattern_subscriptions_of(tenant, namespace)}/{key}")
+
+    async def delete_all(self, tenant: str, namespace: str) -> None:
+        await _delete_folder(self._store, paths.pattern_subscriptions_of(tenant, namespace))
+
+
+def _folder(topic: PartitionedTopicRecord) -> str:
+    return paths.subscriptions_of(topic.name, topic.created_ms)
+
+
+async def _delete_folder(store: MetadataStore, folder: str) -> None:
+    for path in (*(f"{folder}/{key}" for key in await child_names(store, folder)), folder):
+        with contextlib.suppress(NotFound, NotEmpty):
+            await delete_settled(store, path)

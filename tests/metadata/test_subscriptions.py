@@ -1,0 +1,75 @@
+"""The stored forms of subscriptions and of unfinished operations."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from magnetar.errors import AlreadyExists, NotFound
+from metadata import paths
+from metadata.embedded import EmbeddedStore
+from metadata.operations import Operation, OperationKind, OperationRepository
+from metadata.partitioned_topics import PartitionedTopicRecord
+from metadata.subscriptions import (
+    PatternSubscriptions,
+    SubscriptionRecord,
+    SubscriptionRepository,
+    SubscriptionSettings,
+)
+
+GOLDEN = Path(__file__).parent / "golden"
+TOPIC = PartitionedTopicRecord("persistent://public/default/orders", 2, 1_700_000_000_000)
+RECORD = SubscriptionRecord("größe", 2, 1, SubscriptionSettings(
+    "a || b", "x > 1", 1, 3, "persistent://public/default/dead", ("shop",)), True)
+OPERATION = Operation(
+    "00000000000000ff", OperationKind.SUBSCRIBE, TOPIC.name, TOPIC.created_ms, "größe", "b1", "i1",
+    ({"": 7}, {}), RECORD)
+KEY = "6ca8d2c8fa90974c3039906bbd79b458"
+
+
+@pytest.fixture
+async def session():
+    store = EmbeddedStore.open(None)
+    yield store.open_session()
+    await store.close()
+
+
+def golden(name):
+    return (GOLDEN / f"{name}.v1.json").read_bytes().strip()
+
+
+async def test_records_are_stored_as_ever(session):
+    subscriptions, operations = SubscriptionRepository(session), OperationRepository(session)
+    await subscriptions.put(TOPIC, RECORD)
+    await operations.create(OPERATION)
+    await PatternSubscriptions(session).begin("public", "default", KEY, TOPIC.created_ms)
+
+    for name, path in {
+        "subscription": f"{paths.subscriptions_of(TOPIC.name, TOPIC.created_ms)}/{KEY}",
+        "operation": paths.operation(OPERATION.key),
+        "pattern_subscription": f"/patterns/public/default/{KEY}",
+    }.items():
+        assert (await session.get(path)).value == golden(name)
+    assert await subscriptions.find(TOPIC, KEY) == RECORD
+    assert await operations.find(OPERATION.key) == OPERATION
+
+
+async def test_a_re_created_topic_has_no_subscriptions(session):
+    await SubscriptionRepository(session).put(TOPIC, RECORD)
+
+    assert await SubscriptionRepository(session).keys(replace(TOPIC, created_ms=1)) == []
+
+
+async def test_a_late_broker_does_not_touch_the_next_operation(session):
+    operations, following = OperationRepository(session), replace(OPERATION, id="next")
+    await operations.create(following)
+
+    with pytest.raises(AlreadyExists):
+        await operations.create(OPERATION)
+    with pytest.raises(NotFound):
+        await operations.replace(OPERATION, replace(OPERATION, targets=()))
+    await operations.delete(OPERATION)
+
+    assert await operations.find(OPERATION.key) == following
