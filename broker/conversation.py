@@ -213,6 +213,9 @@ class Receipt:
     scheduled: bool = False
     request_id: str = ""
     """Set if the result is to be logged."""
+    parts: tuple[tuple[int, int, int, int], ...] = ()
+    """For a repeated batch that was batched differently before: the entries with consecutive
+    sequence ids that hold its messages, as (first sequence id, count, ledger, entry)."""
 
 
 class Pace(NamedTuple):
@@ -245,11 +248,13 @@ class Delivery(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Access:
     """What a producer asks for. `topic_epoch` is the one it was told before, 0 if never;
-    `waiting` is called when it has to wait for its turn."""
+    `waiting` is called when it has to wait for its turn. `partitions` is the number that a named
+    producer knows the topic to have."""
 
     mode: AccessMode = AccessMode.SHARED
     topic_epoch: int = 0
     waiting: Callable[[], None] = lambda: None
+    partitions: int = 0
 
 
 SHARED_ACCESS = Access()

@@ -27,6 +27,8 @@ REPLICATION: Final = 7
 """Adds copies from other clusters to logs and schedules, and the state records about them."""
 TOPIC_SUBSCRIPTIONS: Final = 8
 """Adds subscriptions that are stored once for all partitions of a topic."""
+SOURCE_DETAILS: Final = 8
+"""Adds to deduplication the sizes of batches, and the partitions that a producer name uses."""
 VERIFIED_REPLICATION: Final = 9
 """Adds the state with which a replication link compares what its two ends hold."""
 LEVEL: Final = VERIFIED_REPLICATION

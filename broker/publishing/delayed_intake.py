@@ -84,7 +84,7 @@ class Intake:
             return Verdict.KNOWN
         if refuses():
             return Verdict.REFUSED
-        flying = source.push(header.first_sequence_id, header.last_sequence_id)
+        flying = source.push(header.first_sequence_id, header.last_sequence_id, header.count)
         began_s = self._clock.monotonic_s()
 
         def stored(place: Position) -> None:

@@ -221,6 +221,8 @@ class Publishing:
                 # A producer is told its epoch only once that is durable.
                 new_epoch = begins or known is None or known.epoch != epoch
                 source = self._state.sources.open(name, epoch, new_name=new_name)
+                if known is None and not source.automatic:
+                    source.partitions = access.partitions
                 session = ProducerSession(
                     self, source, admission, reply, ended,
                     self._host.policies.max_message_size_bytes,
@@ -403,7 +405,7 @@ class Publishing:
         if self._host.publish_gate.refuses(partial(self._refuse, session, receipt)):
             return
         self._host.storing(source.name, batch)
-        flying = source.push(header.first_sequence_id, header.last_sequence_id)
+        flying = source.push(header.first_sequence_id, header.last_sequence_id, header.count)
         began_s = self._clock.monotonic_s()
 
         def stored(result: StoredEntry | MagnetarError) -> None:

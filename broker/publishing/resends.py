@@ -5,6 +5,7 @@ from __future__ import annotations
 from broker.conversation import Receipt
 from broker.publishing.producer_session import ProducerSession
 from broker.state.deduplication import BatchInFlight, Source
+from broker.state.state_records import StoredBatch
 from magnetar.entry import EntryHeader, EntryView
 from magnetar.errors import SequenceOverlap
 from magnetar.runtime.network import Buffer
@@ -30,17 +31,38 @@ def settle_if_known(
         if source.in_flight:
             # Answer only when the overlap is durable, since the producer then drops that part.
             source.in_flight[-1].waiting.append(
-                lambda _place: session.settle(receipt, error=overlap)
-            )
+                lambda _place: _settle(session, receipt, source, header, overlap))
         else:
-            session.settle(receipt, error=overlap)
+            _settle(session, receipt, source, header, overlap)
         return True
     if known is None:
         return False
     if isinstance(known, BatchInFlight):
-        known.waiting.append(
-            lambda place: session.settle(receipt, place.ledger_id, place.entry_id)
-        )
+        known.waiting.append(lambda _place: _settle(session, receipt, source, header))
     else:
-        session.settle(receipt, known.ledger_id, known.entry_id)
+        _settle(session, receipt, source, header)
     return True
+
+
+def _settle(
+    session: ProducerSession, receipt: Receipt, source: Source, header: EntryHeader,
+    overlap: SequenceOverlap | None = None,
+) -> None:
+    """Clients number a receipt's messages from 0, so it names an entry only if that is right."""
+    stored = source.overlapping(header.first_sequence_id, header.last_sequence_id)
+    if overlap is None and len(stored) == 1 and _same_indexes(stored[0], header):
+        session.settle(receipt, stored[0].ledger_id, stored[0].entry_id)
+        return
+    receipt.parts = tuple(
+        (one.first_sequence_id, one.count, one.ledger_id, one.entry_id) for one in stored
+        if one.count == one.last_sequence_id - one.first_sequence_id + 1)
+    session.settle(receipt, error=overlap)
+
+
+def _same_indexes(stored: StoredBatch, header: EntryHeader) -> bool:
+    """Whether the repeated batch is the stored one, or its beginning without a gap."""
+    first, last = header.first_sequence_id, header.last_sequence_id
+    if first != stored.first_sequence_id or last > stored.last_sequence_id:
+        return False
+    return last - first + 1 == header.count or (
+        last == stored.last_sequence_id and stored.count in (0, header.count))

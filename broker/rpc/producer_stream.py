@@ -61,6 +61,7 @@ class ProducerStream:
                 last_sequence_id=session.last_sequence_id,
                 max_message_size_bytes=session.max_message_size_bytes, topic=session.topic,
                 topic_epoch=session.topic_epoch, keep_alive_ms=keep_alive_ms, counts_delays=True,
+                first_partitions=session.source.partitions,
             )
             self._tell_pace(session, opened)
             async for frame in frames:

@@ -57,7 +57,7 @@ def access_of(opening: pb.OpenProducer, waiting: Callable[[], None]) -> Access:
         raise NotSupported(
             f"this broker does not support access mode {opening.access_mode}"
         ) from error
-    return Access(mode, opening.topic_epoch, waiting)
+    return Access(mode, opening.topic_epoch, waiting, opening.partitions)
 
 
 def consume_request(frame: bytes) -> pb.ConsumeRequest:
@@ -127,6 +127,9 @@ def receipts_frame(receipts: Sequence[Receipt]) -> bytes:
             ledger_id=receipt.ledger_id, entry_id=receipt.entry_id,
             scheduled=receipt.scheduled,
         )
+        for first, count, ledger_id, entry_id in receipt.parts:
+            told.parts.add(
+                first_sequence_id=first, count=count, ledger_id=ledger_id, entry_id=entry_id)
         if receipt.error is not None:
             told.error.CopyFrom(error_of(receipt.error))
     return reply.SerializeToString()

@@ -166,7 +166,7 @@ class Schedule:
             header = parse_header(record.batch)
             self._positions.sources.replay(
                 header.producer_name, header.first_sequence_id, header.last_sequence_id,
-                position.ledger_id, position.entry_id,
+                position.ledger_id, position.entry_id, header.count,
             )
         if not isinstance(record, Cancelled):
             times_ms = EntryView(record.batch, verify=False).delivery_times_ms()

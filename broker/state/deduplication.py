@@ -29,9 +29,10 @@ AUTOMATIC_PREFIX = "~"
 class BatchInFlight:
     """A batch that is being written. The callbacks in `waiting` get its position."""
 
-    __slots__ = ("first", "last", "waiting")
+    __slots__ = ("count", "first", "last", "waiting")
 
-    def __init__(self, first: int, last: int) -> None:
+    def __init__(self, first: int, last: int, count: int = 0) -> None:
+        self.count = count
         self.first = first
         self.last = last
         self.waiting: list[Callable[[Position], None]] = []
@@ -42,7 +43,7 @@ class Source:
 
     __slots__ = (
         "automatic", "changed", "confirmed", "epoch", "forgetful", "idle_since_ms", "in_flight",
-        "last_pushed", "last_stored", "name",
+        "last_pushed", "last_stored", "name", "partitions",
     )
 
     def __init__(self, name: str, automatic: bool) -> None:
@@ -57,6 +58,9 @@ class Source:
         self.idle_since_ms = 0
         self.forgetful = False
         """Whether batches older than those in `confirmed` were forgotten."""
+        self.partitions = 0
+        """The partitions that the topic had when a producer first opened this name here; 0 if it
+        did not say."""
 
     def check(
         self, first: int, last: int, ids: Iterable[int] | None = None
@@ -106,16 +110,29 @@ class Source:
                     " was refused when it came first; send it under a new one"
                 )
 
-    def push(self, first: int, last: int) -> BatchInFlight:
+    def push(self, first: int, last: int, count: int = 0) -> BatchInFlight:
         """Record that a new batch is being written."""
         self.last_pushed = last
-        flying = BatchInFlight(first, last)
+        flying = BatchInFlight(first, last, count)
         self.in_flight.append(flying)
         return flying
 
-    def store(self, first: int, last: int, ledger_id: int, entry_id: int, keep: int) -> None:
+    def overlapping(self, first: int, last: int) -> list[StoredBatch]:
+        """The remembered batches with ids in this range, oldest first."""
+        found = []
+        for stored in reversed(self.confirmed):
+            if stored.last_sequence_id < first:
+                break
+            if stored.first_sequence_id <= last:
+                found.append(stored)
+        return found[::-1]
+
+    def store(
+        self, first: int, last: int, ledger_id: int, entry_id: int, keep: int, count: int = 0
+    ) -> None:
         """Remember the position of a batch that was stored or replayed."""
-        batch = StoredBatch(first, last, ledger_id, entry_id)
+        # No later producer can take a generated name and batch its messages differently.
+        batch = StoredBatch(first, last, ledger_id, entry_id, 0 if self.automatic else count)
         self.confirmed.append(batch)
         self.changed.append(batch)
         self.last_stored = last
@@ -189,16 +206,18 @@ class Deduplication:
     def stored(self, source: Source, batch: BatchInFlight, ledger_id: int, entry_id: int) -> None:
         """Record that the source's oldest batch in flight is stored."""
         assert source.in_flight.popleft() is batch, "a source's batches are stored in order"
-        source.store(batch.first, batch.last, ledger_id, entry_id, self._keep)
+        source.store(batch.first, batch.last, ledger_id, entry_id, self._keep, batch.count)
         self._dirty[source.name] = source
 
-    def replay(self, name: str, first: int, last: int, ledger_id: int, entry_id: int) -> None:
+    def replay(
+        self, name: str, first: int, last: int, ledger_id: int, entry_id: int, count: int = 0
+    ) -> None:
         """Apply an entry read from the log, unless the source already knows it."""
         source = self._sources.get(name)
         if source is None:
             source = self._sources[name] = Source(name, name.startswith(AUTOMATIC_PREFIX))
         if last > source.last_stored:
-            source.store(first, last, ledger_id, entry_id, self._keep)
+            source.store(first, last, ledger_id, entry_id, self._keep, count)
             source.last_pushed = last
             self._dirty[name] = source
 
@@ -209,6 +228,7 @@ class Deduplication:
             source = self._sources[progress.name] = Source(progress.name, progress.automatic)
         source.epoch = max(source.epoch, progress.epoch)
         source.idle_since_ms = progress.idle_since_ms
+        source.partitions = progress.partitions or source.partitions
         for batch in progress.batches:
             if batch.last_sequence_id > source.last_stored:
                 source.confirmed.append(batch)
@@ -265,5 +285,5 @@ class Deduplication:
     def _progress(source: Source, batches: Iterable[StoredBatch]) -> SourceProgress:
         return SourceProgress(
             source.name, source.automatic, source.epoch, source.last_stored,
-            source.idle_since_ms, tuple(batches),
+            source.idle_since_ms, tuple(batches), source.partitions,
         )

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 
 from broker.conversation import SubscriptionKind
@@ -136,6 +136,8 @@ class StoredBatch:
     last_sequence_id: int
     ledger_id: int
     entry_id: int
+    count: int = 0
+    """Its number of messages; 0 if that is not known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +151,17 @@ class SourceProgress:
     last_sequence_id: int
     idle_since_ms: int
     batches: tuple[StoredBatch, ...]
+    partitions: int = 0
+    """See `Source.partitions`."""
+
+    @property
+    def has_details(self) -> bool:
+        """Whether it has values that release 0.2.0 cannot read."""
+        return bool(self.partitions) or any(batch.count for batch in self.batches)
+
+    def without_details(self) -> SourceProgress:
+        return replace(
+            self, partitions=0, batches=tuple(replace(batch, count=0) for batch in self.batches))
 
 
 @dataclass(frozen=True, slots=True)
@@ -271,6 +284,8 @@ class _Kind(IntEnum):
     SUSPECTED = 40
     OPTIONS_WITH_ROLES = 41
     CONSUMERS_COUNTED = 42
+    SOURCES_WITH_DETAILS = 46
+    SCHEDULE_SOURCES_WITH_DETAILS = 47
     # 48 to 57 are in `replication_records`.
 
 
@@ -310,7 +325,7 @@ def encode(record: StateRecord) -> bytes:
         case ForwardPlanned():
             out = _write_planned(record)
         case SourcesAdvanced():
-            out = _write_sources(_Kind.SOURCES_ADVANCED, record.sources)
+            out = _write_sources(_Kind.SOURCES_ADVANCED, _Kind.SOURCES_WITH_DETAILS, record.sources)
         case ScheduleProgress():
             out = Writer(_Kind.SCHEDULE_PROGRESS)
             for value in (
@@ -319,7 +334,9 @@ def encode(record: StateRecord) -> bytes:
             ):
                 out.number(value)
         case ScheduleSourcesAdvanced():
-            out = _write_sources(_Kind.SCHEDULE_SOURCES_ADVANCED, record.sources)
+            out = _write_sources(
+                _Kind.SCHEDULE_SOURCES_ADVANCED, _Kind.SCHEDULE_SOURCES_WITH_DETAILS,
+                record.sources)
         case SourcesForgotten():
             out = Writer(_Kind.SOURCES_FORGOTTEN)
             out.number(len(record.names))
@@ -422,11 +439,15 @@ def _write_planned(record: ForwardPlanned) -> Writer:
     return out
 
 
-def _write_sources(kind: _Kind, sources: tuple[SourceProgress, ...]) -> Writer:
-    out = Writer(kind)
+def _write_sources(plain: _Kind, detailed: _Kind, sources: tuple[SourceProgress, ...]) -> Writer:
+    details = any(source.has_details for source in sources)
+    out = Writer(detailed if details else plain)
     out.number(len(sources))
     for source in sources:
         _write_source(out, source)
+        if details:
+            for value in (source.partitions, *(batch.count for batch in source.batches)):
+                out.number(value)
     return out
 
 
@@ -445,14 +466,17 @@ def _write_source(out: Writer, source: SourceProgress) -> None:
             out.number(value)
 
 
-def _read_source(data: Reader) -> SourceProgress:
+def _read_source(data: Reader, *, details: bool = False) -> SourceProgress:
     name = data.text()
     automatic, epoch, last, idle_since_ms, count = data.numbers(5)
     fields = iter(data.numbers(4 * count))
+    partitions, *counts = data.numbers(1 + count) if details else [0] * (1 + count)
     batches = [
-        StoredBatch(first, first + more, ledger_id, entry_id)
-        for first, more, ledger_id, entry_id in zip(fields, fields, fields, fields, strict=True)]
-    return SourceProgress(name, bool(automatic), epoch, last - 1, idle_since_ms, tuple(batches))
+        StoredBatch(first, first + more, ledger_id, entry_id, messages)
+        for first, more, ledger_id, entry_id, messages in zip(
+            fields, fields, fields, fields, counts, strict=True)]
+    return SourceProgress(
+        name, bool(automatic), epoch, last - 1, idle_since_ms, tuple(batches), partitions)
 
 
 def _read_acknowledged(data: Reader) -> Acknowledged:
@@ -533,6 +557,12 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
     ),
     _Kind.SCHEDULE_SOURCES_ADVANCED: lambda data: ScheduleSourcesAdvanced(
         tuple(_read_source(data) for _ in range(data.number()))
+    ),
+    _Kind.SOURCES_WITH_DETAILS: lambda data: SourcesAdvanced(
+        tuple(_read_source(data, details=True) for _ in range(data.number()))
+    ),
+    _Kind.SCHEDULE_SOURCES_WITH_DETAILS: lambda data: ScheduleSourcesAdvanced(
+        tuple(_read_source(data, details=True) for _ in range(data.number()))
     ),
     _Kind.FILTER_SET: lambda data: FilterSet(data.text(), data.text(), data.text()),
     _Kind.OPTIONS_SET: lambda data: OptionsSet(

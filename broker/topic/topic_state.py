@@ -45,7 +45,7 @@ from ledger.position import BEFORE_FIRST, Position
 from magnetar.entry import MAX_MESSAGES_A_BATCH, parse_header, parse_prefix
 from magnetar.errors import LedgerClosed, MagnetarError
 from magnetar.ids import EntryId, LedgerId
-from metadata.levels import STORED_ROLES, SUSPECTS, TOPIC_SUBSCRIPTIONS
+from metadata.levels import SOURCE_DETAILS, STORED_ROLES, SUSPECTS, TOPIC_SUBSCRIPTIONS
 
 _log = logging.getLogger(__name__)
 
@@ -107,7 +107,7 @@ class TopicState:
                 if prefix.mark is None and prefix.origin is None:
                     self.sources.replay(
                         header.producer_name, header.first_sequence_id,
-                        header.last_sequence_id, after.ledger_id, after.entry_id,
+                        header.last_sequence_id, after.ledger_id, after.entry_id, header.count,
                     )
                 end = prefix.first_ordinal + header.count
                 self._log.resume(end, prefix.append_time_ms, prefix.mark)
@@ -186,6 +186,11 @@ class TopicState:
     def _encode(self, record: StateRecord) -> bytes:
         if isinstance(record, OptionsSet) and record.roles and self._level() < STORED_ROLES:
             record = replace(record, roles=())
+        if isinstance(record, SourcesAdvanced | ScheduleSourcesAdvanced) and (
+            self._level() < SOURCE_DETAILS
+        ):
+            record = replace(record, sources=tuple(
+                one.without_details() if one.has_details else one for one in record.sources))
         return encode(record)
 
     def _is_read_by_all(self, record: StateRecord) -> bool:

@@ -87,6 +87,13 @@ RECORDS: dict[str, StateRecord] = {
         SourceProgress("p", False, 3, 41, 0, (StoredBatch(40, 41, 7, 0), StoredBatch(2, 2, 1, 9))),
         SourceProgress("~1-1", True, 1, -1, 1_700_000_000_000, ()),
     )),
+    "sources_with_details": SourcesAdvanced((
+        SourceProgress("p", False, 3, 41, 0, (StoredBatch(2, 41, 7, 0, 300),), 1000),
+        SourceProgress("~1-1", True, 1, 5, 0, (StoredBatch(0, 5, 7, 1),)),
+    )),
+    "schedule_sources_with_details": ScheduleSourcesAdvanced((
+        SourceProgress("p", False, 0, 41, 0, (StoredBatch(40, 41, 7, 0, 2),)),
+    )),
     "sources_forgotten": SourcesForgotten(("~1-1", "~1-2")),
     "options_set": OptionsSet("s", 2, 300, "persistent://public/default/größe"),
     "options_with_roles": OptionsSet("s", 0, 3, "persistent://a/b/dead", ("app", "größe")),

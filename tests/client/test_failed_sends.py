@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 
 import pytest
 
@@ -99,3 +100,40 @@ async def test_the_error_of_send_many_stands_for_all_its_messages(client, cluste
     async with await client.create_producer("t", batching_enabled=False) as producer:
         with pytest.raises(TopicTerminated):
             await (await producer.send_many([b"a", b"b", b"c"]))
+
+
+async def test_a_program_that_ends_without_closing_logs_its_failed_messages(
+    client, cluster, caplog
+):
+    cluster.receipts.append("BACKLOG_QUOTA_EXCEEDED")
+    producer = await client.create_producer("t")
+    await settled(producer.send(b"refused"))
+
+    producer._task.cancel()
+    await asyncio.wait({producer._task})
+
+    assert "the producer ends with failed messages" in caplog.text
+    with pytest.raises(BacklogQuotaExceeded):
+        await producer.close()
+
+
+@pytest.mark.parametrize("partitions", [0, 2])
+async def test_produce_ends_at_a_refusal_while_its_input_is_still_open(partitions):
+    async with place() as here:
+        await here.create("t", partitions)
+        await here.client.admin.policies.set(
+            {"backlog_quota_bytes": 100, "backlog_quota_policy": "producer_reject"}, topic="t")
+        await here.client.subscribe("t", "s")
+        await (await here.client.create_producer("t")).send(bytes(3000), partition_key="k")
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-m", "magnetar", "produce", "t", "--key", "k", "--url",
+            here.broker.url, stdin=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE)
+        try:
+            process.stdin.write(b"refused\n")
+            errors = await asyncio.wait_for(process.stderr.read(), 30)
+        finally:
+            process.stdin.close()
+            await process.wait()
+
+    assert process.returncode == 1
+    assert b"0 messages are durable" in errors and b"backlog" in errors

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Mapping
 from math import ceil
 from typing import Any, NamedTuple
@@ -40,6 +41,15 @@ class Options(NamedTuple):
     """Total size of the encoded texts."""
 
 
+class StoredPart(NamedTuple):
+    """An entry with consecutive sequence ids that holds repeated messages."""
+
+    first_sequence_id: int
+    messages: int
+    ledger_id: int
+    entry_id: int
+
+
 class Batch:
     """Collects payloads, then holds the encoded bytes, then the outcome.
 
@@ -50,7 +60,7 @@ class Batch:
     __slots__ = (
         "already_stored", "count", "created_s", "delayed", "due_ms", "encoded", "failure",
         "first_sequence_id", "observers", "options", "outcome", "payloads", "reported",
-        "sequence_ids", "size_bytes", "waiter",
+        "sequence_ids", "size_bytes", "stored_parts", "waiter",
     )
 
     def __init__(
@@ -76,6 +86,7 @@ class Batch:
         self.reported = 0
         """A bit for each message whose error was raised by its ticket."""
         self.already_stored = 0
+        self.stored_parts: tuple[StoredPart, ...] = ()
         self.waiter: Any = None
         """The future of the outcome, if anybody awaits it."""
         self.observers: list[Callable[[], object]] | None = None
@@ -158,6 +169,7 @@ class Batch:
     def relabel(self, producer_name: str, sequence_shift: int) -> None:
         """Prepare it for another cluster. Only consecutive sequence ids can be shifted."""
         self.first_sequence_id += sequence_shift
+        self.stored_parts = ()
         if self.encoded is not None:
             view = EntryView(self.encoded)
             self.encoded = select(
@@ -169,12 +181,24 @@ class Batch:
         outcome = self.outcome
         if isinstance(outcome, tuple):
             kind = ScheduledId if self.delayed else MessageId
+            if self.stored_parts and (place := self._repeated_place(index)) is not None:
+                return kind(partition, *place)
             if index >= self.already_stored:
                 return kind(partition, *outcome, index - self.already_stored)
             return kind(partition, 0, -1, index)
         assert outcome is not None
         self.report(index, 1)
         raise outcome
+
+    def _repeated_place(self, index: int) -> tuple[int, int, int] | None:
+        ids = self.sequence_ids
+        sequence_id = self.first_sequence_id + index if ids is None else ids[index]
+        at = bisect_right(self.stored_parts, sequence_id, key=lambda part: part.first_sequence_id)
+        if at:
+            first, messages, ledger_id, entry_id = self.stored_parts[at - 1]
+            if sequence_id < first + messages:
+                return ledger_id, entry_id, sequence_id - first
+        return None
 
     def report(self, first: int, count: int) -> None:
         """Record that the program gets the error of these messages, if they failed."""

@@ -30,7 +30,7 @@ from magnetar.sending.batch import OVERHEAD_BYTES
 from magnetar.sending.partitioned_tickets import PartitionedTickets
 from magnetar.sending.producer import Producer, as_bytes
 from magnetar.sending.producer_core import ROOM_SHARE
-from magnetar.sending.routing import MessageRouter, RoundRobin, chosen, hash_of
+from magnetar.sending.routing import MessageRouter, RoundRobin, chosen, first_partitions, hash_of
 from magnetar.sending.ticket import Ticket, Tickets
 from magnetar.sending.topic_schedule import TopicSchedule
 from magnetar.topic import TopicName
@@ -63,7 +63,9 @@ class PartitionedProducer(Closable):
 
     Order holds within a partition, so for messages of one key. Sequence ids count within a
     partition. Partitions that the topic gets later are used for what is sent after they were
-    noticed, within seconds; keys are then spread anew.
+    noticed, within seconds; keys are then spread anew. But a repeated message is recognised only in
+    its own partition: if a named producer chooses sequence ids, or an initial one, it keeps to the
+    partitions that the topic had when the name was first used.
     """
 
     def __init__(
@@ -78,13 +80,19 @@ class PartitionedProducer(Closable):
         self._watches = watches
         self._router = routing.router
         self._hash = hash_of(routing.hashing)
+        self._opened_partitions = partitions
         self._one_first = routing.one_first
+        self._name = producer_name
+        self._repeatable = routing.repeatable
+        self._kept_partitions = 0
+        """For messages that may be repeated; 0 without a name."""
+        self._warned = False
         self._turns: RoundRobin | None = None
         self._single = -1
         if routing.mode is PartitionsRoutingMode.UseSinglePartition:
-            named = murmur3_32(producer_name) if producer_name else None
             self._single = (
-                connections.random.randrange(partitions) if named is None else named % partitions)
+                murmur3_32(producer_name) if producer_name
+                else connections.random.randrange(partitions))
         else:
             first = 0 if routing.repeatable else connections.random.randrange(partitions)
             self._turns = RoundRobin(first, even=routing.repeatable)
@@ -188,14 +196,14 @@ class PartitionedProducer(Closable):
         if self._room_bytes <= 0:
             self._find_room()
         turns = None
-        count = len(self._producers)
+        count = self._partitions_for(numbered=sequence_id is not None)
         if self._router is not None:
             number = chosen(self._router, OutgoingMessage(
                 content, properties, partition_key, ordering_key, sequence_id, tag), count)
         elif partition_key is not None:
             number = self._hash(partition_key) % count
         elif self._single >= 0:
-            number = self._single
+            number = self._single_of(count)
         elif sequence_id is not None:
             number = sequence_id % count
         else:
@@ -223,13 +231,13 @@ class PartitionedProducer(Closable):
         message = OutgoingMessage(
             view.payload(0), view.properties(0), view.partition_key(0), view.ordering_key(0),
             view.sequence_id(0), view.tag(0))
-        count = len(self._producers)
+        count = self._partitions_for(numbered=True)
         if self._router is not None:
             number = chosen(self._router, message, count)
         elif message.partition_key is not None:
             number = self._hash(message.partition_key) % count
         else:
-            number = self._single if self._single >= 0 else view.sequence_id(0) % count
+            number = self._single_of(count) if self._single >= 0 else view.sequence_id(0) % count
         producer = self._producers[number]
         before = producer.pending_bytes
         tickets = producer.send_batch(batch)
@@ -276,7 +284,8 @@ class PartitionedProducer(Closable):
         if self._router is not None:
             return PartitionedTickets(
                 [await self._send_waiting(content, given) for content in contents])
-        count, turns, single = len(self._producers), self._turns, self._single
+        count = self._partitions_for(numbered=False)
+        turns, single = self._turns, self._single_of(count)
         if partition_key is not None:
             turns, single = None, self._hash(partition_key) % count
         ends = list(accumulate([len(content) + OVERHEAD_BYTES for content in contents]))
@@ -286,7 +295,7 @@ class PartitionedProducer(Closable):
         while at < len(contents):
             number, left = single, len(contents)
             if turns is not None:
-                number, left = turns.run(run_messages, len(self._producers))
+                number, left = turns.run(run_messages, self._partitions_for(numbered=False))
             stop = min(bisect_right(ends, before + PIECE_BYTES, at), at + left)
             stop = max(stop, at + 1)
             await self._make_room(ends[stop - 1] - before)
@@ -340,7 +349,26 @@ class PartitionedProducer(Closable):
     async def open(self, deadline_s: float) -> None:
         """Open every partition; called once by the client."""
         await self._open_up_to(self._wanted, deadline_s)
+        if self._name:
+            self._kept_partitions = first_partitions(
+                [one._first_partitions for one in self._producers])
         self._unwatch = self._watches.by_name(self._topic, self._seen)
+
+    def _partitions_for(self, *, numbered: bool) -> int:
+        """The number of partitions among which a message is routed."""
+        count, kept = len(self._producers), self._kept_partitions
+        if not 0 < kept < count or not (numbered or self._repeatable):
+            return count
+        if not self._warned:
+            self._warned = True
+            _log.warning(
+                "%s: producer %r keeps to %d of %d partitions, so that repeated messages are"
+                " recognised; choose a new name to use all", self.topic, self._name, kept, count)
+        return kept
+
+    def _single_of(self, count: int) -> int:
+        """The one partition of UseSinglePartition, which stays the same when the topic grows."""
+        return self._single % min(count, self._opened_partitions)
 
     async def _open_up_to(self, partitions: int, deadline_s: float) -> None:
         """Open more partitions; if one fails, none is added."""
@@ -348,6 +376,8 @@ class PartitionedProducer(Closable):
             self._make(self._topic.with_partition(number))
             for number in range(len(self._producers), partitions)
         ]
+        for producer in made:
+            producer._topic_partitions = partitions if self._name else 0
         room = asyncio.Semaphore(OPENED_AT_ONCE)
 
         async def open_one(producer: Producer) -> None:

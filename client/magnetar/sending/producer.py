@@ -16,6 +16,7 @@ from magnetar.concurrency.closable import Closable, where_it_lives
 from magnetar.concurrency.waiters import Waiters
 from magnetar.enums import ProducerAccessMode
 from magnetar.errors import (
+    AlreadyClosed,
     ConnectionFailed,
     InvalidArgument,
     InvalidFrame,
@@ -29,7 +30,7 @@ from magnetar.errors import (
 from magnetar.links.connection import PRODUCE, Connections, Stream
 from magnetar.links.kept_link import KeptLink
 from magnetar.scheduled_id import ScheduledId
-from magnetar.sending.batch import Batch, Options
+from magnetar.sending.batch import Batch, Options, StoredPart
 from magnetar.sending.failures import Failures
 from magnetar.sending.producer_core import ProducerCore, because
 from magnetar.sending.send_options import options_of
@@ -65,6 +66,8 @@ class Producer(KeptLink, Closable):
         self._properties = dict(properties)
         self._access_mode = access_mode
         self._topic_epoch = 0
+        self._topic_partitions = self._first_partitions = 0
+        """See `partitions` and `first_partitions` in the protocol."""
         self._busy: ProducerBusy | None = None
         """Why the broker refused the last attempt to reconnect."""
         self._held_up: NotEnoughBookies | None = None
@@ -344,6 +347,7 @@ class Producer(KeptLink, Closable):
             producer_epoch=self._core.producer_epoch, properties=self._properties, relay=relay,
             access_mode=_ACCESS_MODES[self._access_mode], topic_epoch=self._topic_epoch,
             keep_alive_ms=self._connections.settings.keep_alive_ms,
+            partitions=self._topic_partitions,
         )).SerializeToString()
 
     def _opened(self, frame: bytes) -> bool:
@@ -358,6 +362,7 @@ class Producer(KeptLink, Closable):
             raise ConnectionFailed("the broker did not answer the opening of the producer")
         opened = reply.opened
         self._core.counts_delays = opened.counts_delays
+        self._first_partitions = opened.first_partitions
         self._core.opened(
             opened.producer_name, opened.producer_epoch, opened.last_sequence_id,
             opened.max_message_size_bytes)
@@ -452,10 +457,13 @@ class Producer(KeptLink, Closable):
             self._held_up = None
         for receipt in reply.receipts:
             error = to_exception(receipt.error) if receipt.HasField("error") else None
+            parts = [
+                StoredPart(part.first_sequence_id, part.count, part.ledger_id, part.entry_id)
+                for part in receipt.parts]
             try:
                 batch = self._core.receipt(
                     receipt.first_sequence_id, receipt.count, receipt.ledger_id,
-                    receipt.entry_id, error)
+                    receipt.entry_id, error, parts)
             except InvalidFrame as broken:
                 raise ConnectionFailed(f"{broken}; the link is replaced") from broken
             if batch is not None:
@@ -492,6 +500,10 @@ class Producer(KeptLink, Closable):
     def _finish(self, error: MagnetarError) -> None:
         super()._finish(error)
         self._tell(self._core.fail_all(error))
+        cancelled = self._task is not None and isinstance(error, AlreadyClosed)
+        if cancelled and (unreported := self._failures.first) is not None:
+            # The program is ending, and may never call `close`.
+            _log.error("%s: the producer ends with failed messages: %s", self.topic, unreported)
 
 
 _ACCESS_MODES = {

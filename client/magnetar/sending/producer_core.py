@@ -34,7 +34,7 @@ from magnetar.errors import (
     TopicTerminated,
 )
 from magnetar.runtime.clock import Clock
-from magnetar.sending.batch import OVERHEAD_BYTES, Batch, Options, encoded_batch
+from magnetar.sending.batch import OVERHEAD_BYTES, Batch, Options, StoredPart, encoded_batch
 
 MAX_SEQUENCE_ID = 2**63 - 1
 LINK_ERRORS = (ConnectionFailed, NotOwner, OperationTimeout)
@@ -92,6 +92,9 @@ class ProducerCore:
         self._linked = False
         self._next_sequence_id: int | None = None
         self._last_added = -1
+        self._last_acknowledged = -1
+        self._last_timed_out = -1
+        """Ids up to this one may be stored, so only the application may use them again."""
         self._stored_before = -1
         self.producer_name = ""
         self.producer_epoch = 0
@@ -152,7 +155,8 @@ class ProducerCore:
             isinstance(sequence_id, int) and self._last_added < sequence_id <= MAX_SEQUENCE_ID
         ):
             raise InvalidArgument(
-                f"sequence id {sequence_id} is not above the last one, {self._last_added}"
+                f"sequence id {sequence_id} is not above the last one, {self._last_added}; use a"
+                " higher one, or repeat earlier messages with a new producer of the same name"
             )
         delayed = options is not None and options.deliver_at_ms is not None
         if batch is None or batch.delayed is not delayed or not self._fits(
@@ -168,13 +172,12 @@ class ProducerCore:
         batch.size_bytes += size
         self.pending_bytes += size
         self._refused_bytes = 0
-        self._last_added = self._upcoming(sequence_id)
-        self._next_sequence_id = self._last_added + 1
+        self._added_up_to(self._upcoming(sequence_id))
         if not self.limits.batching:
             self._seal()
         elif not delayed and batch.sequence_ids is None and (
             batch.first_sequence_id > self._stored_before
-        ):
+        ) and self._last_added >= self._last_timed_out:
             eager_bytes = min(self.limits.eager_bytes, self._batch_bytes)
             until_bytes = eager_bytes if batch.size_bytes < eager_bytes else self._batch_bytes
             self._free_bytes = min(
@@ -226,8 +229,7 @@ class ProducerCore:
             batch.payloads += contents[at:stop]
             batch.size_bytes += size
             self.pending_bytes += size
-            self._last_added = self._upcoming(None) + stop - at - 1
-            self._next_sequence_id = self._last_added + 1
+            self._added_up_to(self._upcoming(None) + stop - at - 1)
             placed.append((batch, start, stop - at))
             at, before = stop, ends[stop - 1]
             if not self.limits.batching:
@@ -264,8 +266,7 @@ class ProducerCore:
         self._queue.append(batch)
         self.pending_bytes += size
         self._refused_bytes = 0
-        self._last_added = header.last_sequence_id
-        self._next_sequence_id = self._last_added + 1
+        self._added_up_to(header.last_sequence_id)
         return batch
 
     @property
@@ -373,7 +374,7 @@ class ProducerCore:
 
     def receipt(
         self, first_sequence_id: int, count: int, ledger_id: int, entry_id: int,
-        error: MagnetarError | None = None,
+        error: MagnetarError | None = None, parts: Sequence[StoredPart] = (),
     ) -> Batch | None:
         """Handle a receipt and return the settled batch, or None if the receipt is a repetition.
 
@@ -390,6 +391,8 @@ class ProducerCore:
             return None
         if count != batch.count - batch.already_stored:
             raise InvalidFrame(f"a receipt for {count} of {batch.count} messages")
+        if parts:
+            batch.stored_parts = tuple(sorted({*batch.stored_parts, *parts}))
         if error is None:
             return self._settle(batch, (ledger_id, entry_id))
         if isinstance(error, SequenceOverlap):
@@ -416,11 +419,14 @@ class ProducerCore:
         """If the oldest message has waited too long, fail all messages, since skipping it would
         break their order. `reason` says why there is no connection, or why nothing is stored.
 
-        If this returns any batches, the connection must be replaced.
+        If this returns any batches, the connection must be replaced. Their sequence ids can then
+        be given again.
         """
         left = self.seconds_to_expiry()
         if left is None or left > 0:
             return []
+        self._last_timed_out = max(self._last_timed_out, self._last_added)
+        self._last_added = self._last_acknowledged
         return self.fail_all(OperationTimeout(
             f"not acknowledged within {self.send_timeout_s:g} s; it may or may not be stored"
             f"{because(reason)}"
@@ -447,7 +453,13 @@ class ProducerCore:
             raise InvalidArgument("the producer was never opened")
         return self._next_sequence_id
 
+    def _added_up_to(self, sequence_id: int) -> None:
+        self._last_added = sequence_id
+        self._next_sequence_id = max(sequence_id, self._last_timed_out) + 1
+
     def _fits(self, batch: Batch, size: int, sequence_id: int | None) -> bool:
+        if self._last_added < self._last_timed_out < self._upcoming(sequence_id):
+            return False  # the ids in between would count as stored with this batch
         if batch.size_bytes + size > self._batch_bytes or (
             len(batch.payloads) >= self._batch_messages
         ):
@@ -485,11 +497,11 @@ class ProducerCore:
         batch.encoded = None
         if isinstance(outcome, tuple):
             self.acknowledged_messages += batch.count
+            self._last_acknowledged = batch.last_sequence_id
             self.last_sequence_id = max(self.last_sequence_id, batch.last_sequence_id)
         elif self._oldest() is None:
             # Certainly not stored, and nothing came after it: its numbers are free again.
-            self._next_sequence_id = batch.waiting_sequence_id
-            self._last_added = self._next_sequence_id - 1
+            self._added_up_to(batch.waiting_sequence_id - 1)
         return batch
 
     def _check_told_before(self, first_sequence_id: int) -> None:

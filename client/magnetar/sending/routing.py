@@ -7,7 +7,7 @@ for a run of them, then to the next, so that partitions fill evenly and batches 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from magnetar.enums import HashingScheme
@@ -44,6 +44,17 @@ def chosen(router: MessageRouter, message: OutgoingMessage, partitions: int) -> 
             f"the message router chose {number!r}; there are partitions 0 to {partitions - 1}"
         )
     return number
+
+
+def first_partitions(stored: Sequence[int]) -> int:
+    """Return how many partitions a producer name began with, from what each partition has stored.
+
+    Earlier releases stored nothing. Their producers opened every partition, so those that stored a
+    number were added later.
+    """
+    if stored[0]:
+        return min(stored[0], len(stored))
+    return 1 + max(number for number, partitions in enumerate(stored) if not partitions)
 
 
 class RoundRobin:

@@ -99,6 +99,12 @@ class Tickets:
         """Whether all outcomes are known."""
         return all(batch.outcome is not None for batch, _, _ in self._parts)
 
+    @property
+    def error(self) -> MagnetarError | None:
+        """The first error so far. Reading it does not keep `flush` from raising it."""
+        outcomes = (batch.outcome for batch, _, _, _ in self._located())
+        return next((one for one in outcomes if isinstance(one, MagnetarError)), None)
+
     def __len__(self) -> int:
         return sum(count for _, _, count in self._parts)
 

@@ -52,6 +52,11 @@ class Tickets(Blocking):
         """Whether `result` would not wait."""
         return self._tickets.done()
 
+    @property
+    def error(self) -> MagnetarError | None:
+        """The first error so far. `flush` still raises it."""
+        return self._tickets.error
+
     def result(self) -> list[MessageId | ScheduledId]:
         """Wait until all are durable; raises the first error among them."""
         async def work() -> list[MessageId | ScheduledId]:

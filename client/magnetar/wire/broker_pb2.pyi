@@ -496,6 +496,7 @@ class OpenProducer(_message.Message):
     ACCESS_MODE_FIELD_NUMBER: _builtins.int
     TOPIC_EPOCH_FIELD_NUMBER: _builtins.int
     KEEP_ALIVE_MS_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     producer_name: _builtins.str
     """empty: the broker gives one, and forgets it after its session"""
@@ -508,6 +509,8 @@ class OpenProducer(_message.Message):
     """0 on the first open; on a reconnect of an exclusive one as it was given"""
     keep_alive_ms: _builtins.int
     """the broker is to send something at least so often; 0: need not"""
+    partitions: _builtins.int
+    """of the whole topic, from a named producer of all partitions"""
     @_builtins.property
     def properties(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -521,10 +524,11 @@ class OpenProducer(_message.Message):
         access_mode: Global___ProducerAccessMode.ValueType = ...,
         topic_epoch: _builtins.int = ...,
         keep_alive_ms: _builtins.int = ...,
+        partitions: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "keep_alive_ms", b"keep_alive_ms", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "properties", b"properties", "relay", b"relay", "topic", b"topic", "topic_epoch", b"topic_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "keep_alive_ms", b"keep_alive_ms", "partitions", b"partitions", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "properties", b"properties", "relay", b"relay", "topic", b"topic", "topic_epoch", b"topic_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -542,6 +546,7 @@ class ProducerOpened(_message.Message):
     TOPIC_EPOCH_FIELD_NUMBER: _builtins.int
     KEEP_ALIVE_MS_FIELD_NUMBER: _builtins.int
     COUNTS_DELAYS_FIELD_NUMBER: _builtins.int
+    FIRST_PARTITIONS_FIELD_NUMBER: _builtins.int
     producer_name: _builtins.str
     producer_epoch: _builtins.int
     last_sequence_id: _builtins.int
@@ -554,6 +559,8 @@ class ProducerOpened(_message.Message):
     """how often the broker does; 0: it does not"""
     counts_delays: _builtins.bool
     """Delivery times below 0 in a batch are taken: so many milliseconds after it arrived here."""
+    first_partitions: _builtins.int
+    """`partitions` of the opening that first used this name in this partition; 0: it had none."""
     def __init__(
         self,
         *,
@@ -565,10 +572,11 @@ class ProducerOpened(_message.Message):
         topic_epoch: _builtins.int = ...,
         keep_alive_ms: _builtins.int = ...,
         counts_delays: _builtins.bool = ...,
+        first_partitions: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts_delays", b"counts_delays", "keep_alive_ms", b"keep_alive_ms", "last_sequence_id", b"last_sequence_id", "max_message_size_bytes", b"max_message_size_bytes", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "topic", b"topic", "topic_epoch", b"topic_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counts_delays", b"counts_delays", "first_partitions", b"first_partitions", "keep_alive_ms", b"keep_alive_ms", "last_sequence_id", b"last_sequence_id", "max_message_size_bytes", b"max_message_size_bytes", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "topic", b"topic", "topic_epoch", b"topic_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -613,6 +621,7 @@ class Receipt(_message.Message):
     ENTRY_ID_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     SCHEDULED_FIELD_NUMBER: _builtins.int
+    PARTS_FIELD_NUMBER: _builtins.int
     first_sequence_id: _builtins.int
     count: _builtins.int
     ledger_id: _builtins.int
@@ -621,6 +630,10 @@ class Receipt(_message.Message):
     """to be delivered later: ledger and entry are those of the schedule"""
     @_builtins.property
     def error(self) -> Global___Error: ...
+    @_builtins.property
+    def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredPart]:
+        """For repeated messages that were batched differently before: where they are, as far as known."""
+
     def __init__(
         self,
         *,
@@ -630,14 +643,45 @@ class Receipt(_message.Message):
         entry_id: _builtins.int = ...,
         error: Global___Error | None = ...,
         scheduled: _builtins.bool = ...,
+        parts: _abc.Iterable[Global___StoredPart] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "entry_id", b"entry_id", "error", b"error", "first_sequence_id", b"first_sequence_id", "ledger_id", b"ledger_id", "scheduled", b"scheduled"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "entry_id", b"entry_id", "error", b"error", "first_sequence_id", b"first_sequence_id", "ledger_id", b"ledger_id", "parts", b"parts", "scheduled", b"scheduled"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Receipt: _TypeAlias = Receipt  # noqa: Y015
+
+@_typing.final
+class StoredPart(_message.Message):
+    """An entry whose messages have consecutive sequence ids."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FIRST_SEQUENCE_ID_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    LEDGER_ID_FIELD_NUMBER: _builtins.int
+    ENTRY_ID_FIELD_NUMBER: _builtins.int
+    first_sequence_id: _builtins.int
+    count: _builtins.int
+    ledger_id: _builtins.int
+    entry_id: _builtins.int
+    def __init__(
+        self,
+        *,
+        first_sequence_id: _builtins.int = ...,
+        count: _builtins.int = ...,
+        ledger_id: _builtins.int = ...,
+        entry_id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "entry_id", b"entry_id", "first_sequence_id", b"first_sequence_id", "ledger_id", b"ledger_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoredPart: _TypeAlias = StoredPart  # noqa: Y015
 
 @_typing.final
 class ProduceReply(_message.Message):

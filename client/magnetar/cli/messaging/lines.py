@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import codecs
 import re
+import select
 import sys
 from collections.abc import Iterator
-from io import BufferedReader
+from io import BufferedReader, UnsupportedOperation
 from itertools import chain
 from pathlib import Path
 from typing import Final, cast
@@ -50,19 +51,23 @@ def lines_of(file: str, encoding: str, raw: bool, limit_bytes: int) -> Iterator[
 
     `encoding` is for files without a mark; empty: they are UTF-8, or whatever they are. `raw`
     changes nothing, and only splits at newlines. Of a line above `limit_bytes` comes the beginning,
-    which is longer than that, too. Raises InvalidArgument.
+    which is longer than that, too. An empty list says that the next read may wait. Raises
+    InvalidArgument.
     """
     try:
         with _opened(file) as source:
             blocks = _blocks(source)
-            rest = bytearray()
+            rest, began = bytearray(), False
             for block in blocks if raw else _in_utf8(blocks, shown(file), encoding):
                 rest += block
                 if b"\n" in block or len(rest) > limit_bytes:
                     *lines, rest = rest.split(b"\n")
                     if len(rest) > limit_bytes + len(b"\r"):
                         lines.append(rest)
+                    began = True
                     yield [_typed(line, raw) for line in lines]
+                if began and _may_wait(source):
+                    yield []
             if rest:
                 yield [_typed(rest, raw)]
     except OSError as error:
@@ -76,6 +81,15 @@ def shown(file: str) -> str:
 
 def _opened(file: str) -> BufferedReader:
     return cast(BufferedReader, sys.stdin.buffer) if file == "-" else Path(file).open("rb")
+
+
+def _may_wait(source: BufferedReader) -> bool:
+    try:
+        return not source.seekable() and not select.select([source], [], [], 0)[0]
+    except UnsupportedOperation:  # a stream in memory
+        return False
+    except OSError:  # Windows cannot ask a pipe
+        return True
 
 
 def _typed(line: bytearray, raw: bool) -> bytes:

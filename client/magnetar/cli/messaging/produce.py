@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import sys
+from collections import deque
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from itertools import chain
@@ -23,6 +24,7 @@ from magnetar.quantity import span_or_none_ms
 
 if TYPE_CHECKING:
     from magnetar.sync import Producer
+    from magnetar.sync.ticket import Tickets
 
 LONGEST_LINE_BYTES: Final = 8 << 20
 """No topic takes longer messages; of a longer line no more is read."""
@@ -122,7 +124,7 @@ def produce(
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Publish messages. Prints the number of durable messages on stderr. The exit status is 0 only
-    if all messages are durable."""
+    if all messages are durable; the command stops at the first that fails."""
     _refuse_loose(context, topic)
     from magnetar.enums import CompressionType, ProducerAccessMode
 
@@ -182,12 +184,17 @@ def _piped(lines: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
 
 
 def _send(producer: Producer, sources: Iterable[Source], options: dict[str, Any]) -> None:
+    """Stop reading at the first failure: a program that writes to the pipe takes its lines for
+    delivered."""
+    pending: deque[Tickets] = deque()
     try:
         for source, chunks in sources:
             line = 1
             for chunk in chunks:
+                if not chunk or _any_failed(pending):
+                    producer.flush()
                 try:
-                    producer.send_many(chunk, **options)
+                    pending.append(producer.send_many(chunk, **options))
                 except MessageTooLarge as error:
                     producer.flush()
                     line += chunk.index(max(chunk, key=len))
@@ -195,8 +202,16 @@ def _send(producer: Producer, sources: Iterable[Source], options: dict[str, Any]
                         f"{source}, line {line} is too long: a message of this topic has at most"
                         f" {producer.max_message_size_bytes} bytes, with its properties") from error
                 line += len(chunk)
-        producer.flush()
+            producer.flush()
     finally:
         count = producer.acknowledged_messages
         are = "is" if count == 1 else "are"
         typer.echo(f"{counted(count, 'message')} {are} durable", err=True)
+
+
+def _any_failed(pending: deque[Tickets]) -> bool:
+    """Remove the oldest tickets that are done; return whether one of them failed."""
+    while pending and pending[0].done():
+        if pending.popleft().error is not None:
+            return True
+    return False
