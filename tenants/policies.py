@@ -314,7 +314,8 @@ class TopicPolicies:
         "Maximum number of topics in a namespace, counting each partition", Level.NAMESPACE)
     replication_clusters: str = _setting(
         "", "The clusters that get the topic's messages, separated by commas. Naming only this"
-        " cluster turns replication off.",
+        " cluster stops sending. A cluster that is not named still sends its messages, but"
+        " changes no subscription or policy of the others.",
     )
     replication_topology: ReplicationTopology = _setting(  # noqa: RUF009
         ReplicationTopology.MESH, "In a mesh each cluster sends its own messages to all others; in"

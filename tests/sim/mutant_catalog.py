@@ -720,6 +720,27 @@ CATALOG: tuple[Mutant, ...] = (
         workload="sites",
     ),
     _mutant(
+        "copy_id_repeats_after_restore",
+        "G8: a restored cluster gives new messages the origin ids of those it has lost",
+        ("broker/replication/own_ids.py",
+         "replica.clock.wall_ms() * LEDGERS_PER_MS", "0"),
+        workload="sites",
+    ),
+    _mutant(
+        "copy_not_sent_again_after_restore",
+        "G9: a link does not notice that the peer has lost what it confirmed",
+        ("broker/replication/comparison.py",
+         "and (lost or is_first)", "and is_first"),
+        workload="sites",
+    ),
+    _mutant(
+        "copy_not_returned_to_restored_origin",
+        "G9: a restored cluster does not get its own former messages back",
+        ("broker/replication/comparison.py",
+         "return created_ms_of(origin) > ended_ms", "return False"),
+        workload="sites",
+    ),
+    _mutant(
         "shared_ack_does_not_wait",
         "G5: an acknowledgement that arrives before its message is dropped",
         ("broker/replication/shared_subscriptions.py",

@@ -12,6 +12,9 @@ class Values:
         self._seen: dict[tuple[int, int], tuple[int, str]] = {}
         self.violations: list[str] = []
 
+    def forget(self) -> None:
+        self._seen.clear()
+
     def check(self, who: str, ledger_id: int, entry_id: int, body: bytes) -> None:
         checksum = zlib.crc32(body)
         known = self._seen.setdefault((ledger_id, entry_id), (checksum, who))

@@ -15,7 +15,7 @@ FAR_MS = 3_600_000
 TARGET = 310
 STORIES = (
     ("abc", "ring"), ("ab", "seek"), ("ab", "late"), ("ab", "zombie"), ("abc", "mesh"),
-    ("ab", "plain"), ("ab", "plain"),
+    ("ab", "plain"), ("ab", "restore"),
 )
 """Seeds take them in turns."""
 
@@ -39,13 +39,17 @@ class Record:
         chance = self._chance = random.Random(f"{seed}/messages")
         self.names, story = STORIES[seed % len(STORIES)]
         self.ring, self.zombie = story == "ring", story == "zombie"
-        self.trims = story not in ("seek", "late") and chance.random() < 0.7
+        self.trims = story not in ("seek", "late", "restore") and chance.random() < 0.7
         self._delayed_share = chance.choice((0.0, 0.3))
         self._choosing_share = chance.choice((0.0, 0.3))
         self.seeker = "a" * (story == "seek")
         """Rewinds the shared subscription half way."""
         self.latecomer = "b" * (story == "late")
         """Subscribes half way, at the latest message, and only then is the subscription shared."""
+        self.restored = "a" * (story == "restore")
+        """Is set back to a backup before the faults begin."""
+        self._lost = range(0)
+        """The messages between the backup and the restore, which return after newer ones."""
         self.sent: list[Sent] = []
         self.logs: dict[str, dict[int, Sent]] = {name: {} for name in self.names}
         self.claims: dict[tuple[str, str, int], int] = {}
@@ -92,6 +96,13 @@ class Record:
             if message.number % 2:
                 message.consumer = ""
 
+    def restore_ended(self, first_lost: int, end_ordinal: int) -> None:
+        """The restored cluster uses the ordinals from `end_ordinal` on again."""
+        self._lost = range(first_lost, len(self.sent))
+        log = self.logs[self.restored]
+        self.logs[self.restored] = {at: one for at, one in log.items() if at < end_ordinal}
+        self.claims = {key: end for key, end in self.claims.items() if key[0] != self.restored}
+
     def producer_opened(self, cluster: str, last_sequence_id: int) -> None:
         if last_sequence_id >= 0 and self.sent[last_sequence_id].origin != cluster:
             self._violations.append(f"G1 {cluster} takes copy {last_sequence_id} for its own")
@@ -116,8 +127,11 @@ class Record:
                 numbers = [
                     one.number for _, one in sorted(log.items())
                     if one.origin == origin and not one.delay_ms]
-                if numbers != sorted(numbers):
-                    yield f"I21 {name} has the messages of {origin} out of order"
+                returned = self._lost if origin == name == self.restored else ()
+                for part in (True, False):
+                    some = [number for number in numbers if (number in returned) == part]
+                    if some != sorted(some):
+                        yield f"I21 {name} has the messages of {origin} out of order"
             for ordinal, one in log.items():
                 acknowledged = cursors[name].mask(ordinal, 1)
                 if one.consumer and not acknowledged:

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import replace
 from itertools import islice, product
 
@@ -55,6 +56,26 @@ class Site(ClusterWorld):
         owner = self.owner_process()
         is_up = isinstance(owner, SiteBroker) and owner.running and owner.broker
         return owner.broker.registry.get(TOPIC) if is_up else None
+
+    def back_up(self) -> Callable[[], None]:
+        """Stop, copy all disks and start again. Returns what restores that copy."""
+        self.stop_everything()
+        tree = self.service.tree.copy()
+        disks = [(one, one.machine.snapshot(), one.index.crash(0)) for one in self.bookies]
+        audit = self.audit
+        audited = dict(audit.ledgers), dict(audit.topics), set(audit.deleted)
+        self.start()
+
+        def restore() -> None:
+            self.stop_everything()
+            self.service.tree.set_back(tree)
+            for bookie, snapshot, index in disks:
+                bookie.set_back(snapshot, index)
+            audit.ledgers, audit.topics, audit.deleted = audited
+            self.values.forget()  # ledger ids are used again
+            self.start()
+
+        return restore
 
     def is_at_rest(self) -> bool:
         topic = self.served
@@ -112,6 +133,8 @@ class SitesWorld:
         self._note_claims()
         if record.zombie:
             await self._idle_zombie(*sites)
+        if record.restored:
+            await self._restore(*sites)
         self.publishing = True
         for site in sites:
             site.injector.schedule(site.config.faults)
@@ -120,10 +143,7 @@ class SitesWorld:
             site.heal()
         await self._until(
             "enough is published", lambda: record.acknowledged >= TARGET and not record.seeker)
-        self.publishing = False
-        for _ in range(2):  # the consumers answer what they were sent
-            await asyncio.sleep(0.5)
-            await self._until("replication comes to rest", lambda: all(map(Site.is_at_rest, sites)))
+        await self._come_to_rest()
         cursors = {one.name: one.served.state.subscriptions[SHARED].cursor for one in sites}
         rested_ms = sites[0].brokers[0].clock.wall_ms()
         await self._until("idle clusters know that they are complete", lambda: all(
@@ -134,6 +154,29 @@ class SitesWorld:
 
     async def _until(self, what: str, holds: object) -> None:
         await self._sites[0].within(what, LIVENESS_LIMIT_S, holds)
+
+    async def _come_to_rest(self) -> None:
+        self.publishing = False
+        for _ in range(2):  # the consumers answer what they were sent
+            await asyncio.sleep(0.5)
+            await self._until(
+                "replication comes to rest", lambda: all(map(Site.is_at_rest, self._sites)))
+
+    async def _publish_some(self) -> None:
+        self.publishing, enough = True, self.record.acknowledged + 30
+        await self._until("some are published", lambda: self.record.acknowledged >= enough)
+        await self._come_to_rest()
+
+    async def _restore(self, site: Site, other: Site) -> None:
+        """The restored cluster publishes before it reaches its peer, which has all that it lost."""
+        await self._publish_some()
+        kept = len(self.record.sent), site.served.log.end_ordinal
+        restore = site.back_up()
+        await self._publish_some()
+        restore()
+        self.record.restore_ended(*kept)
+        self._faults["restore_site"] += 1
+        self.part(site.name, other.name, self._chance.uniform(0, 2))
 
     def _note_claims(self) -> None:
         for site in self._sites:
