@@ -32,13 +32,12 @@ def _gaps(here: TopicStats, there: TopicStats, new: int, target: str) -> Iterato
         if not one.durable:
             continue
         owed = one.backlog_messages + here.scheduled_messages
-        remedy = "" if one.replicated else (
-            "; replicate it with `magnetar admin subscriptions replicate`")
+        cause = "" if one.replicated else "; it is not replicated"
         if one.name not in backlogs:
             yield (
                 f"subscription {one.name!r} with a backlog of {owed:,} messages does not exist in"
-                f" {target}{remedy}")
+                f" {target}{cause}; consume its backlog at the old site")
         elif (held := backlogs[one.name] + there.scheduled_messages + new) < owed:
             yield (
                 f"subscription {one.name!r} has a backlog of {owed:,} messages, but only {held:,}"
-                f" in {target}{remedy or '; consume the others here'}")
+                f" in {target}{cause}; consume the rest at the old site")

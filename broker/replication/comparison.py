@@ -12,7 +12,7 @@ from dataclasses import replace
 from broker.replication.holdings import Holdings
 from broker.replication.replica import Replica
 from broker.replication.routes import Route
-from broker.state.origin_map import Run, cluster_of, created_ms_of, key_after
+from broker.state.origin_map import OriginMap, Run, cluster_of, created_ms_of, key_after
 from broker.state.replication_records import PeerCheck, PeerCursor, Progress
 from broker.state.replication_state import Watermarks
 from magnetar.wire import broker_pb2 as pb
@@ -56,7 +56,24 @@ class Comparison:
         check = replace(check, ended_ms=ended_ms, origins=tuple(
             origin for origin in check.origins if self._passes_on(origin, ended_ms)))
         held = Holdings(self._replica, reply.holdings)
+        if before.check is None:
+            check = replace(check, sent=tuple(
+                one for one in held.watermarks if self._route.carries(one[0].origin)))
         return self._refilled(cursor, check, held, first_kept, is_first=before.check is None)
+
+    def ids_went_back(self, reply: pb.ReplicateReply) -> bool:
+        """Whether the peer's watermarks could hide new messages, as after a restore that has also
+        set the clock back (G8)."""
+        state, record = self._replica.state, self._replica.log.managed.record
+        if not (state.verifies and reply.HasField("holdings")):
+            return False
+        own = {state.own_ledger(one.ledger_id) for one in record.ledgers}
+        own |= {state.own_ledger(one, scheduled=True) for one in record.schedule_ledgers}
+        last = state.offsets[-1]
+        own.add(state.own_ledger(max(record.last_ledger_id + 1, last.first_log_ledger)))
+        own.add(state.own_ledger(
+            max(self._end.record.ledger_id + 1, last.first_schedule_ledger), scheduled=True))
+        return Holdings(self._replica, reply.holdings).is_ahead_of(own)
 
     @property
     def _from_earliest(self) -> bool:
@@ -80,27 +97,27 @@ class Comparison:
         # Messages that were not meant for the peer are absent too, so absence alone proves nothing.
         lost = [ledger for ledger, end in check.sent if not held.reaches(ledger, end)]
 
-        def lacking(runs: Iterable[Run], confirmed: int, start: int) -> list[Run]:
+        def lacking(origins: OriginMap, start: int, confirmed: int, end: int) -> list[Run]:
             found = []
-            for run in runs:
+            for run in origins.between(0, end):
                 origin = run.ledger.origin
                 if self._passes_on(origin, check.ended_ms):
                     part = run if cluster_of(origin) == peer else run.within(start, run.end)
                 elif self._route.carries(origin) and (lost or is_first):
-                    part = run.within(start, confirmed)
+                    # The cursor does not send a fired message, even one that it has not passed.
+                    is_fired = run.ledger.scheduled and origins is state.log
+                    part = run.within(start, end if is_fired else confirmed)
                 else:
                     continue
                 if (part := held.lacking(part)).length > 0:
                     found.append(part)
             return found
 
-        logged = lacking(
-            state.log.between(0, self._end.ordinal), cursor.confirmed.ordinal, check.start)
+        logged = lacking(state.log, check.start, cursor.confirmed.ordinal, self._end.ordinal)
         delayed = lacking(
-            state.schedule.between(0, key_after(self._end.record)),
-            key_after(cursor.confirmed.record), 0)
+            state.schedule, 0, key_after(cursor.confirmed.record), key_after(self._end.record))
         kept = [run.within(first_kept, run.end) for run in logged if run.end > first_kept]
-        gone = sum(
+        gone = 0 if is_first else sum(
             self._once_held(run.within(check.counted_below, first_kept), check) for run in logged)
         if lost or gone:
             _log.warning(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 from broker.replication.replica import Replica
@@ -47,8 +48,21 @@ class Holdings:
     def reaches(self, ledger: OriginLedger, end: int) -> bool:
         return self.lacking(Run(0, 1, ledger, end - 1)).length <= 0
 
+    def is_ahead_of(self, own: Collection[OriginLedger]) -> bool:
+        """Whether the peer's watermark is above one of these ledgers of the sender, in a ledger
+        that the sender does not have."""
+        return any(
+            ledger not in own and any(
+                one < ledger and (one.origin, one.scheduled) == (ledger.origin, ledger.scheduled)
+                for one in own)
+            for ledger, _ in self.watermarks)
+
+    @property
+    def watermarks(self) -> Watermarks:
+        return Watermarks([*self._ends.items(), *self._forgotten])
+
     def newest(self, like: OriginLedger) -> list[tuple[OriginLedger, int]]:
         """Return the peer's watermark for this ledger's origin, if it has one."""
         return [
-            (ledger, end) for ledger, end in Watermarks([*self._ends.items(), *self._forgotten])
+            (ledger, end) for ledger, end in self.watermarks
             if (ledger.origin, ledger.scheduled) == (like.origin, like.scheduled)]

@@ -147,9 +147,9 @@ class Receiver:
                 await self._subscriptions.apply(update)
             for copy in frame.copies:
                 if copy.HasField("moved"):
-                    await self._move(copy)
+                    await self._move(copy, ids_went_back=frame.ids_went_back)
                 else:
-                    await self._append(copy)
+                    await self._append(copy, ids_went_back=frame.ids_went_back)
             if frame.cancelled:
                 await self._topic.schedule.cancel(await self._places(frame.cancelled))
             await taken.put(_Taken(frame, self._entries, self._records))
@@ -171,7 +171,7 @@ class Receiver:
             raise InvalidFrame(f"a copy cannot have the origin id {copy.origin!r}, {copy.number}")
         return Copied(Origin(copy.origin, copy.ledger_id, copy.entry_id), copy.number + skipped)
 
-    async def _append(self, copy: pb.Copy) -> None:
+    async def _append(self, copy: pb.Copy, *, ids_went_back: bool) -> None:
         header, state = check(copy.batch), self._replica.state
         count, delayed = header.count, header.delayed
         ledger = state.ledger_of(self._copied(copy, delayed=delayed).origin)
@@ -182,7 +182,8 @@ class Receiver:
                 break
             await self._changed.wait()
         # A due message may be far older than those that the schedule's map has forgotten.
-        known = (state.listed if copy.entry_id == DUE else state.had)(ledger, copy.number, count)
+        find = state.listed if ids_went_back or copy.entry_id == DUE else state.had
+        known = find(ledger, copy.number, count)
         new = full_mask(count) & ~known
         if not new:
             return
@@ -217,10 +218,10 @@ class Receiver:
         self._stored_records += 1
         self.wake()
 
-    async def _move(self, copy: pb.Copy) -> None:
+    async def _move(self, copy: pb.Copy, *, ids_went_back: bool) -> None:
         ledger = OriginLedger(copy.origin, copy.ledger_id, scheduled=True)
         for place in await self._places([copy.moved]):
-            if not self._replica.state.watermarks.passed(ledger, copy.number, 1):
+            if ids_went_back or not self._replica.state.watermarks.passed(ledger, copy.number, 1):
                 copied = self._copied(copy, delayed=True)
                 await self._topic.schedule.move(place, copy.deliver_at_ms, copied)
 

@@ -17,7 +17,7 @@ from broker.replication.routes import Route
 from broker.schedule.records import BatchScheduled, Cancelled, Moved, ScheduleRecord, Target
 from broker.state.cursor import full_mask
 from broker.state.origin_map import HERE, OriginLedger, Run, cluster_of, key_of, schedule_number
-from broker.state.replication_records import PeerCursor
+from broker.state.replication_records import OriginsForgotten, PeerCursor
 from broker.state.replication_state import DUE, Copied, Watermarks, fired_keys
 from ledger.position import Position
 from magnetar import dead_letter
@@ -53,6 +53,7 @@ class Selection:
         self._sent = Watermarks()
         self.peer_verifies = False
         """Whether the peer takes a due message under the id that it has in the schedule."""
+        self.ids_went_back = False
 
     def take_sent(self) -> tuple[tuple[OriginLedger, int], ...]:
         """Return the watermarks of the copies added since the last call."""
@@ -109,6 +110,10 @@ class Selection:
             elif is_lacking and (run is None or run.ledger.origin == HERE):
                 continue
             mask ^= 1 << index
+        is_renamed = prefix.mark or (prefix.origin and prefix.origin.entry_id == DUE)
+        if mask and is_renamed and not self.peer_verifies and self._state.verifies:
+            # The map lists them under other ids, so the peer could later take these for lost.
+            self._replica.record(OriginsForgotten(((own, entry.end_ordinal),)))
         return added + self._add_batch(frame, copied, batch, mask)
 
     def _add_due(self, frame: pb.ReplicateRequest, run: Run, batch: Buffer, index: int) -> int:
@@ -185,6 +190,7 @@ class Selection:
 
     def _add_copy(self, frame: pb.ReplicateRequest, copied: Copied, index: int = 0) -> pb.Copy:
         origin, number = copied
+        frame.ids_went_back = self.ids_went_back
         return frame.copies.add(
             origin=origin.cluster_id or self._replica.origin, ledger_id=origin.ledger_id,
             entry_id=origin.entry_id, number=number + index)

@@ -139,8 +139,7 @@ class ReplicationState:
 
     def forget_oldest(self, origins: OriginMap, count: int) -> None:
         for run in origins.runs[:max(count, 0)]:
-            if run.ledger.scheduled == (origins is self.schedule):
-                self.forgotten.advance(run.ledger, run.number + run.length)
+            self.forgotten.advance(run.ledger, run.number + run.length)
         origins.forget_oldest(count)
 
     # --- what is stored

@@ -709,7 +709,7 @@ CATALOG: tuple[Mutant, ...] = (
         "copy_of_fired_entry",
         "G4: what a schedule fired is copied as well",
         ("broker/replication/selection.py",
-         "            mask ^= 1 << index\n        return added", "        return added"),
+         "continue\n            mask ^= 1 << index\n", "continue\n"),
         workload="sites",
     ),
     _mutant(

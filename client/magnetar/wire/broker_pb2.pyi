@@ -1866,6 +1866,9 @@ class ReplicateRequest(_message.Message):
     COPIES_FIELD_NUMBER: _builtins.int
     CANCELLED_FIELD_NUMBER: _builtins.int
     COMPLETE_UNTIL_MS_FIELD_NUMBER: _builtins.int
+    IDS_WENT_BACK_FIELD_NUMBER: _builtins.int
+    ids_went_back: _builtins.bool
+    """The sender's new ids may be below the receiver's watermarks, which must not be used for them."""
     @_builtins.property
     def open(self) -> Global___OpenReplication: ...
     @_builtins.property
@@ -1888,10 +1891,11 @@ class ReplicateRequest(_message.Message):
         copies: _abc.Iterable[Global___Copy] | None = ...,
         cancelled: _abc.Iterable[Global___Span] | None = ...,
         complete_until_ms: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        ids_went_back: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["open", b"open"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "complete_until_ms", b"complete_until_ms", "copies", b"copies", "open", b"open", "subscriptions", b"subscriptions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "complete_until_ms", b"complete_until_ms", "copies", b"copies", "ids_went_back", b"ids_went_back", "open", b"open", "subscriptions", b"subscriptions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -203,3 +203,36 @@ async def test_a_peer_that_cannot_compare_gets_new_messages_of_a_restored_site(t
 
         assert not (await west.topic()).state.replication.verifies
         assert await west.texts() == ["lost", "new"]
+
+
+async def test_new_messages_cross_although_the_restore_set_the_clock_back(tmp_path, monkeypatch):
+    async with two_sites(tmp_path) as (east, west):
+        backup = await east.back_up()
+        await east.publish("lost")
+        await settle(east, west)
+        state = (await west.topic()).state.replication
+        state.forget_oldest(state.log, 1)
+
+        monkeypatch.setattr("broker.replication.own_ids.LEDGERS_PER_MS", 0)
+        await east.restore(backup)
+        await east.publish("new")
+        await settle(east, west)
+
+        assert await west.texts() == ["lost", "new"]
+
+
+async def test_a_standby_restored_while_replication_was_off_gets_fired_messages(tmp_path):
+    async with two_sites(tmp_path) as (east, west):
+        backup = await west.back_up()
+        await publish_delayed(east, "fired")
+        await settle(east, west)
+        await make_due(east)
+        await (await east.topic()).maintain()
+        await east.set(replication_clusters="east")
+        await eventually(east.links, ())
+
+        await west.restore(backup)
+        await east.set(replication_clusters="east,west")
+        await settle(east, west)
+
+        assert await west.texts() == ["fired"]
