@@ -44,6 +44,8 @@ class NamespaceRecord:
     policies: Mapping[str, Any] = field(default_factory=dict, hash=False)
     grants: tuple[Grant, ...] = ()
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    created_ms: int = 0
+    """Tells it from earlier namespaces of its name; 0 if unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +90,7 @@ def encode_namespace(record: NamespaceRecord) -> bytes:
         {
             "tenant": record.tenant, "name": record.name, "policies": dict(record.policies),
             **({"grants": grants} if grants else {}),  # which release 0.1.0 keeps as it is
+            **({"created_ms": record.created_ms} if record.created_ms else {}),
         },
         record.unknown_fields,
     )
@@ -96,9 +99,10 @@ def encode_namespace(record: NamespaceRecord) -> bytes:
 def decode_namespace(value: bytes) -> NamespaceRecord:
     """Raises InvalidFrame for a malformed record, NotSupported for a newer format."""
     reader = RecordReader("namespace", value)
+    created_ms = reader.number("created_ms", 0)
     return NamespaceRecord(
         reader.text("tenant"), reader.text("name"), reader.mapping("policies"),
-        tuple(map(_grant, reader.items("grants"))), reader.rest(),
+        tuple(map(_grant, reader.items("grants"))), reader.rest(), created_ms,
     )
 
 

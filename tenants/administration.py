@@ -19,6 +19,7 @@ from magnetar.errors import (
     ResourceInUse,
     ResourceNotFound,
 )
+from magnetar.runtime.clock import Clock, SystemClock
 from magnetar.topic import TopicName, check_name
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.peers import PeerRepository
@@ -34,7 +35,13 @@ from metadata.tenants import (
 from metadata.topics import TopicRepository
 from tenants.errors import NamespaceNotFound, PolicyError
 from tenants.global_order import check_partitions_keep_order
-from tenants.policies import Level, TopicPolicies, checked_from_store, checked_to_store
+from tenants.policies import (
+    Level,
+    TopicPolicies,
+    check_names,
+    checked_from_store,
+    checked_to_store,
+)
 
 MAX_SHOWN: Final = 3
 """Maximum number of names in an error text."""
@@ -42,6 +49,8 @@ MAX_CONFLICTS: Final = 10
 """How often a change is repeated because another process was faster."""
 
 Result = TypeVar("Result")
+Check = Callable[[Mapping[str, Any]], None]
+"""Is given the policies that a change is about to replace, and may refuse it."""
 
 
 async def _permit_all(_names: Iterable[str]) -> None:
@@ -60,7 +69,9 @@ class TenantAdministration:
     def __init__(
         self, store: MetadataStore, *, defaults: TopicPolicies | None = None,
         permit: Callable[[Iterable[str]], Awaitable[None]] = _permit_all,
+        clock: Clock | None = None,
     ) -> None:
+        self._clock = clock or SystemClock()
         self._permit = permit
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
@@ -175,8 +186,10 @@ class TenantAdministration:
         await self._permit(stored)
         await self._check_clusters(tenant, stored)
         self._defaults.overlay({**await self._cluster(), **stored})
+        await self._delete_orphaned_policies(tenant, name)  # of a deletion that was interrupted
         try:
-            await self._namespaces.create(NamespaceRecord(tenant, name, stored))
+            await self._namespaces.create(
+                NamespaceRecord(tenant, name, stored, created_ms=self._clock.wall_ms()))
         except AlreadyExists:
             raise ResourceExists(f"namespace {tenant}/{name} already exists") from None
         except NotFound:
@@ -218,11 +231,18 @@ class TenantAdministration:
         except ResourceInUse:
             await self._namespaces.create(record)
             raise
+        await self._delete_orphaned_policies(tenant, name)
+
+    async def _delete_orphaned_policies(self, tenant: str, name: str) -> None:
+        """Delete the policies of the namespace's topics, as long as it does not exist."""
         for topic in await self._policies.topics(tenant, name):
-            try:
-                await self._policies.delete_topic(topic)
-            except NotFound:
-                continue
+            _, version = await self._topic_record(topic)
+            with contextlib.suppress(NotFound):
+                await self._namespaces.get(tenant, name)
+                return
+            if version is not None:
+                with contextlib.suppress(NotFound, BadVersion):
+                    await self._policies.delete_topic(topic, version)
 
     async def _refuse_topics(self, tenant: str, name: str) -> None:
         topics = await self._topics.list(tenant, name)
@@ -255,7 +275,7 @@ class TenantAdministration:
         await until_unopposed(attempt, "these policies")
 
     async def change_namespace_policies(
-        self, tenant: str, name: str, changes: Mapping[str, object]
+        self, tenant: str, name: str, changes: Mapping[str, object], check: Check | None = None
     ) -> None:
         """Raises ResourceNotFound."""
         await self._permit(changes)
@@ -265,14 +285,16 @@ class TenantAdministration:
 
         async def attempt() -> None:
             record, version = await self._existing_namespace(tenant, name)
-            stored = _changed(record.policies, changes, Level.NAMESPACE)
+            stored = _changed(record.policies, changes, Level.NAMESPACE, check)
             known = checked_from_store(stored, Level.NAMESPACE)
             self._defaults.overlay({**await self._cluster(), **known})
             await self._namespaces.update(replace(record, policies=stored), version)
 
         await until_unopposed(attempt, "these policies")
 
-    async def change_topic_policies(self, topic: TopicName, changes: Mapping[str, object]) -> None:
+    async def change_topic_policies(
+        self, topic: TopicName, changes: Mapping[str, object], check: Check | None = None
+    ) -> None:
         """Set policies for the topic and all its partitions. Raises NamespaceNotFound, and
         InvalidArgument for `global_order` on a topic with several partitions. The topic need not
         exist yet."""
@@ -283,7 +305,7 @@ class TenantAdministration:
         async def attempt() -> None:
             namespace, _ = await self._namespace_record(topic.tenant, topic.namespace)
             record, version = await self._topic_record(name)
-            stored = _changed(record.policies, changes, Level.TOPIC)
+            stored = _changed(record.policies, changes, Level.TOPIC, check)
             policies = self._defaults.overlay({
                 **await self._cluster(),
                 **checked_from_store(namespace.policies, Level.NAMESPACE),
@@ -365,10 +387,14 @@ def no_namespace(tenant: str, name: str) -> ResourceNotFound:
 
 
 def _changed(
-    stored: Mapping[str, Any], changes: Mapping[str, object], level: Level
+    stored: Mapping[str, Any], changes: Mapping[str, object], level: Level,
+    check: Check | None = None,
 ) -> dict[str, Any]:
     """The policies to store. Those stored by a newer version are kept."""
     taken_back = [name for name, value in changes.items() if value is None]
+    check_names(name for name in taken_back if name not in stored)
+    if check is not None:
+        check(stored)
     set_anew = {name: value for name, value in changes.items() if value is not None}
     merged = {**stored, **checked_to_store(set_anew, level)}
     return {name: value for name, value in merged.items() if name not in taken_back}

@@ -436,12 +436,17 @@ _BY_NAME: Final = {setting.name: setting for setting in SETTINGS}
 def checked_to_store(changes: Mapping[str, object], level: Level) -> dict[str, PolicyValue]:
     """The policies to store at a level, if all names and values are valid; raises PolicyError
     otherwise."""
-    for name in changes:
+    check_names(changes)
+    return checked_from_store(changes, level)
+
+
+def check_names(names: Iterable[str]) -> None:
+    """Raise PolicyError for a name that is no policy."""
+    for name in names:
         if name not in _BY_NAME:
             near = get_close_matches(name, _BY_NAME, 1)
             meant = f"; did you mean {near[0]}?" if near else "."
             raise PolicyError(name, f"unknown{meant} Known are {', '.join(_BY_NAME)}")
-    return checked_from_store(changes, level)
 
 
 def checked_from_store(stored: Mapping[str, object], level: Level) -> dict[str, PolicyValue]:

@@ -55,6 +55,11 @@ class PolicyView:
             return {}
         return {**checked_from_store(record.policies, Level.TOPIC)}
 
+    async def of_topics(self, tenant: str, namespace: str) -> list[dict[str, PolicyValue]]:
+        """Policies set for each of the namespace's topics that has any."""
+        names = await self._policies.topics(tenant, namespace)
+        return [await self.of_topic(TopicName.parse(name)) for name in names]
+
     async def effective(
         self, *, namespace: tuple[str, str] | None = None, topic: TopicName | None = None
     ) -> tuple[EffectivePolicy, ...]:

@@ -7,6 +7,7 @@ from typing import Final
 
 from broker.http.rest.models import Count, Model
 from broker.http.rest.route import Call, Route
+from magnetar.errors import ResourceNotFound
 
 ACCESS: Final = "/admin/v2/access"
 
@@ -40,7 +41,10 @@ async def _revoke(call: Call) -> None:
 
 
 async def _restore(call: Call) -> None:
-    await call.administration.access.restore_token(call.path["tokenId"])
+    token_id, revoked = call.path["tokenId"], await _revoked(call)
+    await call.administration.access.restore_token(token_id)  # which checks the form of the id
+    if token_id.strip().lower() not in revoked:
+        raise ResourceNotFound(f"token {token_id} is not revoked; check its id")
 
 
 async def _refused(call: Call) -> list[RefusedClient]:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import ClassVar, Final
 
+from broker.http.rest.fields import ANY_VALUE, Defaults
 from broker.http.rest.models import Model
 from broker.http.rest.route import Call, Route
 from broker.http.rest.urls import urls_of
-from magnetar.errors import ResourceNotFound
+from magnetar.errors import InvalidArgument, ResourceNotFound
 
 CLUSTER: Final = "/admin/v2/clusters/{cluster}"
 
@@ -24,6 +25,15 @@ class Cluster(Model):
 class Peer(Cluster):
     """The TLS URLs are preferred. `authenticationParameters` is `token:TOKEN`, and never shown."""
 
+    pulsar_defaults: ClassVar[Defaults] = {
+        "authenticationPlugin": ("org.apache.pulsar.client.impl.auth.AuthenticationToken",),
+        "brokerClientSslFactoryPlugin": ("org.apache.pulsar.common.util.DefaultPulsarSslFactory",),
+        "brokerClientTlsEnabledWithKeyStore": (False,), "tlsAllowInsecureConnection": (False,),
+        "brokerClientTlsKeyStoreType": ANY_VALUE, "brokerClientTlsTrustStoreType": ANY_VALUE,
+        "peerClusterNames": (), "migrated": (False,),
+    }
+
+    broker_client_tls_enabled: bool = False
     authentication_parameters: str | None = None
     broker_client_trust_certs_file_path: str | None = None
     broker_client_certificate_file_path: str | None = None
@@ -77,6 +87,10 @@ def _fields(peer: Peer) -> dict[str, str]:
         "tls_trust_certs": peer.broker_client_trust_certs_file_path,
         "tls_certificate": peer.broker_client_certificate_file_path,
         "tls_key": peer.broker_client_key_file_path}
+    encrypted = (given["service_url"] or "").lower().startswith("magnetar+tls")
+    if peer.broker_client_tls_enabled and not encrypted:
+        raise InvalidArgument(
+            "brokerClientTlsEnabled needs a brokerServiceUrlTls that begins with magnetar+tls://")
     return {name: value for name, value in given.items() if value is not None}
 
 

@@ -1,11 +1,13 @@
-"""Bodies and answers, spelled as Pulsar spells them. Fields that we do not know are passed over."""
+"""Bodies and answers, spelled as Pulsar spells them."""
 
 from __future__ import annotations
 
-from typing import Annotated, Final, Literal
+from typing import Annotated, ClassVar, Final, Literal
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationInfo, model_validator
 from pydantic.alias_generators import to_camel
+
+from broker.http.rest.fields import ANY_VALUE, Defaults, Intent, check_fields
 
 INT64_MAX: Final = 2**63 - 1
 BOUNDARIES: Final = ["0x00000000", "0xffffffff"]
@@ -25,7 +27,25 @@ Limit = Annotated[int, Field(ge=-1, le=INT64_MAX), _NUMBER]
 Partitions = Annotated[int, Field(ge=0, le=2**31 - 1), _NUMBER]
 
 
-class Model(BaseModel):
+class Checked(BaseModel):
+    """In a request, no field is ignored that would change what happens; see `fields`."""
+
+    pulsar_defaults: ClassVar[Defaults] = {}
+
+    @classmethod
+    def field_names(cls) -> list[str]:
+        fields = cls.model_fields
+        return [*(field.alias for field in fields.values() if field.alias), *fields]
+
+    @model_validator(mode="before")
+    @classmethod
+    def _check_fields(cls, given: object, info: ValidationInfo) -> object:
+        if isinstance(info.context, Intent) and isinstance(given, dict):
+            check_fields(given, cls.field_names(), cls.pulsar_defaults, info.context)
+        return given
+
+
+class Model(Checked):
     """Names are written in camelCase; numbers as text are taken."""
 
     model_config = ConfigDict(
@@ -56,7 +76,7 @@ class Bundles(Model):
 class Retention(Model):
     """How long and how much is kept once every subscription has it; -1 without limit."""
 
-    retention_time_in_minutes: Limit = 0
+    retention_time_in_minutes: Limit
     retention_size_in_mb: Limit = Field(default=-1, alias="retentionSizeInMB")
 
 
@@ -75,6 +95,8 @@ class BacklogQuota(Model):
 
 class Persistence(Model):
     """Bookies of a ledger, copies of each entry, and how many must be durable."""
+
+    pulsar_defaults = {"managedLedgerMaxMarkDeleteRate": ANY_VALUE}
 
     bookkeeper_ensemble: Count
     bookkeeper_write_quorum: Count
@@ -115,17 +137,39 @@ class SubscribeRate(Model):
 Actions = Annotated[list[Literal["produce", "consume"]], Field(min_length=1)]
 
 
-class Grants(BaseModel):
-    """What each role may do in the namespace, and with single topics of it."""
+class Grants(Checked):
+    """What each role may do in the namespace, and with single topics of it. `subscription_prefixes`
+    limits `consume`; it is by topic, which is empty for the namespace, and then by role."""
 
+    pulsar_defaults = {"subscription_auth_roles": ()}
+
+    subscription_prefixes: dict[str, dict[str, str]] | None = None
     namespace_auth: dict[str, Actions] | None = None
     destination_auth: dict[str, dict[str, Actions]] | None = None
 
 
-class NamespacePolicies(BaseModel):
+class NamespacePolicies(Checked):
     """Pulsar spells these in several ways. What is not set is left out."""
 
     model_config = ConfigDict(populate_by_name=True)
+    pulsar_defaults = {
+        **dict.fromkeys((
+            "allowed_clusters", "antiAffinityGroup", "autoSubscriptionCreationOverride",
+            "clusterDispatchRate", "deduplicationSnapshotIntervalSeconds",
+            "delayed_delivery_policies", "entryFilters", "inactive_topic_policies",
+            "offload_deletion_lag_ms", "offload_policies", "properties", "replicatorDispatchRate",
+            "resource_group_name", "subscription_types_enabled"), ()),
+        **dict.fromkeys((
+            "compaction_threshold", "deleted", "dispatcherPauseOnAckStatePersistentEnabled",
+            "encryption_required", "migrated", "schema_validation_enforced",
+            "subscription_expiration_time_minutes"), (0,)),
+        **dict.fromkeys((
+            "is_allow_auto_update_schema", "latency_stats_sample_rate",
+            "schema_auto_update_compatibility_strategy", "schema_compatibility_strategy"),
+            ANY_VALUE),
+        "offload_threshold": (-1, 0), "offload_threshold_in_seconds": (-1, 0),
+        "subscription_auth_mode": ("None",),
+    }
 
     replication_clusters: list[str] | None = None
     bundles: Bundles | None = None
@@ -156,6 +200,8 @@ class NamespacePolicies(BaseModel):
 class PartitionedTopic(Model):
     """0 partitions: the topic is not partitioned."""
 
+    pulsar_defaults = {"deleted": (False,)}
+
     partitions: Partitions
     properties: dict[str, str] | None = None
 
@@ -163,6 +209,8 @@ class PartitionedTopic(Model):
 class Position(Model):
     """A message, or with a batch index of -1 a whole entry. Before the first message is -1:-1,
     behind the last 9223372036854775807 twice."""
+
+    pulsar_defaults = {"batchSize": ANY_VALUE, "excluded": (False,), "properties": ()}
 
     ledger_id: Int64
     entry_id: Int64

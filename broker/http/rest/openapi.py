@@ -34,6 +34,7 @@ PROBLEMS: Final = {
     HTTPStatus.METHOD_NOT_ALLOWED: "Not possible for this kind of topic, or in this version.",
     HTTPStatus.CONFLICT: "It exists, is not empty, or was changed by somebody else meanwhile.",
     HTTPStatus.PRECONDITION_FAILED: "A name or value is not allowed, or it is in use.",
+    HTTPStatus.NOT_IMPLEMENTED: "A field or parameter asks for something that Magnetar lacks.",
     HTTPStatus.SERVICE_UNAVAILABLE: "Somebody did not answer in time. Look, then try again.",
 }
 PROBLEMS_OF_BODIES: Final = {

@@ -7,7 +7,7 @@ from typing import Final
 from broker.http.rest.models import Grants
 from broker.http.rest.route import Call, Route
 from magnetar.admin.values import Permission
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, ResourceNotFound
 from magnetar.topic import TopicName
 from tenants.permissions import ACTIONS, MAX_GRANTS
 
@@ -22,10 +22,14 @@ def _place(call: Call) -> dict[str, str]:
 async def grants_of(call: Call) -> Grants:
     """All of the call's namespace."""
     by_topic: dict[str, dict[str, tuple[str, ...]]] = {}
+    prefixes: dict[str, dict[str, str]] = {}
     for one in await call.administration.permissions.list(namespace=call.namespace):
         by_topic.setdefault(one.topic, {})[one.role] = one.actions
-    return Grants.model_validate(
-        {"namespace_auth": by_topic.pop("", {}), "destination_auth": by_topic})
+        if one.subscription_prefix:
+            prefixes.setdefault(one.topic, {})[one.role] = one.subscription_prefix
+    return Grants.model_validate({
+        "namespace_auth": by_topic.pop("", {}), "destination_auth": by_topic,
+        "subscription_prefixes": prefixes or None})
 
 
 def wanted_grants(namespace: str, wanted: Grants | None) -> list[Permission]:
@@ -35,20 +39,36 @@ def wanted_grants(namespace: str, wanted: Grants | None) -> list[Permission]:
     for name in map(TopicName.parse, by_topic):
         if f"{name.tenant}/{name.namespace}" != namespace:
             raise InvalidArgument(f"destination_auth: {name} is not a topic of {namespace}")
+    prefixes = {
+        (topic, role): prefix for topic, roles in (wanted.subscription_prefixes or {}).items()
+        for role, prefix in roles.items()}
     grants = [
-        Permission(role, tuple(actions), topic)
+        Permission(role, tuple(actions), topic, prefixes.get((topic, role), ""))
         for topic, roles in {"": wanted.namespace_auth or {}, **by_topic}.items()
         for role, actions in roles.items()
     ]
     if len(grants) > MAX_GRANTS or not all(one.role.strip() for one in grants):
         raise InvalidArgument(
             f"auth_policies has at most {MAX_GRANTS:,} grants, each for a role with a name")
+    if stray := prefixes.keys() - {(g.topic, g.role) for g in grants if "consume" in g.actions}:
+        raise InvalidArgument(
+            f"subscription_prefixes names {min(stray)[1]!r}, which has no grant to consume there")
     return grants
+
+
+def _topic(call: Call) -> str:
+    return TopicName.parse(call.topic).base.full if "topic" in call.path else ""
+
+
+async def _grants_of_role(call: Call) -> dict[str, Permission]:
+    """Return them by topic; that of the namespace is under the empty name."""
+    found = await call.administration.permissions.list(namespace=call.namespace)
+    return {one.topic: one for one in found if one.role == call.path["role"]}
 
 
 async def _list(call: Call) -> dict[str, list[str]]:
     """A topic inherits the grants of its namespace."""
-    places = ("", TopicName.parse(call.topic).base.full if "topic" in call.path else "")
+    places = ("", _topic(call))
     granted: dict[str, set[str]] = {}
     for one in await call.administration.permissions.list(namespace=call.namespace):
         if one.topic in places:
@@ -57,10 +77,23 @@ async def _list(call: Call) -> dict[str, list[str]]:
 
 
 async def _grant(call: Call) -> None:
-    await call.administration.permissions.grant(call.path["role"], call.body, **_place(call))
+    """Pulsar's grants have no prefix, so writing back what was read must keep it."""
+    held, prefix = await _grants_of_role(call), ""
+    if "consume" in {action.strip().lower() for action in call.body}:
+        prefix = next((
+            held[place].subscription_prefix for place in (_topic(call), "")
+            if place in held and "consume" in held[place].actions), "")
+    await call.administration.permissions.grant(
+        call.path["role"], call.body, subscription_prefix=prefix, **_place(call))
 
 
 async def _revoke(call: Call) -> None:
+    held = await _grants_of_role(call)
+    if _topic(call) not in held:
+        elsewhere = f"it has one on {min(held) or call.namespace}" if held else "check its name"
+        raise ResourceNotFound(
+            f"role {call.path['role']!r} has no grant on {_topic(call) or call.namespace};"
+            f" {elsewhere}")
     await call.administration.permissions.revoke(call.path["role"], **_place(call))
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -18,12 +18,11 @@ from broker.http.rest.models import (
     PolicyChanges,
     QuotaType,
 )
-from broker.http.rest.pulsar_policies import (
-    PULSAR_POLICIES,
-    TTL,
-    Changes,
+from broker.http.rest.pulsar_policies import PULSAR_POLICIES, RETENTION, TTL, PulsarPolicy
+from broker.http.rest.quotas import (
     Found,
-    PulsarPolicy,
+    QuotaChanges,
+    check_eviction,
     quota_changes,
     quota_taken_back,
     quotas_of,
@@ -69,19 +68,25 @@ async def _found(call: Call) -> Found:
 async def _set_or_applied(call: Call) -> Found:
     if not call.query.applied:
         return await _found(call)
+    return await _applied(call)
+
+
+async def _applied(call: Call) -> Found:
     return {
         one.name: one.value for one in await _effective(call)
         if (one.name, one.source) != ("retention_minutes", DEFAULT)  # yields to a size that is set
     }
 
 
-async def _change(call: Call, changes: Changes) -> None:
+async def _change(
+    call: Call, changes: Mapping[str, object], check: Callable[[Found], None] | None = None
+) -> None:
     tenants = call.administration.tenants
     if "topic" in call.path:
-        await tenants.change_topic_policies(TopicName.parse(call.topic), changes)
+        await tenants.change_topic_policies(TopicName.parse(call.topic), changes, check)
     elif "namespace" in call.path:
         await tenants.change_namespace_policies(
-            call.path["tenant"], call.path["namespace"], changes)
+            call.path["tenant"], call.path["namespace"], changes, check)
     else:
         check_own_name(call)
         await tenants.change_cluster_policies(changes)
@@ -89,7 +94,10 @@ async def _change(call: Call, changes: Changes) -> None:
 
 def _routes_of(policy: PulsarPolicy, name: str, level: str) -> Iterator[Route]:
     async def get(call: Call) -> object:
-        found = policy.of(await _set_or_applied(call))
+        settings = await _set_or_applied(call)
+        if policy is RETENTION and "retention_bytes" in settings:
+            settings = {**await _applied(call), **settings}  # written back, 0 minutes would delete
+        found = policy.of(settings)
         return policy.unset if found is None else found
 
     async def set_anew(call: Call) -> None:
@@ -114,11 +122,23 @@ async def _get_quotas(call: Call) -> dict[QuotaType, BacklogQuota]:
 
 
 async def _set_quota(call: Call) -> None:
-    await _change(call, quota_changes(call.query.backlog_quota_type, call.body))
+    await _change_quota(
+        call, quota_changes(call.query.backlog_quota_type, call.body, await _found(call)))
 
 
 async def _take_quota_back(call: Call) -> None:
-    await _change(call, quota_taken_back(call.query.backlog_quota_type, await _found(call)))
+    await _change_quota(call, quota_taken_back(call.query.backlog_quota_type, await _found(call)))
+
+
+async def _change_quota(call: Call, changes: QuotaChanges) -> None:
+    policies, place = call.administration.policies, (call.path["tenant"], call.path["namespace"])
+    above, below = [await policies.of_cluster()], []
+    if "topic" in call.path:
+        above.append(await policies.of_namespace(*place))
+    else:
+        below = await policies.of_topics(*place)
+    await _change(call, changes, lambda own: check_eviction(
+        call.query.backlog_quota_type, changes, above, own, below))
 
 
 async def _set_ttl_of_topic(call: Call) -> None:

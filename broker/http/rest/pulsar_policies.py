@@ -6,14 +6,13 @@ Reading answers None while nothing of it is set at the level. Writing answers ch
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Any, Final
 
 from broker.http.rest.models import (
     AutoTopicCreation,
-    BacklogQuota,
     Count,
     DispatchRate,
     Limit,
@@ -21,23 +20,15 @@ from broker.http.rest.models import (
     NamespacePolicies,
     Persistence,
     PublishRate,
-    QuotaPolicy,
-    QuotaType,
     Retention,
     SubscribeRate,
 )
+from broker.http.rest.quotas import Found, check_eviction, quota_changes, quotas_of
 from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument
-from tenants.policies import MIB, BacklogQuotaPolicy, PolicyValue
+from tenants.policies import MIB, PolicyValue
 
-Found = Mapping[str, PolicyValue]
 Changes = dict[str, object]
-
-QUOTA_POLICIES: Final[dict[QuotaPolicy, str]] = {
-    "producer_request_hold": BacklogQuotaPolicy.PRODUCER_HOLD,
-    "producer_exception": BacklogQuotaPolicy.PRODUCER_REJECT,
-    "consumer_backlog_eviction": BacklogQuotaPolicy.EVICT_OLDEST,
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,10 +65,26 @@ def _units(amount: PolicyValue, unit: int) -> int:
 def _retention(found: Found) -> Retention:
     """A size alone keeps messages whatever their age."""
     by_size = int(found.get("retention_bytes", -1)) > 0
-    return Retention.model_validate({
-        "retention_time_in_minutes": found.get("retention_minutes", -1 if by_size else 0),
-        "retention_size_in_mb": _units(found.get("retention_bytes", -1), MIB),
-    })
+    minutes = int(found.get("retention_minutes", -1 if by_size else 0))
+    size = _units(found.get("retention_bytes", -1), MIB)
+    if _is_void(minutes, size):
+        minutes = size = 0
+    return Retention.model_validate(
+        {"retention_time_in_minutes": minutes, "retention_size_in_mb": size})
+
+
+def _is_void(minutes: int, size: int) -> bool:
+    """Whether one limit is 0, so that the other has no effect. 0 and -1 are the default."""
+    return (minutes == 0 and size > 0) or (size == 0 and minutes != 0)
+
+
+def _retention_changes(wanted: Retention) -> Changes:
+    minutes, size = wanted.retention_time_in_minutes, wanted.retention_size_in_mb
+    if _is_void(minutes, size):
+        raise InvalidArgument(
+            f"{minutes} minutes with {size} MB would keep nothing; give -1 for no limit, or 0 for"
+            " both to turn retention off")
+    return {"retention_minutes": minutes, "retention_bytes": _scaled(size, MIB)}
 
 
 def _persistence(found: Found) -> Persistence:
@@ -130,11 +137,17 @@ def _bound(path: str, topic_path: str | None, setting: str) -> PulsarPolicy:
 
 def _rate(path: str, body: type[Model], **settings: str) -> PulsarPolicy:
     """`settings` has our name for each field of the body."""
+
+    def write(wanted: Model) -> Changes:
+        if not any("throttling" in field for field in wanted.model_fields_set):
+            raise InvalidArgument(f"{path} names no rate; give one, or -1 for no limit")
+        return {name: getattr(wanted, field) for field, name in settings.items()}
+
     return PulsarPolicy(
         path, path, body, tuple(settings.values()),
         lambda found: body.model_validate(
             {field: found[name] for field, name in settings.items() if name in found}),
-        lambda wanted: {name: getattr(wanted, field) for field, name in settings.items()},
+        write,
     )
 
 
@@ -172,13 +185,11 @@ RATES: Final = {
         "subscribeRate", SubscribeRate, subscribe_throttling_rate_per_consumer="subscribe_rate",
         rate_period_in_second="subscribe_rate_period_s"),
 }
+RETENTION: Final = PulsarPolicy(
+    "retention", "retention", Retention, ("retention_minutes", "retention_bytes"), _retention,
+    _retention_changes)
 OF_NAMESPACE: Final = {
-    "retention_policies": PulsarPolicy(
-        "retention", "retention", Retention, ("retention_minutes", "retention_bytes"), _retention,
-        lambda wanted: {
-            "retention_minutes": wanted.retention_time_in_minutes,
-            "retention_bytes": _scaled(wanted.retention_size_in_mb, MIB),
-        }),
+    "retention_policies": RETENTION,
     "message_ttl_in_seconds": TTL,
     "persistence": PulsarPolicy(
         "persistence", "persistence", Persistence,
@@ -206,43 +217,6 @@ PULSAR_POLICIES: Final = (
     REPLICATION,
     *OF_NAMESPACE.values(), _plain(None, "maxMessageSize", "max_message_size_bytes", Count))
 
-QUOTA_LIMITS: Final[dict[QuotaType, str]] = {
-    "destination_storage": "backlog_quota_bytes", "message_age": "backlog_quota_age_ms",
-}
-
-
-def quotas_of(found: Found) -> dict[QuotaType, BacklogQuota]:
-    """Those set, by type; one policy holds for both."""
-    ours = found.get("backlog_quota_policy", BacklogQuotaPolicy.PRODUCER_HOLD)
-    policy = next(name for name, value in QUOTA_POLICIES.items() if value == ours)
-    quotas: dict[QuotaType, BacklogQuota] = {}
-    if "backlog_quota_bytes" in found:
-        size = _units(found["backlog_quota_bytes"], 1)
-        quotas["destination_storage"] = BacklogQuota(
-            limit_size=size, limit=size, limit_time=-1, policy=policy)
-    if "backlog_quota_age_ms" in found:
-        quotas["message_age"] = BacklogQuota(
-            limit_size=-1, limit=-1, limit_time=_units(found["backlog_quota_age_ms"], 1_000),
-            policy=policy)
-    return quotas
-
-
-def quota_changes(kind: QuotaType, wanted: BacklogQuota) -> Changes:
-    """A quota of size has bytes, one of age has seconds; the other number means nothing."""
-    if kind == "message_age":
-        limit = _scaled(-1 if wanted.limit_time is None else wanted.limit_time, 1_000)
-    else:
-        sizes = [size for size in (wanted.limit_size, wanted.limit) if size is not None]
-        limit = sizes[0] if sizes else -1
-    return {QUOTA_LIMITS[kind]: limit, "backlog_quota_policy": QUOTA_POLICIES[wanted.policy]}
-
-
-def quota_taken_back(kind: QuotaType, found: Found) -> Changes:
-    """The policy goes with the last of the two."""
-    others = [name for name in QUOTA_LIMITS.values() if name != QUOTA_LIMITS[kind]]
-    changes: Changes = {QUOTA_LIMITS[kind]: None}
-    return changes if others[0] in found else {**changes, "backlog_quota_policy": None}
-
 
 def namespace_policies(found: Found, cluster: str) -> NamespacePolicies:
     """What of ours Pulsar has a name for."""
@@ -253,8 +227,8 @@ def namespace_policies(found: Found, cluster: str) -> NamespacePolicies:
     return NamespacePolicies.model_validate({**fields, "backlog_quota_map": quotas_of(found)})
 
 
-def changes_of(wanted: NamespacePolicies, cluster: str) -> Changes:
-    """For a namespace that is made with policies."""
+def changes_of(wanted: NamespacePolicies, cluster: str, inherited: Found) -> Changes:
+    """For a namespace that is made with policies. Raises InvalidArgument."""
     changes: Changes = {}
     for field, policy in OF_NAMESPACE.items():
         value = getattr(wanted, field)
@@ -262,6 +236,9 @@ def changes_of(wanted: NamespacePolicies, cluster: str) -> Changes:
             value = (value or {}).get(cluster)
         if value is not None:
             changes |= policy.write(value)
+    quotas: dict[str, Any] = {}
     for kind, quota in (wanted.backlog_quota_map or {}).items():
-        changes |= quota_changes(kind, quota)
-    return changes
+        added = quota_changes(kind, quota, quotas)
+        check_eviction(kind, added, [inherited], quotas)
+        quotas |= added
+    return changes | quotas

@@ -18,6 +18,7 @@ from broker.access.asking import asking
 from broker.access.audit import audited
 from broker.door import Served
 from broker.http.credentials import principal_of
+from broker.http.rest.fields import ANY_VALUE, Defaults, Intent, check_fields
 from broker.http.rest.paging import Listed
 from broker.http.rest.path_parts import parsed_path, path_pattern, resource_of
 from broker.http.rest.refusals import no_route, refusal
@@ -26,6 +27,14 @@ from broker.http.rest.routes import ROUTES
 from magnetar.errors import NotOwner
 
 BODY_TYPES: Final = "application/json, or leave the header Content-Type out"
+NO_BODIES: Final = (b"", b"{}", b"[]", b'""', b"null")
+PULSAR_PARAMETERS: Final[Defaults] = {
+    **dict.fromkeys(
+        ("authoritative", "compareTopicPartitions", "deleteSchema", "force"), ANY_VALUE),
+    **dict.fromkeys(("createLocalTopicOnly", "isGlobal", "updateLocalTopicOnly"), ("false",)),
+    "messageTTL": ("0",),
+}
+"""What Pulsar's clients add to calls that have no such parameter here."""
 
 _adapter: Callable[[Any], TypeAdapter[Any]] = cache(TypeAdapter)
 
@@ -52,8 +61,7 @@ class _Endpoint:
                 await served.broker.permit(principal, route.operation, resource_of(path))
                 call = Call(
                     principal, served.administration, served.broker, path,
-                    _parsed_query(request, route),
-                    None if self._body is None else await _parsed_body(request, self._body))
+                    _parsed_query(request, route), await _parsed_body(request, self._body))
                 with nullcontext() if route.method == "GET" else audited(
                     principal, f"{route.method} {request.rel_url}"
                 ):
@@ -84,13 +92,26 @@ ROUTER: Final = Router(chain.from_iterable(ROUTES.values()))
 
 
 def _parsed_query(request: web.Request, route: Route) -> object:
-    """Raises ValidationError."""
-    return None if route.query is None else route.query.model_validate(request.query)
+    """Raises ValidationError, HTTPException."""
+    given = dict(request.query)
+    intent = Intent.READ if route.method == "GET" else Intent.CHANGE
+    for name, value in request.query.items():
+        if value != given[name] and intent is Intent.CHANGE:
+            raise web.HTTPBadRequest(text=f"{name[:80]} is given twice; give one value")
+    known = () if route.query is None else route.query.field_names()
+    check_fields(given, known, PULSAR_PARAMETERS, intent)
+    return None if route.query is None else route.query.model_validate(given)
 
 
-async def _parsed_body(request: web.Request, expected: TypeAdapter[Any]) -> object:
+async def _parsed_body(request: web.Request, expected: TypeAdapter[Any] | None) -> object:
     """Raises ValidationError, HTTPException. An empty body is null."""
+    if request.method == "GET":
+        return None
     content = await request.read()
+    if expected is None:
+        if content.strip() not in NO_BODIES:
+            raise web.HTTPBadRequest(text="this call takes no body; /docs shows its parameters")
+        return None
     if not content.strip():
         return expected.validate_python(None)
     kind = request.content_type if "Content-Type" in request.headers else JSON
@@ -100,7 +121,7 @@ async def _parsed_body(request: web.Request, expected: TypeAdapter[Any]) -> obje
         text = content.decode(json.detect_encoding(content))
     except UnicodeDecodeError as error:
         raise web.HTTPBadRequest(text=f"the body is no text in UTF-8: {error}") from None
-    return expected.validate_json(text)
+    return expected.validate_json(text, context=Intent.CHANGE)
 
 
 def _response(route: Route, answer: TypeAdapter[Any] | None, result: object) -> web.StreamResponse:

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 from broker.administration.limits import PEEK_MESSAGES_MAX
 from broker.http.rest.messages import message_response, place_of
-from broker.http.rest.models import Force, Page, Position, ResetPosition
+from broker.http.rest.models import Force, Model, Page, Position, ResetPosition
 from broker.http.rest.paging import Listed, page_of
 from broker.http.rest.route import BYTES, Call, Route
 from magnetar.enums import InitialPosition
-from magnetar.errors import InvalidArgument, MessageNotFound, NotSupported
+from magnetar.errors import InvalidArgument, MagnetarError, MessageNotFound, NotSupported
 from tenants.topic_administration import SubscriptionOperations
 
 TOPIC: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}"
 SUBSCRIPTION: Final = f"{TOPIC}/subscription/{{subscription}}"
+
+
+class Replicated(Model):
+    """Whether its acknowledgements go to the topic's other clusters."""
+
+    replicated: bool = False
 
 
 def _of(call: Call) -> SubscriptionOperations:
@@ -26,7 +33,15 @@ async def _list(call: Call) -> Listed:
 
 
 async def _create(call: Call) -> None:
-    await _of(call).create(call.topic, call.path["subscription"], place_of(call.body, call.topic))
+    name = call.path["subscription"]
+    await _of(call).create(call.topic, name, place_of(call.body, call.topic))
+    if call.query.replicated:
+        try:
+            await _of(call).replicate(call.topic, name)
+        except MagnetarError:
+            with suppress(MagnetarError):
+                await _of(call).delete(call.topic, name)
+            raise
 
 
 async def _delete(call: Call) -> None:
@@ -94,7 +109,7 @@ ROUTES: Final = (
         answer=list[str], query=Page),
     Route(
         "PUT", SUBSCRIPTION, "subscriptions.create", "Create a subscription; without a body it"
-        " begins behind the last message", _create, body=Position | None),
+        " begins behind the last message", _create, body=Position | None, query=Replicated),
     Route(
         "DELETE", SUBSCRIPTION, "subscriptions.delete", "Delete a subscription", _delete,
         query=Force),

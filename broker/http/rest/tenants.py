@@ -80,14 +80,16 @@ async def _namespace(call: Call) -> NamespacePolicies:
 
 async def _create_namespace(call: Call) -> None:
     wanted: NamespacePolicies = call.body or NamespacePolicies()
-    policies = changes_of(wanted, call.broker.peers.own_name)
+    policies = changes_of(
+        wanted, call.broker.peers.own_name, await call.administration.policies.of_cluster())
     policies |= _replicating_to(call, wanted.replication_clusters)
     grants = wanted_grants(call.namespace, wanted.auth_policies)
     await call.administration.tenants.create_namespace(
         call.path["tenant"], call.path["namespace"], policies)
     for one in grants:
         await call.administration.permissions.grant(
-            one.role, one.actions, namespace="" if one.topic else call.namespace, topic=one.topic)
+            one.role, one.actions, namespace="" if one.topic else call.namespace, topic=one.topic,
+            subscription_prefix=one.subscription_prefix)
 
 
 async def _delete_namespace(call: Call) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Final, Literal
 
@@ -24,7 +25,13 @@ from broker.http.rest.statistics import (
     topic_statistics,
 )
 from magnetar.admin.topic_values import TopicStats, TopicSummary
-from magnetar.errors import InvalidArgument, MessageNotFound, NotSupported, TopicNotFound
+from magnetar.errors import (
+    InvalidArgument,
+    MessageNotFound,
+    NotSupported,
+    ResourceExists,
+    TopicNotFound,
+)
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 
@@ -127,8 +134,19 @@ async def _grow(call: Call) -> None:
     await call.administration.topics.topics.grow(call.topic, call.body)
 
 
-async def _delete(call: Call) -> None:
-    await call.administration.topics.topics.delete(call.topic, call.query.force)
+async def _delete(call: Call, *, partitioned: bool = False) -> None:
+    topics = call.administration.topics.topics
+    if TopicName.parse(call.topic).persistent:
+        with suppress(TopicNotFound):  # an interrupted deletion is finished below
+            if bool((await topics.get(call.topic)).partitions) != partitioned:
+                raise ResourceExists(
+                    f"{call.topic} is not partitioned; leave /partitions out of the path"
+                    if partitioned else f"{call.topic} is partitioned; add /partitions to the path")
+    await topics.delete(call.topic, call.query.force)
+
+
+async def _delete_partitioned(call: Call) -> None:
+    await _delete(call, partitioned=True)
 
 
 async def _stats(call: Call) -> TopicStats:
@@ -199,6 +217,8 @@ async def _terminate(call: Call) -> Position:
 
 
 async def _terminate_partitions(call: Call) -> dict[int, Position]:
+    if not (await call.administration.topics.topics.get(call.topic)).partitions:
+        raise NotSupported(f"{call.topic} is not partitioned; leave /partitions out of the path")
     last = await call.administration.topics.topics.terminate(call.topic)
     return {message_id.partition: position_of(message_id) for message_id in last}
 
@@ -246,7 +266,7 @@ ROUTES: Final = (
         body=Partitions, bad_value=HTTPStatus.CONFLICT),
     Route(
         "DELETE", f"{TOPIC}/partitions", "topics.delete", "Delete a topic with its partitions",
-        _delete, query=Force),
+        _delete_partitioned, query=Force),
     Route(
         "GET", f"{TOPIC}/stats", "topics.stats", "Rates, sizes, producers and subscriptions",
         _statistics, answer=Topic, query=Details),

@@ -80,9 +80,9 @@ async def test_json_as_people_send_it(content: bytes, headers: dict) -> None:
         assert await call("GET", TTL) == (200, 60)
 
 
-async def test_unknown_fields_are_passed_over() -> None:
+async def test_unknown_fields_without_a_value_are_passed_over() -> None:
     async with rest() as call:
-        sent = {"retentionTimeInMinutes": "60", "retentionSizeInMB": 1, "new": [1]}
+        sent = {"retentionTimeInMinutes": "60", "retentionSizeInMB": 1, "new": []}
         assert (await call("POST", "namespaces/public/default/retention", sent))[0] == 204
         found = (await call("GET", "namespaces/public/default"))[1]["retention_policies"]
         assert found == {"retentionTimeInMinutes": 60, "retentionSizeInMB": 1}

@@ -138,10 +138,10 @@ async def test_backlog_quotas_of_both_kinds() -> None:
         assert (await call("GET", f"{base}Map"))[1]["destination_storage"].items() >= size.items()
         await call(
             "POST", f"{base}?backlogQuotaType=message_age",
-            {"limitTime": 60, "policy": "consumer_backlog_eviction"})
+            {"limitTime": 60, "policy": "producer_request_hold"})
         quotas = (await call("GET", f"{base}Map"))[1]
         assert quotas["message_age"]["limitTime"] == 60
-        assert {one["policy"] for one in quotas.values()} == {"consumer_backlog_eviction"}
+        assert {one["policy"] for one in quotas.values()} == {"producer_request_hold"}
         await call("DELETE", f"{base}?backlogQuotaType=destination_storage")
         assert [*(await call("GET", f"{base}Map"))[1]] == ["message_age"]
 

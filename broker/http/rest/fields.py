@@ -1,0 +1,46 @@
+"""Refuses the fields and parameters of a request that would otherwise be ignored."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from difflib import get_close_matches
+from enum import Enum
+from typing import Final
+
+from aiohttp import web
+
+MAX_SHOWN: Final = 80
+_EMPTY: Final[tuple[object, ...]] = (None, "", [], {})
+
+Defaults = Mapping[str, tuple[object, ...] | None]
+"""Pulsar's names that Magnetar lacks, each with the values that ask for nothing; an empty value
+never does. `ANY_VALUE` is for a name whose effect does not exist here."""
+ANY_VALUE: Final = None
+
+
+class Intent(Enum):
+    """What a request does; pydantic's context when its parts are validated."""
+
+    READ = "read"
+    CHANGE = "change"
+
+
+def check_fields(
+    given: Mapping[str, object], known: Collection[str], defaults: Defaults, intent: Intent
+) -> None:
+    """Raise 501 for a feature of Pulsar's that is asked for, and 400 for an unknown name. Unless it
+    looks misspelt, an unknown name passes with an empty value, or in a request that only reads."""
+    for name, value in given.items():
+        if name in known:
+            continue
+        if name in defaults:
+            harmless = defaults[name]
+            if harmless is not ANY_VALUE and value not in (*_EMPTY, *harmless):
+                raise web.HTTPNotImplemented(text=(
+                    f"Magnetar does not support {name} = {str(value)[:MAX_SHOWN]}; leave it out"))
+            continue
+        name = name[:MAX_SHOWN]
+        near = get_close_matches(name, known, 1, cutoff=0.8)
+        if near or (intent is Intent.CHANGE and value not in _EMPTY):
+            remedy = f"did you mean {near[0]}?" if near else "/docs shows what this call takes"
+            raise web.HTTPBadRequest(text=f"{name} is unknown here; {remedy}")
