@@ -585,7 +585,7 @@ class Broker:
     ) -> Topic:
         """The topic, loaded, if it is this broker's or can be."""
         found = self.registry.get(name.full)
-        if found is not None:
+        if found is not None and await self._memory.keep_or_drop(found):
             return found
         if not name.persistent:
             return await self._memory.topic(name, create=create and not must_exist)

@@ -147,6 +147,8 @@ class Upkeep:
             for number, topic in enumerate(self._registry.all(), 1):
                 if number % MAINTAINED_AT_ONCE == 0:
                     await asyncio.sleep(0)  # cached policies are resolved without yielding
+                if not await self._memory.keep_or_drop(topic):
+                    continue
                 try:
                     policies = await self._resolver.resolve(TopicName.parse(topic.name))
                 except MagnetarError as error:

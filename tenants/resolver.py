@@ -74,6 +74,20 @@ class PolicyResolver:
         """What the cluster and the namespace set, without defaults; raises as `resolve`."""
         return {**await self._cluster_level(), **await self._namespace_level(tenant, name)}
 
+    async def namespace_created_ms(self, tenant: str, name: str) -> int | None:
+        """Return when the namespace was created, or None if it does not exist."""
+
+        async def read() -> dict[str, PolicyValue]:
+            return {"created_ms": (await self._namespaces.get(tenant, name))[0].created_ms}
+
+        try:
+            found = await self._kept.get(
+                f"creation of {tenant}/{name}", read,
+                lambda callback: self._namespaces.watch(tenant, name, callback))
+        except NotFound:
+            return None
+        return int(found["created_ms"])
+
     def on_change(self, callback: Callable[[], None]) -> Cancel:
         """Call back after a change, or a possible change, of a level that was resolved."""
         return self._kept.on_change(callback)

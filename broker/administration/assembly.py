@@ -83,7 +83,7 @@ def administration_of(
         if ISOLATION_POLICIES.intersection(names):
             await broker.permit(asking.get(), SET_ISOLATION, Resource())
 
-    tenants = TenantAdministration(store, defaults=defaults, permit=permit_policies)
+    tenants = TenantAdministration(store, defaults=defaults, permit=permit_policies, clock=clock)
     links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())
     sharing = Sharing(store, broker.peers, links.transport, clock)
     return Administration(

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Mapping
 
 from broker.administration.limits import PROPERTIES_BYTES
 from broker.administration.listing import check_page, page_of, split_namespace
 from broker.catalog.topic_catalog import TopicCatalog
 from magnetar.admin.topic_values import TopicInfo, TopicPage, TopicSummary
-from magnetar.errors import BadVersion, InvalidArgument, NotFound, NotSupported, ResourceNotFound
+from magnetar.errors import InvalidArgument, NotFound, NotSupported, ResourceNotFound
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerDirectory
 from metadata.deletion_marks import DeletionMarks
 from metadata.partitioned_topics import PartitionedTopicRecord
 from metadata.store import MetadataStore
-from metadata.tenants import NamespaceRepository, PolicyRepository
+from metadata.tenants import NamespaceRepository
 from metadata.topics import TopicRecord
 from tenants.errors import NamespaceNotFound
+from tenants.topic_settings import delete_topic_settings
 
 
 class AdministeredCatalog:
@@ -27,7 +27,7 @@ class AdministeredCatalog:
         self, store: MetadataStore, catalog: TopicCatalog, brokers: BrokerDirectory
     ) -> None:
         self._namespaces = NamespaceRepository(store)
-        self._policies = PolicyRepository(store)
+        self._store = store
         self._marks = DeletionMarks(store)
         self._catalog = catalog
         self._brokers = brokers
@@ -62,14 +62,11 @@ class AdministeredCatalog:
         return await self._catalog.ends(name)
 
     async def forget(self, name: TopicName) -> None:
-        """End it: its partitions are gone, now its policies and its record go. Raises
+        """End it: its partitions are gone, now its settings and its record go. Raises
         TopicNotFound when it is gone, or was made again."""
         if await self._catalog.ends(name):
             await self._marks.mark(name.full, 0)
-        with contextlib.suppress(NotFound, BadVersion):
-            _, version = await self._policies.get_topic(name.full)
-            if await self._catalog.ends(name):
-                await self._policies.delete_topic(name.full, version)
+        await delete_topic_settings(self._store, name, lambda: self._catalog.ends(name))
         await self._catalog.forget_topic(name)
 
     async def get(self, topic: str) -> TopicInfo:

@@ -3,7 +3,7 @@
     mark the record      from here on the topic is not there any more, whatever happens
     fence                nobody's acknowledgement comes after this
     delete ledgers       of messages, of state, of whatever else the record names
-    delete its policies  unless it is a partition: those belong to the whole topic
+    delete its settings  policies and grants; those of a partition belong to the whole topic
     delete the record    a topic of the same name is a new one
 
 Each step is idempotent. Only the topic's owner deletes it: a broker that finds the mark first
@@ -32,9 +32,9 @@ from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
 from metadata.deletion_marks import DeletionMarks
 from metadata.store import MetadataStore
-from metadata.tenants import PolicyRepository
 from metadata.topic_nodes import TopicVersion
 from metadata.topics import Owner, TopicRecord, TopicRepository
+from tenants.topic_settings import delete_topic_settings
 
 DELETED_AT_ONCE = 16
 """Ledgers whose records are deleted at the same time."""
@@ -50,7 +50,7 @@ class TopicDeletion:
         me: Callable[[], BrokerRegistration],
     ) -> None:
         self._topics = TopicRepository(store)
-        self._policies = PolicyRepository(store)
+        self._store = store
         self._marks = DeletionMarks(store)
         self._catalog = catalog
         self._ledgers = ledgers
@@ -139,7 +139,7 @@ class TopicDeletion:
         name = TopicName.parse(record.name)
         await self._marks.mark(record.name, record.created_ms)
         if name.partition < 0:
-            await self._delete_policies(record.name)
+            await delete_topic_settings(self._store, name, lambda: self._is_deleting(record.name))
         try:
             await self._topics.delete(record.name, version)
         except (NotFound, BadVersion):
@@ -147,9 +147,8 @@ class TopicDeletion:
         _log.info("deleted %s and its %d ledgers", record.name, len(ledgers))
         await self._catalog.tell_changed(name)
 
-    async def _delete_policies(self, name: str) -> None:
+    async def _is_deleting(self, name: str) -> bool:
         try:
-            _, version = await self._policies.get_topic(name)
-            await self._policies.delete_topic(name, version)
-        except (NotFound, BadVersion):
-            return  # there were none, or they are being set for a future topic
+            return (await self._topics.get(name))[0].deleting
+        except NotFound:
+            return False

@@ -3,13 +3,14 @@
     lookup ─▶ MemoryOwnership ─ here ─▶ TopicRegistry ─▶ a Topic over a MemoryLog
 
 Nothing is written to the metadata or to bookies. Messages, subscriptions and sequence ids live in
-this broker's memory. They are lost when the topic moves, when it is no longer used, or when the
-broker stops.
+this broker's memory. They are lost when the topic moves, when it is no longer used, when its
+namespace is deleted, or when the broker stops.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from random import Random
 
 from broker.conversation import LookupResult, found_here
@@ -23,7 +24,7 @@ from broker.settings import BrokerLimits
 from broker.topic.memory_keeper import MemoryBudget, MemoryKeeper
 from broker.topic.topic import Topic
 from ledger.managed_log import LogPolicy
-from magnetar.errors import NotOwner, TopicNotFound
+from magnetar.errors import MetadataError, NotOwner, TopicNotFound
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
@@ -85,7 +86,7 @@ class MemoryTopics:
 
     async def _obtain(self, name: TopicName, create: bool) -> Topic:
         found = self._registry.get(name.full)
-        if found is not None:
+        if found is not None and await self.keep_or_drop(found):
             return found
         if not create:
             raise TopicNotFound(
@@ -98,6 +99,7 @@ class MemoryTopics:
         """Create an empty topic. Raises TopicNotFound if automatic creation is off, unless it is a
         client's reply topic, which nobody could create beforehand."""
         me = self._me()
+        created_ms = await self._resolver.namespace_created_ms(name.tenant, name.namespace)
         policies = await self._resolver.resolve(name)
         if not policies.auto_create_topics and not is_reply_topic(name):
             raise TopicNotFound(
@@ -106,6 +108,7 @@ class MemoryTopics:
             )
         now_ms = self._clock.wall_ms()
         keeper = MemoryKeeper(self.budget, self._counters, self._limits.memory_topic_bytes)
+        keeper.namespace_created_ms = created_ms
         memory = MemoryLog(
             name.full, Owner(me.broker_id, me.incarnation, now_ms),
             LedgerId((now_ms << ID_SHIFT) + self._random.getrandbits(ID_SHIFT - 1)),
@@ -136,6 +139,18 @@ class MemoryTopics:
         for topic in self._registry.all():
             if topic.memory is not None and self._ownership.known(topic.name) is not None:
                 topic.abandon()
+
+    async def keep_or_drop(self, topic: Topic) -> bool:
+        """Drop a non-persistent topic and return False if its namespace was deleted, even if there
+        is a new one of that name."""
+        if topic.memory is None:
+            return True
+        name = TopicName.parse(topic.name)
+        with suppress(MetadataError):  # the topic works without the metadata
+            now = await self._resolver.namespace_created_ms(name.tenant, name.namespace)
+            if now is None or now != topic.memory.namespace_created_ms:
+                topic.abandon()
+        return not topic.closing
 
     async def keep_or_leave(self, topic: Topic) -> bool:
         """Periodic check: drop the topic and return False if it belongs to another broker now."""

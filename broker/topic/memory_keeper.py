@@ -75,6 +75,7 @@ class MemoryKeeper:
         self._memory: MemoryLog | None = None
         self._enforcing = False
         self._told = 0
+        self.namespace_created_ms: int | None = None
         self.dropped_messages = 0
         """Messages dropped before every subscription had acknowledged them."""
         self.dropped_of: dict[str, int] = {}

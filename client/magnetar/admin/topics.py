@@ -105,7 +105,7 @@ class Topics:
             self._transport, "UnloadTopic", pb.TopicRequest(topic=full(topic)), pb.DoneReply)
 
     async def delete(self, topic: str, force: bool = False) -> None:
-        """Delete a topic with its messages and policies, all partitions together.
+        """Delete a topic with its messages, policies and grants, all partitions together.
 
         Raises ResourceInUse while it has subscriptions, producers, readers, or messages that wait
         for their time; `force` deletes and sends away whatever there is. Raises TopicNotFound. A

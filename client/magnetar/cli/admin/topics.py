@@ -182,7 +182,7 @@ def unload(topic: Topic, url: ServiceUrl = DEFAULT_URL) -> None:
 def delete(
     topic: Topic, force: Force = False, yes: Yes = False, url: ServiceUrl = DEFAULT_URL
 ) -> None:
-    """Delete a topic with its messages and policies. All partitions go together.
+    """Delete a topic with its messages, policies and grants. All partitions go together.
 
     \b
     magnetar admin topics delete orders --force --yes

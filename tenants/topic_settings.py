@@ -1,0 +1,39 @@
+"""Deletes what is stored under a topic's name outside its own record: policies and grants."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+
+from magnetar.errors import NotFound
+from magnetar.topic import TopicName
+from metadata.store import MetadataStore
+from metadata.tenants import NamespaceRepository, PolicyRepository
+from tenants.administration import until_unopposed
+
+
+async def delete_topic_settings(
+    store: MetadataStore, topic: TopicName, still_deleting: Callable[[], Awaitable[bool]]
+) -> None:
+    """Call this before the topic's record is deleted, so that it is repeated after a crash.
+
+    `still_deleting` is asked between each read and its write. That keeps a broker that is late from
+    deleting the settings of the next topic of this name. Raises BadVersion.
+    """
+    policies, namespaces = PolicyRepository(store), NamespaceRepository(store)
+
+    async def delete_policies() -> None:
+        _, version = await policies.get_topic(topic.full)
+        if await still_deleting():
+            await policies.delete_topic(topic.full, version)
+
+    async def delete_grants() -> None:
+        record, version = await namespaces.get(topic.tenant, topic.namespace)
+        kept = tuple(one for one in record.grants if one.topic != topic.full)
+        if kept != record.grants and await still_deleting():
+            await namespaces.update(replace(record, grants=kept), version)
+
+    for attempt in (delete_policies, delete_grants):
+        with suppress(NotFound):
+            await until_unopposed(attempt, f"the policies or grants of {topic.full}")
