@@ -99,6 +99,9 @@ class Record:
     def restore_ended(self, first_lost: int, end_ordinal: int) -> None:
         """The restored cluster uses the ordinals from `end_ordinal` on again."""
         self._lost = range(first_lost, len(self.sent))
+        for message in self.sent[first_lost:]:
+            if message.clusters == [self.restored]:  # it was not replicated, so it is gone
+                message.clusters = []
         log = self.logs[self.restored]
         self.logs[self.restored] = {at: one for at, one in log.items() if at < end_ordinal}
         self.claims = {key: end for key, end in self.claims.items() if key[0] != self.restored}
