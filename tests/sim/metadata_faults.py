@@ -57,11 +57,7 @@ class MetadataFaults:
             return None
         store.lagging = self._world.service.tree.copy()
         self._world.loop.after(0.1, self._world.move_owner)
-
-        def undo() -> None:
-            store.lagging = None
-
-        return undo
+        return store.catch_up
 
     def _set_back_metadata(self) -> Undo | None:
         """An operator stops everything, puts an earlier backup in the place of the metadata, and

@@ -383,6 +383,11 @@ class SimStore:
             for callback in list(self._callbacks):
                 callback(state)
 
+    def catch_up(self) -> None:
+        """End the lag. As after a reconnect, watches tell that earlier reads may be out of date."""
+        self.lagging = None
+        self._fire_all()
+
     def _fire_all(self) -> None:
         for path in list(self.watches):
             self.fire_later(path)
