@@ -13,7 +13,7 @@ from magnetar import Client, ConsumerType
 from magnetar.admin.values import Permission
 from tests.broker.peers.sites import eventually
 from tests.compatibility.conftest import SINCE_0_2
-from tests.compatibility.write_folder import ASSEMBLY, GROWN, PARTS
+from tests.compatibility.write_folder import ASSEMBLY, AWAY, GROWN, PARTS, send_numbers
 from tests.compatibility.write_sites import backlog, site
 
 pytestmark = SINCE_0_2
@@ -53,6 +53,19 @@ async def test_subscriptions_keep_their_options_filters_and_backlogs(client: Cli
     assert await consumed(client, PARTS, "qa-large", 5, filter="number >= 20", tags="even") == [
         *range(20, 30, 2)]
     assert await consumed(client, PARTS, "unused", 30) == [*range(30)]
+
+
+async def test_a_consumer_that_was_away_while_its_topic_grew_gets_everything(client: Client):
+    assert await consumed(client, GROWN, "away", 30, **AWAY) == [*range(0, 60, 2)]
+
+
+async def test_old_subscriptions_cover_partitions_that_are_added_now(client: Client):
+    await client.admin.topics.grow(PARTS, 6)
+    await send_numbers(client, PARTS, range(30, 60))
+
+    assert await consumed(client, PARTS, "unused", 60) == [*range(60)]
+    assert await consumed(client, PARTS, "qa-large", 20, filter="number >= 20", tags="even") == [
+        *range(20, 60, 2)]
 
 
 async def test_delayed_messages_and_dead_letters_reach_their_subscription(client: Client):

@@ -164,7 +164,7 @@ async def test_a_pull_brings_one_message_at_least_and_no_more_than_asked(
     assert sorted(numbers(one for pull in (tight, *pulls) for one in pull)) == [*range(100, 130)]
 
 
-@pytest.mark.parametrize("is_away", [False], ids=["connected"])
+@pytest.mark.parametrize("is_away", [False, True], ids=["connected", "away"])
 async def test_a_consumer_misses_nothing_of_new_partitions(
     server: Server, client: Client, is_away: bool
 ):
