@@ -63,6 +63,14 @@ def test_claims_that_do_not_count(key: Key, claims: dict[str, Any], says: str) -
         Verifier("here", "us").identity(key.sign(claims), [key])
 
 
+def test_clocks_may_differ_at_the_start_of_a_token_but_not_at_its_end(key: Key) -> None:
+    now_s = int(time.time())
+
+    Verifier().identity(key.sign({"sub": "a", "nbf": now_s + 20}), [key])
+    with pytest.raises(Unauthorized, match="expired"):
+        Verifier().identity(key.sign({"sub": "a", "exp": now_s}), [key])
+
+
 def test_signatures_that_do_not_count(key: Key, tmp_path: Path) -> None:
     good = key.sign({"sub": "app"})
     head, _, signature = good.split(".")
