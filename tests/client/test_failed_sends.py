@@ -10,7 +10,9 @@ import pytest
 from magnetar import Client, ProducerAccessMode, sync
 from magnetar.errors import BacklogQuotaExceeded, NotSupported, ProducerFenced, TopicTerminated
 from magnetar.interceptors import ProducerInterceptor
+from magnetar.sync import THREAD
 from tests.client.partitioned import place
+from tests.ledger.cluster import until
 
 FENCING = ProducerAccessMode.ExclusiveWithFencing
 
@@ -54,8 +56,8 @@ def test_the_end_of_a_blocking_with_block_reports_failed_messages(url):
         producer = client.create_producer("t")
         client.admin.topics.terminate("t")
         with pytest.raises(TopicTerminated), producer:
-            producer.send_many([b"late"])
-            producer.send(b"later")
+            tickets = producer.send_many([b"late"])
+            THREAD.run(until(tickets.done))
 
 
 async def test_awaiting_one_message_does_not_report_the_others_of_its_batch(client, cluster):
