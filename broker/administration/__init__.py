@@ -4,6 +4,7 @@
                                     │                └──────▶ Peers ─▶ the owner's AdminService
                                     └▶ AdministeredCatalog: what needs no owner, but the metadata
 
-Start reading at `routed`; `assembly` puts the parts together. None of it knows a protocol:
+Start reading at `routed`; `assembly` puts the parts together. `partitioned_operations` changes all
+partitions of a topic or none, with `local_operations` at each owner. None of it knows a protocol:
 `AdminService` and `Peers` are in `broker.rpc.administration`.
 """

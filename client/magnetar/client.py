@@ -268,8 +268,8 @@ class Client(Handling, Closable):
 
         `topic` is a topic, partitioned or not, or a list of topics. A `pattern` (or a compiled one
         as `topic`) subscribes to all matching topics of a namespace, including later ones:
-        `persistent://tenant/namespace/orders-.*`, in RE2 syntax. Each topic and partition has its
-        own subscription of this name.
+        `persistent://tenant/namespace/orders-.*`, in RE2 syntax. Each topic has its own
+        subscription of this name, which covers all its partitions.
 
         `receiver_queue_size` limits the number of prefetched messages. The default depends on their
         size, or is 1000 if several consumers share the messages. Raises ConsumerBusy if an
