@@ -24,6 +24,7 @@ from magnetar.topic import TopicName, check_name
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.peers import PeerRepository
 from metadata.store import MetadataStore
+from metadata.subscriptions import PatternSubscriptions
 from metadata.tenants import (
     NamespaceRecord,
     NamespaceRepository,
@@ -76,6 +77,7 @@ class TenantAdministration:
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
+        self._patterns = PatternSubscriptions(store)
         self._peers = PeerRepository(store)
         self._topics = TopicRepository(store)
         self._partitioned = PartitionedTopicRepository(store)
@@ -186,7 +188,7 @@ class TenantAdministration:
         await self._permit(stored)
         await self._check_clusters(tenant, stored)
         self._defaults.overlay({**await self._cluster(), **stored})
-        await self._delete_orphaned_policies(tenant, name)  # of a deletion that was interrupted
+        await self._delete_orphans(tenant, name)  # of a deletion that was interrupted
         try:
             await self._namespaces.create(
                 NamespaceRecord(tenant, name, stored, created_ms=self._clock.wall_ms()))
@@ -231,10 +233,15 @@ class TenantAdministration:
         except ResourceInUse:
             await self._namespaces.create(record)
             raise
-        await self._delete_orphaned_policies(tenant, name)
+        await self._delete_orphans(tenant, name)
 
-    async def _delete_orphaned_policies(self, tenant: str, name: str) -> None:
-        """Delete the policies of the namespace's topics, as long as it does not exist."""
+    async def _delete_orphans(self, tenant: str, name: str) -> None:
+        """Delete the namespace's pattern subscriptions and the policies of its topics, as long as
+        it does not exist."""
+        with contextlib.suppress(NotFound):
+            await self._namespaces.get(tenant, name)
+            return
+        await self._patterns.delete_all(tenant, name)
         for topic in await self._policies.topics(tenant, name):
             _, version = await self._topic_record(topic)
             with contextlib.suppress(NotFound):

@@ -217,6 +217,17 @@ async def test_a_pattern_takes_topics_created_while_it_was_stopped(partitions):
         assert not await here.stored(paths.pattern_subscriptions_of("public", "default"))
 
 
+async def test_a_pattern_subscription_ends_with_its_namespace():
+    async with site(0) as here:
+        await here.admin.namespaces.create("public/shop")
+        await (await here.client.subscribe(pattern="public/shop/.*", subscription_name="s")).close()
+        assert await here.stored(paths.pattern_subscriptions_of("public", "shop"))
+
+        await here.admin.namespaces.delete("public/shop")
+
+        assert not await here.stored(paths.pattern_subscriptions_of("public", "shop"))
+
+
 # --- refusals
 
 
