@@ -1,13 +1,15 @@
 """Records which topics were deleted, in a cluster that has or had peers.
 
 A peer may still have the messages and policies of such a topic. The mark keeps them from a later
-topic of the same name, and tells a deleted topic from one that was lost with its disks.
+topic of the same name, and tells a deleted topic from one that was lost with its disks. Tenants and
+namespaces whose settings were shared with a peer get a mark too.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from magnetar.errors import AlreadyExists, BadVersion, ConnectionFailed, NotFound
 from metadata import paths
@@ -29,25 +31,37 @@ class DeletionMark(NamedTuple):
 
 
 class DeletionMarks:
+    """A `name` is that of a tenant, a tenant/namespace, or a topic's full name."""
+
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
-    async def get(self, topic: str) -> DeletionMark:
-        """All zero if no topic of this full name was deleted."""
-        return (await self._read(topic))[0]
+    async def get(self, name: str) -> DeletionMark:
+        """All zero if nothing of this name was deleted."""
+        return (await self._read(name))[0]
 
     async def mark(self, topic: str, created_ms: int) -> None:
         """Call before the topic's policies and record are deleted. It can be repeated."""
-        if not (await PeerRepository(self._store).get())[0].name_fixed:
-            return
-        policies_ms = 0
-        with suppress(NotFound):
-            stored = await self._store.get(paths.topic_policies(topic))
-            stamps = RecordReader("policies", stored.value).rest().get(STAMPS, {})
-            policies_ms = max((stamp[0] for stamp in stamps.values()), default=0)
-        path = paths.deleted_topic(topic)
+        if (await PeerRepository(self._store).get())[0].name_fixed:
+            policies_ms = await self._last_change_ms(paths.topic_policies(topic))
+            await self._write(topic, created_ms, policies_ms)
+
+    async def mark_shared(self, name: str, record: Mapping[str, Any]) -> None:
+        """Call after a tenant or tenant/namespace was deleted, with its record's unknown fields."""
+        if policies_ms := _last_change_ms(record):
+            await self._write(name, 0, policies_ms)
+
+    async def _last_change_ms(self, path: str) -> int:
+        try:
+            stored = await self._store.get(path)
+        except NotFound:
+            return 0
+        return _last_change_ms(RecordReader("policies", stored.value).rest())
+
+    async def _write(self, name: str, created_ms: int, policies_ms: int) -> None:
+        path = _path(name)
         for _ in range(ATTEMPTS):
-            before, version = await self._read(topic)
+            before, version = await self._read(name)
             value = encode_record({
                 "created_ms": max(before.created_ms, created_ms, 1),
                 "policies_ms": max(before.policies_ms, policies_ms)})
@@ -57,12 +71,20 @@ class DeletionMarks:
                 else:
                     await put_settled(self._store, path, value, version)
                 return
-        raise ConnectionFailed(f"another broker is deleting {topic}; try again")
+        raise ConnectionFailed(f"another broker is deleting {name}; try again")
 
-    async def _read(self, topic: str) -> tuple[DeletionMark, int | None]:
+    async def _read(self, name: str) -> tuple[DeletionMark, int | None]:
         try:
-            stored = await self._store.get(paths.deleted_topic(topic))
+            stored = await self._store.get(_path(name))
         except NotFound:
             return DeletionMark(), None
         fields = RecordReader("deletion mark", stored.value).rest()
         return DeletionMark(fields["created_ms"], fields["policies_ms"]), stored.version
+
+
+def _path(name: str) -> str:
+    return paths.deleted_topic(name) if "://" in name else paths.deleted_shared(name)
+
+
+def _last_change_ms(record: Mapping[str, Any]) -> int:
+    return max((stamp[0] for stamp in record.get(STAMPS, {}).values()), default=0)

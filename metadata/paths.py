@@ -16,6 +16,7 @@
     /operations/KEY                             an unfinished operation on all partitions
     /pages/TENANT/NAMESPACE/BB/TOPIC/PAGE       oldest ledgers of a topic that has very many
     /deleted/TENANT/NAMESPACE/BB/TOPIC          a topic of this name was deleted; only with peers
+    /deleted-shared/NAME                        so was a tenant or namespace that peers have
     /generations/TENANT/NAMESPACE               changes when a namespace's topics do
     /scheduled/BB/LEDGER-TOPIC                  a topic has this ledger in its schedule
     /ledgers/next                               the next free ledger id
@@ -159,6 +160,11 @@ def pattern_subscriptions_of(tenant_name: str, namespace_name: str) -> str:
 
 def operation(key: str) -> str:
     return f"{OPERATIONS}/{key}"
+
+
+def deleted_shared(name: str) -> str:
+    """The node of the deletion mark of a tenant or a tenant/namespace."""
+    return f"/deleted-shared/{encode_name(name)}"
 
 
 def topic_generation(tenant_name: str, namespace_name: str) -> str:

@@ -21,6 +21,7 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import Clock, SystemClock
 from magnetar.topic import TopicName, check_name
+from metadata.deletion_marks import DeletionMarks
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.peers import PeerRepository
 from metadata.store import MetadataStore
@@ -79,6 +80,7 @@ class TenantAdministration:
         self._policies = PolicyRepository(store)
         self._patterns = PatternSubscriptions(store)
         self._peers = PeerRepository(store)
+        self._marks = DeletionMarks(store)
         self._topics = TopicRepository(store)
         self._partitioned = PartitionedTopicRepository(store)
         self._defaults = defaults if defaults is not None else TopicPolicies()
@@ -164,6 +166,7 @@ class TenantAdministration:
         """Raises ResourceInUse while it has namespaces, and ResourceNotFound."""
         check_name(name, "tenant")
         try:
+            record, _ = await self._tenants.get(name)
             await self._tenants.delete(name)
         except NotFound:
             raise no_tenant(name) from None
@@ -171,6 +174,7 @@ class TenantAdministration:
             raise ResourceInUse(
                 f"tenant {name} has namespaces; delete {', '.join(await self._shown(name))} first"
             ) from None
+        await self._marks.mark_shared(name, record.unknown_fields)
 
     async def _shown(self, tenant: str) -> list[str]:
         names = await self._namespaces.list(tenant)
@@ -233,6 +237,7 @@ class TenantAdministration:
         except ResourceInUse:
             await self._namespaces.create(record)
             raise
+        await self._marks.mark_shared(f"{tenant}/{name}", record.unknown_fields)
         await self._delete_orphans(tenant, name)
 
     async def _delete_orphans(self, tenant: str, name: str) -> None:

@@ -68,8 +68,12 @@ class SharedSettings:
         async def attempt() -> list[Stamped]:
             record, version = await self._read(path, empty if create else None)
             before = encode_record(record)
-            mark = await self._marks.get(name) if "://" in name else DeletionMark()
+            mark = await self._marks.get(name)
             offered = await self._after_deletion(name, mark, shared)
+            if version is None and "://" not in name and offered != shared:
+                raise InvalidArgument(
+                    f"{name} was deleted in {own_name}; create it there again, or stop replicating"
+                    " it to that cluster")
             now_ms = max(self._clock.wall_ms(), mark.policies_ms + 1)
             settings = _stamped(record, changes or {}, own_name, now_ms)
             if sender and (version is not None or "://" in name):
@@ -94,15 +98,16 @@ class SharedSettings:
         return await until_unopposed(attempt, f"the settings of {name}")
 
     async def _after_deletion(
-        self, topic: str, mark: DeletionMark, offered: list[Stamped]
+        self, name: str, mark: DeletionMark, offered: list[Stamped]
     ) -> list[Stamped]:
-        """Leave out the policies that belong to a topic which was deleted here."""
+        """Leave out the settings that belong to what was deleted here under this name."""
         if not mark.created_ms:
             return offered
-        try:
-            await self._store.get(paths.topic(topic))
-        except NotFound:
-            return []
+        if "://" in name:
+            try:
+                await self._store.get(paths.topic(name))
+            except NotFound:
+                return []
         return [one for one in offered if one.time_ms > mark.policies_ms]
 
     async def _while_listed(
@@ -113,7 +118,11 @@ class SharedSettings:
         inherited: tuple[str, ...] = ()
         if "://" in name:
             topic = TopicName.parse(name)
-            namespace, _ = await self._read(paths.namespace(topic.tenant, topic.namespace), None)
+            path = paths.namespace(topic.tenant, topic.namespace)
+            try:
+                namespace, _ = await self._read(path, None)
+            except NotFound:
+                return []
             inherited = cluster_names(_values(namespace).get(CLUSTERS, ""))
         ours = settings.get(CLUSTERS)
         theirs = next((one for one in offered if one.key == CLUSTERS), None)

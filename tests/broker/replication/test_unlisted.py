@@ -1,7 +1,8 @@
-"""A cluster that replication_clusters does not name, and topics that were deleted."""
+"""A cluster that replication_clusters does not name, and names that were deleted."""
 
 from __future__ import annotations
 
+from itertools import permutations
 from random import Random
 
 import pytest
@@ -10,26 +11,26 @@ from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
 from broker.replication.replica import Replica
 from magnetar import InitialPosition
+from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.tls import TlsSettings
-from tests.broker.peers.sites import eventually
+from tests.broker.peers.sites import eventually, sites
 from tests.broker.replication.clusters import TOPIC, Cluster, clusters
 
 NAMESPACE = "public/default"
 
 
-async def share(*everyone: Cluster) -> None:
+async def share(*everyone: Cluster, namespace: str = NAMESPACE) -> None:
     """One exchange of settings from each to each other."""
-    for one in everyone:
-        node = one.node
-        links = PeerLinks(node.broker.peers, SystemClock(), Random(1), TlsSettings())
-        session = one.machine.store.open_session()
-        sharing = Sharing(session, node.broker.peers, links.transport, SystemClock())
-        for other in everyone:
-            if other is not one:
-                await sharing.share(other.name, *NAMESPACE.split("/"))
-        await links.close()
-        await session.close()
+    for one, other in permutations(everyone, 2):
+        peers, session = one.node.broker.peers, one.machine.store.open_session()
+        links = PeerLinks(peers, SystemClock(), Random(1), TlsSettings())
+        try:
+            sharing = Sharing(session, peers, links.transport, SystemClock())
+            await sharing.share(other.name, *namespace.split("/"))
+        finally:
+            await links.close()
+            await session.close()
 
 
 async def follows(cluster: Cluster, *names: str) -> None:
@@ -127,3 +128,27 @@ async def test_a_successor_gets_no_policy_of_the_topic_that_the_peer_still_has()
         await share(east, west)
 
         assert not await admin.policies.get(topic=TOPIC)
+
+
+@pytest.mark.parametrize("with_tenant", [False, True])
+async def test_a_deleted_namespace_and_its_settings_do_not_return(with_tenant) -> None:
+    async with sites("east", "west") as (east, west):
+        await east.admin.tenants.create("shop", admin_roles=["former"])
+        await east.admin.namespaces.create(
+            "shop/old", {"replication_clusters": "east,west", "message_ttl_ms": 1})
+        await eventually(lambda: west.admin.policies.get(namespace="shop/old"))
+        await east.admin.policies.set({"replication_clusters": "east"}, namespace="shop/old")
+        await east.admin.namespaces.delete("shop/old")
+        if with_tenant:
+            await east.admin.tenants.delete("shop")
+
+        with pytest.raises(InvalidArgument, match="was deleted in east"):
+            await share(west, east, namespace="shop/old")
+        if with_tenant:
+            await east.admin.tenants.create("shop")
+        await east.admin.namespaces.create("shop/old", {"replication_clusters": "east,west"})
+        await share(west, east, namespace="shop/old")
+
+        assert await east.admin.policies.get(namespace="shop/old") == {
+            "replication_clusters": "east,west"}
+        assert bool((await east.admin.tenants.get("shop")).admin_roles) != with_tenant
