@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode help setup demo test test-all lint types sim sim-mutants lifecycle chaos bench proto reference packages images clean
+.PHONY: bytecode help setup demo test test-all lint types sim sim-mutants lifecycle lifecycle-mutants chaos bench proto reference packages images clean
 
 python := .venv/bin/python
 rooms := client/magnetar metadata ledger bookie tenants broker server
@@ -48,6 +48,9 @@ sim-mutants: $(installed) ## Check that the simulator finds each known defect
 STEPS ?= 40
 lifecycle: bytecode ## Compare clusters with the lifecycle model over SEEDS seeds (make lifecycle SEEDS=200 STEPS=40 SEED=1)
 	@$(python) -m tests.lifecycle --seeds $(SEEDS) $(if $(SEED),--seed $(SEED)) --steps $(STEPS) --jobs 3
+
+lifecycle-mutants: bytecode ## Check that the lifecycle test finds each known fault, from random seeds
+	@$(python) -m tests.lifecycle.mutants --jobs 3
 
 FORM ?= processes
 MINUTES ?= 0

@@ -57,15 +57,19 @@ async def check_backlog(world: World, subscription: Subscription, site: Site | N
 async def missing_at(world: World, subscription: Subscription, site: Site) -> set[int]:
     """Return the owed messages that are neither in the backlog nor dead letters."""
     try:
-        shown = _filter_of(await site.admin.subscriptions.stats(*path(subscription)))
+        shown = await filter_at(subscription, site)
         backlog = await site.admin.subscriptions.peek(*path(subscription), ALL)
     except (TopicNotFound, SubscriptionNotFound) as error:
         raise Violation(LOST, f"{subscription} is gone at {site}: {error}") from None
     _check_messages(world, subscription, backlog)
     # In this order, because a dead letter is stored before it leaves the backlog.
     await check_dead_letters(world, subscription)
-    # A peek leaves out what does not pass the filter that this site had last.
     return shown.passing(subscription.owed) - set(map(number_of, backlog))
+
+
+async def filter_at(subscription: Subscription, site: Site) -> Filter:
+    """Return the filter that the site had last; a peek leaves out what does not pass it."""
+    return _filter_of(await site.admin.subscriptions.stats(*path(subscription)))
 
 
 def _check_messages(
@@ -107,7 +111,7 @@ async def _check_settings(world: World, topic: Topic) -> None:
     stats = await _stats(world.active, topic)
     require(len(stats.partitions) == topic.partitions, MANUAL,
             f"{topic} has {len(stats.partitions)} partitions, not {topic.partitions}")
-    for part in stats.partitions or (stats,):
+    for part in _used(stats):
         require(part.terminated == topic.terminated, MANUAL,
                 f"{part.topic} has terminated={part.terminated}")
         found = {one.name: one for one in part.subscriptions}
@@ -136,6 +140,11 @@ async def _stats(site: Site, topic: Topic) -> TopicStats:
         return await site.admin.topics.stats(full(topic))
     except TopicNotFound as error:
         raise Violation(LOST, f"{topic} is gone at {site}: {error}") from None
+
+
+def _used(stats: TopicStats) -> list[TopicStats]:
+    """A partition that nobody has used yet has no statistics."""
+    return [part for part in stats.partitions or (stats,) if part.created_ms]
 
 
 def _filter_of(stats: SubscriptionStats) -> Filter:
@@ -171,7 +180,7 @@ async def _settings(world: World, topic: Topic) -> dict[str, object]:
         "partitions": len(stats.partitions),
         "topic policies": await world.admin.policies.get(topic=full(topic)),
         "namespace policies": await world.admin.policies.get(namespace=NAMESPACE)}
-    for part in stats.partitions or (stats,):
+    for part in _used(stats):
         found[f"{part.topic} terminated"] = part.terminated
         for one in part.subscriptions:
             if one.name in topic.subscriptions:

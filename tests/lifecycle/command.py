@@ -10,6 +10,7 @@ import argparse
 import asyncio
 import logging
 import multiprocessing
+import os
 import secrets
 import time
 from collections import Counter
@@ -66,6 +67,7 @@ def _options() -> argparse.Namespace:
 
 def main() -> int:
     options = _options()
+    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     seeds = range(options.seed, options.seed + options.seeds)
     print(f"seeds {seeds[0]} to {seeds[-1]}, {options.steps} steps each", flush=True)
     results: list[Result] = []

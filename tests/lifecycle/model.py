@@ -13,6 +13,8 @@ from enum import Enum
 
 from magnetar import ConsumerType
 
+BY_PATTERN = "archive"
+"""The subscription of the workers that consume by a pattern."""
 COLOURS = ("red", "blue")
 
 
@@ -82,6 +84,8 @@ class Topic:
     """Confirmed, and not due before a step moves them."""
     imported: list[int] = field(default_factory=list)
     """What the named producer has sent, by sequence id."""
+    from_start: set[str] = field(default_factory=set)
+    """Subscriptions that begin at its first message, whatever their consumer asks for."""
     inherited: set[str] = field(default_factory=set)
     """Subscriptions that a peer or a backup may bring back, at a position that is not known."""
 
@@ -98,6 +102,8 @@ class Topic:
 class Model:
     retains: bool
     """Whether the namespace keeps acknowledged messages for ever."""
+    pattern_has_begun: bool = False
+    """Whether a worker has subscribed by the pattern at the active site."""
     topics: dict[str, Topic] = field(default_factory=dict)
     failures: Counter[tuple[str, int]] = field(default_factory=Counter)
     """Deliveries that really failed, by subscription name and message."""
@@ -112,11 +118,15 @@ class Model:
 
     def create_topic(self, name: str, partitions: int) -> Topic:
         topic = self.topics[name] = Topic(name, partitions)
+        if self.pattern_has_begun:
+            topic.from_start.add(BY_PATTERN)
         return topic
 
     def subscribe(self, topic: Topic, name: str, *, earliest: bool) -> Subscription:
         """Return the subscription; a new one starts at one end of the topic."""
         if name not in topic.subscriptions:
+            earliest |= name in topic.from_start
+            topic.from_start.discard(name)
             owed = topic.stored if earliest and name not in topic.inherited else set()
             topic.subscriptions[name] = Subscription(topic, name, owed=owed)
         return topic.subscriptions[name]
@@ -130,6 +140,9 @@ class Model:
 
     def forget_options(self) -> None:
         """Options are set at one site, so after a failover or a restore they are not known."""
+        self.pattern_has_begun = False
+        for topic in self.topics.values():
+            topic.from_start.clear()
         for subscription in self.subscriptions:
             subscription.options = None
 
@@ -146,6 +159,11 @@ class Model:
         if not retains:
             for topic in self.topics.values():
                 topic.retained.clear()
+
+    def leave_dead_letters_behind(self) -> None:
+        """A message on its way to the dead-letter topic stays at the site where it failed."""
+        for one in self.subscriptions:
+            one.owed = {n for n in one.owed if not self.may_be_dead_letter(one.name, n)}
 
     def may_be_dead_letter(self, subscription_name: str, number: int) -> bool:
         limit = self.min_deliveries.get(subscription_name)

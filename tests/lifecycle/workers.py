@@ -28,13 +28,14 @@ class Worker:
 
     def __init__(
         self, name: str, client: WorkerClient, topic: str | None, subscription: str,
-        options: Options,
+        options: Options, queue_size: int | None,
     ) -> None:
         self.name = name
         self.client = client
         self.topic = topic
         self.subscription = subscription
         self.options = options
+        self._queue_size = queue_size
         self.in_hand: list[Message] = []
         """Received by the application, and not settled."""
 
@@ -49,7 +50,12 @@ class Worker:
     def has_ended(self) -> bool:
         return self.client.consumer.closed
 
-    async def open(self, target: str, start: InitialPosition, queue_size: int | None) -> None:
+    @property
+    def has_no_topics(self) -> bool:
+        """A pattern's handler does not end with its topics; it logs their errors."""
+        return self.topic is None and not self.client.consumer.topics
+
+    async def open(self, target: str, start: InitialPosition) -> None:
         """`target` is the topic's full name, or the pattern."""
         raise NotImplementedError
 
@@ -82,19 +88,17 @@ class Worker:
             "tags": self.options.filter.tags, "filter": self.options.filter.condition,
             "dead_letter_policy": DeadLetterPolicy(limit) if limit else None}
 
-    def _stream_arguments(
-        self, target: str, start: InitialPosition, queue_size: int | None
-    ) -> dict[str, object]:
+    def _stream_arguments(self, target: str, start: InitialPosition) -> dict[str, object]:
         return {
             **self._arguments(start), "pattern": None if self.topic else target,
-            "receiver_queue_size": queue_size, "ack_grouping_time_ms": 5}
+            "receiver_queue_size": self._queue_size, "ack_grouping_time_ms": 5}
 
 
 class Stream(Worker):
-    async def open(self, target, start, queue_size):
+    async def open(self, target, start):
         await self.client.subscribe(
             self.topic and target, self.subscription,
-            **self._stream_arguments(target, start, queue_size))
+            **self._stream_arguments(target, start))
 
     async def fetch(self):
         with suppress(OperationTimeout, EndOfTopic):
@@ -111,7 +115,7 @@ class Puller(Worker):
     is_connected = True
     has_ended = False
 
-    async def open(self, target, start, queue_size):
+    async def open(self, target, start):
         self._puller = await self.client.create_puller(
             target, self.subscription, lease_millis=HOUR_MS, **self._arguments(start))
         await self.fetch()  # the first pull opens the subscription
@@ -137,10 +141,10 @@ class Handler(Worker):
         self._waits = True
         self._running: asyncio.Task[None] | None = None
 
-    async def open(self, target, start, queue_size):
+    async def open(self, target, start):
         self.client.on(
             self.topic and target, self.subscription, concurrency=3,
-            **self._stream_arguments(target, start, queue_size))(self._handle)
+            **self._stream_arguments(target, start))(self._handle)
         await self.client.start_listeners()
         self._running = asyncio.create_task(self.client.run())
 

@@ -8,12 +8,12 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from random import Random
 
-from magnetar import AuthenticationToken, Client, ConsumerType, InitialPosition, Message
+from magnetar import Client, ConsumerType, InitialPosition, Message
 from magnetar.admin.admin import Admin
 from magnetar.errors import ConsumerBusy, MagnetarError
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.sending.ticket import Ticket
-from tests.lifecycle.model import Filter, Model, Options, Subscription, Topic, colour_of
+from tests.lifecycle.model import BY_PATTERN, Filter, Model, Options, Subscription, Topic, colour_of
 from tests.lifecycle.sites import KEY, ROOT_TOKEN, Data, Site, client_options
 from tests.lifecycle.verdict import MANUAL, Violation, attempts, require, until
 from tests.lifecycle.workers import (
@@ -29,8 +29,6 @@ NAMESPACE = "public/shop"
 TOPICS = ("orders-a", "orders-b")
 PATTERN = f"persistent://{NAMESPACE}/orders-[a-z]"
 SUBSCRIPTIONS = ("billing", "mail")
-BY_PATTERN = "archive"
-"""The subscription of the workers that consume by the pattern."""
 PRODUCER = "shop"
 ROLES = {PRODUCER: "produce", **dict.fromkeys((*SUBSCRIPTIONS, BY_PATTERN), "consume")}
 """Workers have the name of their subscription as their role."""
@@ -82,6 +80,8 @@ class World:
             for name in ("east", "west")[:shape.sites]]
         self.active = self.sites[0]
         self.replicating = False
+        self.clients_follow = False
+        """Whether new clients have both sites in their URL."""
         self.model = Model(shape.retains)
         self.workers: list[Worker] = []
         self.outlived: set[tuple[Worker, str]] = set()
@@ -89,6 +89,7 @@ class World:
         self.backups: dict[Site, Backup] = {}
         self.notes: list[str] = []
         self._producers: dict[str, tuple[Client, AnyProducer]] = {}
+        self._traits = Random(random.getrandbits(64))
         self._numbers = itertools.count(1)
         self._worker_numbers = itertools.count(1)
 
@@ -113,8 +114,8 @@ class World:
             await site.admin.clusters.rename(site.name)
         for site, peer in itertools.permutations(self.sites, 2):
             await site.admin.clusters.create(peer.name, peer.url, token=ROOT_TOKEN)
-        await self.admin.namespaces.create(
-            NAMESPACE, {"retention_minutes": -1 if self.model.retains else 0})
+        await self.admin.namespaces.create(NAMESPACE, {
+            "retention_minutes": -1 if self.model.retains else 0, "consumer_return_ms": 2_000})
         for role in ROLES:
             await self.grant(role)
 
@@ -131,7 +132,11 @@ class World:
     # Producing.
 
     def client(self, role: str) -> Client:
-        return Client(self.active.url, **client_options(KEY.sign({"sub": role})))
+        return Client(self._url, **client_options(KEY.sign({"sub": role})))
+
+    @property
+    def _url(self) -> str:
+        return self.active.url + (f";{self.standby.addresses}" if self.clients_follow else "")
 
     async def producer(self, topic: Topic) -> AnyProducer:
         """The topic's long-lived producer, which stays open over the steps."""
@@ -194,14 +199,15 @@ class World:
     def new_worker(
         self, kind: type[Worker], topic: Topic, name: str, options: Options, token: object = None
     ) -> Worker:
-        pause_ms = self.random.choice((20, 100, 400))  # so that any worker may be back first
-        client = WorkerClient(self.active.url, **{
-            **client_options(), "initial_backoff_interval_ms": pause_ms,
-            "max_backoff_interval_ms": pause_ms,
-            "authentication": AuthenticationToken(token or KEY.sign({"sub": name}))})
+        # Not from the step's numbers, because the number of attempts depends on timing.
+        pause_ms = self._traits.choice((20, 100, 400))  # so that any worker may be back first
+        client = WorkerClient(self._url, **{
+            **client_options(token or KEY.sign({"sub": name})),
+            "initial_backoff_interval_ms": pause_ms, "max_backoff_interval_ms": pause_ms})
         return kind(
             f"{kind.__name__.lower()}-{next(self._worker_numbers)}", client,
-            None if name == BY_PATTERN else topic.name, name, options)
+            None if name == BY_PATTERN else topic.name, name, options,
+            self._traits.choice((None, None, 2)))
 
     async def join(
         self, topic: Topic, name: str, options: Options, kind: type[Worker] | None = None,
@@ -209,35 +215,50 @@ class World:
     ) -> Worker:
         """Start a worker. If it is the only one, it sets the subscription's options."""
         kind = kind or self.draw_kind(name, options)
-        earliest, queue_size = self.chance(0.5), self.random.choice((None, None, 2))
-        start = InitialPosition.Earliest if earliest else InitialPosition.Latest
+        earliest = self.chance(0.5)
         topics = [*self.model.topics.values()] if name == BY_PATTERN else [topic]
         known = [one.subscriptions[name] for one in topics if name in one.subscriptions]
         others = [worker for one in known for worker in self.workers_of(one)]
         await self.until_connected(others)
-        worker = self.new_worker(kind, topic, name, options, token)
-        self.note(f"{worker} joins {name} ({options}, {start.name})")
+        start = InitialPosition.Earliest if earliest else InitialPosition.Latest
+        self.note(f"{kind.__name__} joins {name} ({options}, {start.name})")
         async for _ in attempts():
-            try:
-                await worker.open(full(topic) if worker.topic else PATTERN, start, queue_size)
-                break
-            except MagnetarError as error:
-                await close_ended(worker)
-                if not isinstance(error, ConsumerBusy):
-                    raise
-                refusal = error  # the broker may not have noticed yet that a consumer has left
-                worker = self.new_worker(kind, topic, name, options, token)
-        else:
-            await close_ended(worker)
-            raise Violation(MANUAL, f"{worker} is still refused: {refusal}")
-        self.workers.append(worker)
-        for one in topics:
-            subscription = self.model.subscribe(one, name, earliest=earliest)
+            worker = self.new_worker(kind, topic, name, options, token)
+            if problem := await self._open(worker, topic, start):
+                continue
+            self.workers.append(worker)
+            joined = [self.model.subscribe(one, name, earliest=earliest) for one in topics]
+            self.model.pattern_has_begun |= name == BY_PATTERN
             if not others:
-                self.model.set_options(subscription, options)
-        if kind is Puller:
-            await self.acknowledge(worker)
-        return worker
+                for subscription in joined:
+                    self.model.set_options(subscription, options)
+            if kind is Puller:
+                await self.acknowledge(worker)
+            if others or not (problem := await self._kept_options(joined)):
+                self.note(f"as {worker}")
+                return worker
+            await self.leave([worker])
+        raise Violation(MANUAL, f"a new consumer of {name} does not set its options: {problem}")
+
+    async def _open(self, worker: Worker, topic: Topic, start: InitialPosition) -> str:
+        """Return why the subscription is busy: the broker may not know yet that a consumer left."""
+        try:
+            await worker.open(full(topic) if worker.topic else PATTERN, start)
+        except BaseException as error:
+            await close_ended(worker)
+            if not isinstance(error, ConsumerBusy):
+                raise
+            return str(error)
+        return ""
+
+    async def _kept_options(self, subscriptions: list[Subscription]) -> str:
+        """While a former consumer is expected back, one without a dead-letter policy joins its."""
+        for one in subscriptions:
+            if one.name in self.model.min_deliveries and not one.options.max_deliveries:
+                stats = await self.admin.subscriptions.stats(*path(one))
+                if stats.max_deliveries:
+                    return f"{one} keeps max_deliveries {stats.max_deliveries}"
+        return ""
 
     async def staff(self, subscription: Subscription) -> list[Worker]:
         """Return the subscription's workers; starts one if there is none."""
@@ -295,7 +316,7 @@ class World:
             async def has_error(worker: Worker = worker) -> bool:
                 with suppress(MagnetarError):
                     await worker.drain()
-                    return worker.has_ended
+                    return worker.has_ended or worker.has_no_topics
                 return True
 
             await until(has_error, f"{worker} gets an error")

@@ -6,14 +6,13 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from magnetar import InitialPosition
 from magnetar.errors import ResourceExists, ResourceInUse
-from tests.lifecycle.checks import ALL, check_topic, missing_at
-from tests.lifecycle.model import Subscription, Topic
+from tests.lifecycle.checks import ALL, check_topic, filter_at, missing_at
+from tests.lifecycle.model import BY_PATTERN, Subscription, Topic
 from tests.lifecycle.steps.publishing import until_due
 from tests.lifecycle.steps.registry import step, subscriptions, topics
 from tests.lifecycle.verdict import LOST, MANUAL, Violation, eventually, listed, require, until
 from tests.lifecycle.workers import Puller
 from tests.lifecycle.world import (
-    BY_PATTERN,
     NAMESPACE,
     SUBSCRIPTIONS,
     World,
@@ -133,7 +132,8 @@ async def _remove(
         removed = await missing_at(world, subscription, world.active)
         require(len(removed) <= reported, LOST,
                 f"{reported} messages were reported, but {subscription} lacks {listed(removed)}")
-        subscription.owed -= removed
+        shown = await filter_at(subscription, world.active)
+        subscription.owed = shown.passing(subscription.owed) - removed
 
 
 @step(0.7, lambda world: [NAMESPACE] if _alone(world) else [])

@@ -6,12 +6,11 @@ from dataclasses import replace
 
 from magnetar import Message
 from tests.lifecycle.checks import check_backlog, check_dead_letters
-from tests.lifecycle.model import Subscription, Topic
+from tests.lifecycle.model import BY_PATTERN, Subscription, Topic
 from tests.lifecycle.steps.registry import open_subscriptions, step, subscriptions, topics
 from tests.lifecycle.verdict import LOST, MANUAL, Violation, attempts, listed, require
 from tests.lifecycle.workers import Puller, Worker
 from tests.lifecycle.world import (
-    BY_PATTERN,
     SHARING_TYPES,
     SUBSCRIPTIONS,
     World,
@@ -57,7 +56,7 @@ async def add_worker(world: World, subscription: Subscription) -> None:
     options = subscription.options
     kind = world.draw_kind(subscription.name, options)
     streams = [one for one in world.workers_of(subscription) if not isinstance(one, Puller)]
-    if streams and kind is not Puller and subscription.name != BY_PATTERN and world.chance(0.7):
+    if streams and subscription.name != BY_PATTERN and world.chance(0.7):
         options = replace(options, max_deliveries=0)
     await world.join(subscription.topic, subscription.name, options, kind)
 
@@ -96,7 +95,7 @@ async def fail(world: World, subscription: Subscription) -> None:
     await world.publish(subscription.topic, 2)
     victim, limit = max(subscription.owed), subscription.options.max_deliveries
     failures, key = world.model.failures, (subscription.name, victim)
-    if limit and world.chance(0.7):
+    if limit == 1 or (limit and world.chance(0.7)):
         world.note(f"{victim} always fails")
 
         def is_given_up() -> bool:

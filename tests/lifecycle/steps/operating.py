@@ -75,6 +75,7 @@ async def restore(world: World, site: Site) -> None:
 
 async def _after_restore_beside_peer(world: World, site: Site, backup: Backup) -> None:
     model = world.model
+    model.leave_dead_letters_behind()
     for key, letters in model.dead_letters.items():
         if key[0] == site.name:  # dead letters are not replicated
             letters &= backup.model.dead_letters.get(key, set())

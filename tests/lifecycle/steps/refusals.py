@@ -15,7 +15,7 @@ from magnetar.errors import (
     Unauthorized,
 )
 from tests.lifecycle.checks import refused
-from tests.lifecycle.model import Filter, Options, Subscription, Topic
+from tests.lifecycle.model import BY_PATTERN, Filter, Options, Subscription, Topic
 from tests.lifecycle.steps.publishing import publish_for_tomorrow
 from tests.lifecycle.steps.registry import (
     open_subscriptions,
@@ -26,7 +26,7 @@ from tests.lifecycle.steps.registry import (
 )
 from tests.lifecycle.verdict import until
 from tests.lifecycle.workers import Puller, Stream, Worker, close_ended
-from tests.lifecycle.world import BY_PATTERN, NAMESPACE, PRODUCER, World, full, path
+from tests.lifecycle.world import NAMESPACE, PRODUCER, World, full, path
 
 
 def _of_one_topic(world: World) -> list[Subscription]:
@@ -77,7 +77,7 @@ async def refuse_other_options(world: World, subscription: Subscription) -> None
     world.note(f"{intruder} ({other})")
     try:
         async with refused(world, subscription.topic, ConsumerBusy):
-            await intruder.open(full(subscription.topic), InitialPosition.Earliest, None)
+            await intruder.open(full(subscription.topic), InitialPosition.Earliest)
     finally:
         await close_ended(intruder)
     await world.leave(pullers)

@@ -5,9 +5,11 @@ from __future__ import annotations
 from magnetar.admin.topic_values import FailoverStatus
 from magnetar.errors import ResourceNotFound
 from tests.lifecycle.checks import check_all, check_backlog, check_standby
+from tests.lifecycle.model import Subscription
 from tests.lifecycle.sites import Site
+from tests.lifecycle.steps.consuming import work
 from tests.lifecycle.steps.publishing import release_delayed, until_due
-from tests.lifecycle.steps.registry import step, topics
+from tests.lifecycle.steps.registry import open_subscriptions, step, topics
 from tests.lifecycle.verdict import MANUAL, Violation, attempts, until
 from tests.lifecycle.world import NAMESPACE, World
 
@@ -60,6 +62,33 @@ async def fail_over(world: World, target: Site) -> None:
     await check_all(world)
 
 
+@step(1.5, lambda world: open_subscriptions(world) if world.replicating else [])
+async def fail_over_with_clients(world: World, subscription: Subscription) -> None:
+    """A producer and a worker have both sites in their URL, and stay open during a failover."""
+    topic, target = subscription.topic, world.standby
+    await _stop_applications(world)
+    world.clients_follow = True
+    await world.staff(subscription)
+    await world.publish(topic, 6)
+    world.clients_follow = False
+    producer, numbers = await world.producer(topic), world.new_messages(topic, 8)
+    await world.admin.clusters.failover(NAMESPACE, target.name)
+    tickets = [world.send(producer, number) for number in numbers]
+    await _planned_failover(world, target)
+    await _change_roles(world, target)
+    for worker in world.workers:
+        for one in world.subscriptions_of(worker):
+            world.model.set_options(one, worker.options)
+    for ticket in tickets:
+        await ticket
+    world.model.confirm(topic, numbers)
+    await world.publish(topic, 4)
+    await work(world, subscription, lambda: not subscription.owed)
+    await world.leave(world.workers)
+    await world.close_producers()
+    world.model.forget_options()  # the worker may have got all its messages from the standby
+
+
 async def _planned_failover(world: World, target: Site) -> FailoverStatus:
     admin = world.random.choice(world.sites).admin
     async for _ in attempts():
@@ -91,6 +120,7 @@ async def _stop_applications(world: World) -> None:
     await world.leave(world.workers)
     await world.close_producers()
     await check_all(world)
+    world.model.leave_dead_letters_behind()
 
 
 async def _change_roles(world: World, active: Site) -> None:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from magnetar.errors import ResourceExists, TopicNotFound
 from tests.lifecycle.checks import check_standby, check_topic
-from tests.lifecycle.model import Topic
+from tests.lifecycle.model import BY_PATTERN, Topic
 from tests.lifecycle.steps.backlogs import create_subscription, delete_subscription, once_unused
 from tests.lifecycle.steps.publishing import release_delayed
 from tests.lifecycle.steps.registry import open_topics, step, topics
 from tests.lifecycle.verdict import MANUAL, require, until
-from tests.lifecycle.workers import Puller
-from tests.lifecycle.world import BY_PATTERN, NAMESPACE, SUBSCRIPTIONS, TOPICS, World, full
+from tests.lifecycle.workers import Handler, Puller
+from tests.lifecycle.world import NAMESPACE, SUBSCRIPTIONS, TOPICS, World, full
 
 MAX_PARTITIONS = 5
 HARMLESS_POLICIES = {
@@ -24,8 +24,16 @@ async def create_topic(world: World, name: str, partitions: int | None = None) -
     if partitions is None:
         partitions = world.random.choice((0, 2, 2, 3))
     world.note(f"{partitions} partitions")
+    await _stop_ending_handlers(world)
     await world.admin.topics.create(full(name), partitions)
     return await _created(world, name, partitions)
+
+
+async def _stop_ending_handlers(world: World) -> None:
+    """A pattern's handler ends once all its topics are terminated, and then finds no new one."""
+    if any(topic.terminated for topic in topics(world)):
+        await world.leave(
+            one for one in world.workers if isinstance(one, Handler) and one.topic is None)
 
 
 async def _created(world: World, name: str, partitions: int) -> Topic:
@@ -130,6 +138,7 @@ async def recreate_topic(world: World, old: Topic) -> None:
 async def _delete(world: World, topic: Topic, *, force: bool) -> None:
     await check_topic(world, topic)
     await world.close_producers(topic)
+    await _stop_ending_handlers(world)
     own = [worker for worker in world.workers if worker.topic == topic.name]
     if force:
         world.note("with force")

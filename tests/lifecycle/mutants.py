@@ -1,0 +1,85 @@
+"""Check that the lifecycle test finds faults that Magnetar once had, from random seeds.
+
+    python -m tests.lifecycle.mutants --jobs 2
+    python -m tests.lifecycle.mutants --only renewal --seed 17
+
+Each fault is put back into a scratch copy of the tree. It is found when a seed fails there, and
+passes in this tree.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import secrets
+import shutil
+import subprocess
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+from tests.lifecycle.mutant_catalog import CATALOG
+from tests.sim.mutant_catalog import Mutant
+from tests.sim.mutants import ROOT, copy_tree, plant
+
+
+def _run_seeds(root: Path, first: int, count: int, patience_s: float) -> tuple[int, str] | None:
+    """Return the first seed that fails, with its violation."""
+    run = subprocess.run(
+        [sys.executable, "-m", "tests.lifecycle", "--seed", str(first), "--seeds", str(count),
+         "--patience", str(patience_s), "--stop-at-first"],
+        cwd=root, capture_output=True, text=True, check=False,
+        env=dict(os.environ, PYTHONPATH=f"{root}:{root / 'client'}", PYTHONDONTWRITEBYTECODE=""))
+    if found := re.search(r"^seed (\d+) FAILED\n\s+(.*)", run.stdout, re.MULTILINE):
+        return int(found[1]), found[2]
+    if run.returncode:
+        raise RuntimeError(f"the test does not run in {root}: {(run.stderr or run.stdout)[-600:]}")
+    return None
+
+
+def try_mutant(options: argparse.Namespace, mutant: Mutant) -> tuple[bool, str]:
+    """Return whether the mutant was found, and the evidence."""
+    with tempfile.TemporaryDirectory(prefix=f"mutant-{mutant.name}-") as folder:
+        scratch = Path(folder)
+        copy_tree(scratch)
+        for name in ("tests/lifecycle", "tests/bookie"):
+            shutil.copytree(
+                ROOT / name, scratch / name, ignore=shutil.ignore_patterns("__pycache__"))
+        if problem := plant(mutant, scratch):
+            return False, f"CANNOT BE PLANTED: {problem}"
+        failure = _run_seeds(scratch, options.seed, options.seeds, options.patience)
+    if failure is None:
+        return False, f"NOT FOUND ({mutant.defect})"
+    seed, violation = failure
+    if (control := _run_seeds(ROOT, seed, 1, options.patience)) is not None:
+        return False, f"SEED {seed} FAILS WITHOUT THE MUTANT TOO: {control[1]}"
+    return True, f"found by seed {seed}, number {seed - options.seed + 1}: {violation[:160]}"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--jobs", type=int, default=2)
+    parser.add_argument("--seeds", type=int, default=200, help="max seeds per mutant")
+    parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9),
+                        help="the first seed; by default a random one")
+    parser.add_argument("--patience", type=float, default=30)
+    parser.add_argument("--only", default="", help="names that contain one of these, by commas")
+    options = parser.parse_args()
+    chosen = [one for one in CATALOG if any(part in one.name for part in options.only.split(","))]
+    print(f"seeds from {options.seed} on", flush=True)
+    found = 0
+    with ThreadPoolExecutor(options.jobs) as pool:
+        verdicts = pool.map(partial(try_mutant, options), chosen)
+        for mutant, (is_found, evidence) in zip(chosen, verdicts, strict=True):
+            found += is_found
+            print(f"{mutant.name:36} {evidence}", flush=True)
+    print(f"{found} of {len(chosen)} mutants found")
+    return 0 if chosen and found == len(chosen) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,24 @@
+"""A short round of the lifecycle model test, and that its mutants still fit the code."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lifecycle.mutant_catalog import CATALOG
+from tests.lifecycle.runner import run_seed
+from tests.sim.mutants import ROOT
+
+SEEDS = (1, 3, 5, 6, 7, 8)
+
+
+@pytest.mark.timeout(600)  # a violation is reported only when the patience has run out
+@pytest.mark.parametrize("seed", SEEDS)
+async def test_no_message_is_lost_or_buried(seed):
+    outcome = await run_seed(seed, steps=40)
+
+    assert not outcome.failure, outcome.report()
+
+
+@pytest.mark.parametrize("mutant", CATALOG, ids=lambda mutant: mutant.name)
+def test_the_text_that_a_mutant_replaces_occurs_once(mutant):
+    assert {(ROOT / one.file).read_text().count(one.old) for one in mutant.changes} == {1}
