@@ -107,5 +107,5 @@ class Absences:
 
 
 def _identity(request: OpenConsumer) -> str:
-    """Clients of release 0.1.0 present no token, so host, name and connection stand for one."""
+    """Return what stands for the token of a consumer that presents none, as in release 0.1.0."""
     return f"{request.host}/{request.consumer_name} {request.peer}"
