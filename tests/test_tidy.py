@@ -46,6 +46,10 @@ EXCEPTIONS = {
     ("metadata", "asyncio.sleep"),
     # Imports the routes; the simulator has no HTTP.
     ("broker/http/rest/api.py", "asyncio.to_thread"),
+    # A stream's id must not be guessable; the simulator has no gRPC.
+    ("broker/rpc/renewal_service.py", "import secrets"),
+    # PyJWT checks the other claims by the system's clock too.
+    ("client/magnetar/tokens.py", "time.time"),
 }
 
 PATH_ROOTS = (

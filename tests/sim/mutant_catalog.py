@@ -358,9 +358,9 @@ CATALOG: tuple[Mutant, ...] = (
         "of what a consumer had when it left, an entry is not taken back",
         ("broker/dispatch/returns.py",
          "        for key in list(consumer.held):\n"
-         "            self.take_back(consumer, key, -1, LEFT)\n",
+         "            self.take_back(consumer, key, -1, UNUSED if",
          "        for key in list(consumer.held)[1:]:\n"
-         "            self.take_back(consumer, key, -1, LEFT)\n"),
+         "            self.take_back(consumer, key, -1, UNUSED if"),
         workload="cluster",
     ),
     _mutant(
