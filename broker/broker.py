@@ -485,6 +485,9 @@ class Broker:
         """Messages for a client that asks call by call; see PullSessions.receive."""
         name, opening = await self._may_consume(principal, opening)
         opened = await self._open(name)
+        existing = opened.subscription_named(opening.subscription, opening.consumer_name)
+        if asked.subscribe_only and existing is not None:
+            return Answer(None, [], False)
         opening = await self.topic_subscriptions.admit(opened, opening)
         return await self._admissions.during(
             principal, CONSUME, Resource.of(name, opening.subscription),

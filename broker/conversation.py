@@ -171,6 +171,8 @@ class MessagePosition:
     entry_id: int
     batch_index: int = WHOLE_ENTRY
     batch_mask: int = 0
+    epoch: int | None = None
+    """The subscription's epoch when the message was delivered, if the client says."""
 
     def mask_of(self, count: int) -> int:
         """The messages meant of an entry with `count`; raises InvalidArgument beyond them."""
@@ -315,6 +317,8 @@ class PullRequest:
     max_bytes: int
     wait_s: float
     lease_s: float
+    subscribe_only: bool = False
+    """Create the subscription if it is missing, and return no messages."""
 
 
 @dataclass(frozen=True, slots=True)

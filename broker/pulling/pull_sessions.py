@@ -40,13 +40,14 @@ LEAST_DEADLINES = 1_000
 class Answer:
     """The result of a pull. With `end_of_topic`, no more messages will ever come."""
 
-    session: PullSession
+    session: PullSession | None
     deliveries: list[Delivery]
     end_of_topic: bool
 
     def unanswered(self) -> None:
         """Give the messages back, because the answer did not reach the client."""
-        self.session.unanswered(self.deliveries)
+        if self.session is not None:
+            self.session.unanswered(self.deliveries)
 
 
 class PullHost(Protocol):
@@ -103,6 +104,9 @@ class PullSessions:
         """
         self._host.refuse_if_closing()
         self._check(opening, asked)
+        if asked.subscribe_only:
+            (await self._host.open_consumer(opening, lambda _: None, lambda _: None)).close()
+            return Answer(None, [], False)
         if self.calls >= self.limits.calls:
             raise ConsumerBusy(
                 f"limit of waiting pull calls of {self._host.name} reached"
@@ -154,8 +158,8 @@ class PullSessions:
             await done(partial(subscription.acknowledge, told.individual, told.cumulative))
             if session is not None:
                 session.settled(told.individual)
-                if told.cumulative is not None:
-                    session.settled_through(told.cumulative)
+                if (last := subscription.unless_sought(told.cumulative)) is not None:
+                    session.settled_through(last)
         if told.close and session is not None:
             session.close()
             self._sessions.pop((told.subscription, told.consumer_name), None)
@@ -174,7 +178,7 @@ class PullSessions:
         if not opening.consumer_name or len(opening.consumer_name.encode()) > MAX_NAME_BYTES:
             raise InvalidArgument(
                 f"the consumer name must have 1 to {MAX_NAME_BYTES:,} bytes")
-        if asked.max_messages < 1:
+        if asked.max_messages < 1 and not asked.subscribe_only:
             raise InvalidArgument("a pull must ask for at least one message")
         if asked.lease_s > self.limits.longest_lease_s:
             raise InvalidArgument(

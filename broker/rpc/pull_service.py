@@ -58,7 +58,7 @@ class PullService:
         opening = open_consumer_of(request.consumer)
         asked = PullRequest(
             request.max_messages, request.max_bytes, request.wait_ms / 1000,
-            request.lease_ms / 1000)
+            request.lease_ms / 1000, request.subscribe_only)
         answer = await self._broker.receive(
             await principal_of(self._broker.access, context), opening, asked)
         if context.cancelled():

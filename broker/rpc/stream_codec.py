@@ -78,6 +78,7 @@ def position_of(position: pb.Position) -> MessagePosition:
     return MessagePosition(
         position.ledger_id, position.entry_id, position.batch_index,
         int.from_bytes(indexes, "little") if indexes else 0,
+        position.epoch if position.HasField("epoch") else None,
     )
 
 

@@ -94,6 +94,15 @@ class ConsumersCounted:
 
 
 @dataclass(frozen=True, slots=True)
+class SeeksCounted:
+    """The subscription's epoch, which grows with each seek. Written only while all brokers read
+    it: see `metadata.levels`."""
+
+    name: str
+    epoch: int
+
+
+@dataclass(frozen=True, slots=True)
 class RedeliveryCount:
     """The messages `mask` of the entry at `first_ordinal` have the redelivery count `count`.
 
@@ -259,7 +268,7 @@ class LogLength:
 StateRecord = (
     SubscriptionCreated | SubscriptionDeleted | Acknowledged | CursorReset | Redelivered
     | SourcesAdvanced | SourcesForgotten | Checkpoint | FilterSet | OptionsSet
-    | ForwardPlanned | Suspected | ConsumersCounted
+    | ForwardPlanned | Suspected | ConsumersCounted | SeeksCounted
     | ScheduleProgress | ScheduleSourcesAdvanced | TopicEpoch | LogLength | ReplicationRecord
 )
 
@@ -284,6 +293,7 @@ class _Kind(IntEnum):
     SUSPECTED = 40
     OPTIONS_WITH_ROLES = 41
     CONSUMERS_COUNTED = 42
+    SEEKS_COUNTED = 43
     SOURCES_WITH_DETAILS = 46
     SCHEDULE_SOURCES_WITH_DETAILS = 47
     # 48 to 57 are in `replication_records`.
@@ -322,6 +332,10 @@ def encode(record: StateRecord) -> bytes:
             out.bitmaps(record.marks)
         case ConsumersCounted():
             out = _write_counted(record)
+        case SeeksCounted():
+            out = Writer(_Kind.SEEKS_COUNTED)
+            out.text(record.name)
+            out.number(record.epoch)
         case ForwardPlanned():
             out = _write_planned(record)
         case SourcesAdvanced():
@@ -539,6 +553,7 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
     _Kind.REDELIVERED: _read_redelivered,
     _Kind.FAILED: _read_failed,
     _Kind.SUSPECTED: _read_suspected,
+    _Kind.SEEKS_COUNTED: lambda data: SeeksCounted(data.text(), data.number()),
     _Kind.CONSUMERS_COUNTED: lambda data: ConsumersCounted(
         data.text(), SubscriptionKind(data.number()), data.number()),
     _Kind.SOURCES_ADVANCED: lambda data: SourcesAdvanced(

@@ -49,6 +49,7 @@ from broker.state.state_records import (
     ForwardPlanned,
     OptionsSet,
     Redelivered,
+    SeeksCounted,
     StateRecord,
     SubscriptionCreated,
     Suspected,
@@ -484,7 +485,14 @@ class Subscription:
                 f"a {self.kind.name.lower()} subscription cannot acknowledge cumulatively: {why}"
             ))
         else:
-            self._acknowledging.acknowledge(individual, cumulative, on_done)
+            self._acknowledging.acknowledge(individual, self.unless_sought(cumulative), on_done)
+
+    def unless_sought(self, cumulative: MessagePosition | None) -> MessagePosition | None:
+        """Return None for a message that was delivered before the last seek: acknowledging all
+        before it would undo that seek."""
+        if cumulative is not None and cumulative.epoch is not None:
+            return cumulative if cumulative.epoch >= self.epoch else None
+        return cumulative
 
     async def flushed(self) -> None:
         """Wait until all acknowledgements so far are durable. Write errors propagate."""
@@ -540,7 +548,7 @@ class Subscription:
         self,
         record: (
             Acknowledged | CursorReset | Redelivered | FilterSet | OptionsSet | ForwardPlanned
-            | Suspected | ConsumersCounted
+            | Suspected | ConsumersCounted | SeeksCounted
         ),
     ) -> None:
         """Apply the next record of the state ledger."""
@@ -562,6 +570,8 @@ class Subscription:
                 self.options.restore(record)
             case ConsumersCounted():
                 self.expected.restore(record)
+            case SeeksCounted():
+                self.epoch = record.epoch
             case Redelivered():
                 for counted in record.counts:
                     self.counts.restore(counted)
@@ -584,6 +594,8 @@ class Subscription:
         ]
         if self.start < floor:  # peers treat consumed and skipped messages differently (G6)
             records.append(Acknowledged(self.name, floor, ()))
+        if self.epoch:
+            records.append(SeeksCounted(self.name, self.epoch))
         records += self.filter.snapshot()
         records += self.options.snapshot()
         records += self.expected.snapshot()
@@ -716,6 +728,7 @@ class Subscription:
             consumer.tell(Repositioned(self.epoch))
         try:
             if self.durable:
+                self.write_state(SeeksCounted(self.name, self.epoch), lambda _error: None)
                 await self.write(CursorReset(self.name, floor))
                 acknowledging.durable_floor = min(floor, self.cursor.floor)
                 self._host.rewound(self, floor)

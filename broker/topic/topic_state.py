@@ -28,6 +28,7 @@ from broker.state.state_records import (
     Redelivered,
     ScheduleProgress,
     ScheduleSourcesAdvanced,
+    SeeksCounted,
     SourcesAdvanced,
     SourcesForgotten,
     StateRecord,
@@ -156,7 +157,7 @@ class TopicState:
                 )
             case (
                 Acknowledged() | CursorReset() | Redelivered() | FilterSet()
-                | OptionsSet() | ConsumersCounted()
+                | OptionsSet() | ConsumersCounted() | SeeksCounted()
                 | ForwardPlanned() | Suspected()
             ):
                 subscription = self.subscriptions.get(record.name)
@@ -194,7 +195,7 @@ class TopicState:
         return encode(record)
 
     def _is_read_by_all(self, record: StateRecord) -> bool:
-        if isinstance(record, ConsumersCounted):
+        if isinstance(record, ConsumersCounted | SeeksCounted):
             return self._level() >= TOPIC_SUBSCRIPTIONS
         return not isinstance(record, Suspected) or self._level() >= SUSPECTS
 

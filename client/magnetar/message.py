@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from magnetar.entry import EntryView
+from magnetar.errors import InvalidArgument
 from magnetar.message_id import MessageId, stored_id
 from magnetar.scheduled_id import ScheduledId
 
@@ -83,6 +84,7 @@ class Message:
         found = MessageId(entry.partition, entry.ledger_id, entry.entry_id, self.index)
         if entry.cluster:
             object.__setattr__(found, "_cluster", entry.cluster)
+        object.__setattr__(found, "_epoch", entry.epoch)
         return found
 
     @property
@@ -127,6 +129,23 @@ class Message:
 def cluster_of(what: Message | MessageId) -> int:
     """Where it was received. An id from anywhere else counts as one of the first cluster."""
     return what.entry.cluster if isinstance(what, Message) else getattr(what, "_cluster", 0)
+
+
+def epoch_of(message_id: MessageId) -> int | None:
+    """The number of seeks before its delivery; None if the id is not that of a received message."""
+    return getattr(message_id, "_epoch", None)
+
+
+def check_topic(what: Message | MessageId, topic: str) -> None:
+    """Raises InvalidArgument for a message of another topic or partition."""
+    if isinstance(what, Message) and what.entry.topic_name != topic:
+        raise of_other_topic(what, topic)
+
+
+def of_other_topic(message: Message, topic: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"message {message.message_id} is from {message.topic_name}, not from {topic}; settle it"
+        " with the consumer that received it")
 
 
 def id_of(what: Message | MessageId) -> MessageId:

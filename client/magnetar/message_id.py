@@ -14,9 +14,9 @@ _VERSION = 1
 
 
 class _FromCluster:
-    """Remembers the cluster of a received message, outside the fields of its id."""
+    """Remembers the cluster and the epoch of a received message, outside the fields of its id."""
 
-    __slots__ = ("_cluster",)
+    __slots__ = ("_cluster", "_epoch")
 
 
 @dataclass(frozen=True, order=True, slots=True)

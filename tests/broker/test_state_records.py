@@ -36,6 +36,7 @@ from broker.state.state_records import (
     RedeliveryCount,
     ScheduleProgress,
     ScheduleSourcesAdvanced,
+    SeeksCounted,
     SourceProgress,
     SourcesAdvanced,
     SourcesForgotten,
@@ -82,6 +83,7 @@ RECORDS: dict[str, StateRecord] = {
         RedeliveryCount(7, 1, 0, 5, 300, "größe"),
     )),
     "consumers_counted": ConsumersCounted("größe", SubscriptionKind.KEY_SHARED, 300),
+    "seeks_counted": SeeksCounted("größe", 300),
     "suspected": Suspected("größe", ((9, 0b101), (1 << 40, 1 << 300))),
     "sources_advanced": SourcesAdvanced((
         SourceProgress("p", False, 3, 41, 0, (StoredBatch(40, 41, 7, 0), StoredBatch(2, 2, 1, 9))),

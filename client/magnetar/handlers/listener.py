@@ -4,6 +4,7 @@ back."""
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
@@ -25,6 +26,7 @@ CANCELLED_S = 5.0
 DURABLE_S = 5.0
 """Time that a stop waits for outstanding acknowledgements before it gives messages back."""
 STOPPED = "the listener stopped while it was being handled"
+YIELDS = "the handler is a generator, so calling it runs none of its code; remove the `yield`"
 
 Handler = Callable[[Message], Coroutine[Any, Any, object]]
 Subscribe = Callable[[], Awaitable[Consumer]]
@@ -233,7 +235,11 @@ class Listener:
             call.started = False
         else:
             call.message = message
-            await self._handler(message)
+            result = await self._handler(message)
+            while inspect.iscoroutine(result):  # a decorator did not await it
+                result = await result
+            if inspect.isgenerator(result) or inspect.isasyncgen(result):
+                raise TypeError(YIELDS)
 
     def _done(self, task: asyncio.Task[None]) -> None:
         call = self._running.pop(task, None)

@@ -46,6 +46,8 @@ class MergedReceive(Generic[Link]):
         """The `PoisonGuard` of a consumer; None for readers, which receive no suspects."""
         self.on_arrival: Callable[[Link], None] = _ignore
         self.on_taken: Callable[[], None] = _ignore
+        self.has_all_links: Callable[[], bool] = lambda: True
+        """Asked when all links are at their end. After False, `wake` must follow."""
         self._links: dict[Link, None] = {}
         self._ready: deque[Link] = deque()
         self._listed: set[Link] = set()
@@ -73,6 +75,10 @@ class MergedReceive(Generic[Link]):
             if self._ready[0] is link:
                 self._left = TURN_MESSAGES
             self._ready.remove(link)
+        self._receivers.wake()
+
+    def wake(self) -> None:
+        """Make waiting receivers check again."""
         self._receivers.wake()
 
     def report(self, error: MagnetarError) -> None:
@@ -222,7 +228,7 @@ class MergedReceive(Generic[Link]):
             raise self._untold.popleft()
         if self.end is not None:
             raise self.end
-        if self._all_at_end:
+        if self._all_at_end and self.has_all_links():
             raise EndOfTopic("all topics were terminated and all of their messages received")
 
     def _is_enough(self, enough: int, enough_bytes: int | None) -> bool:
@@ -239,7 +245,7 @@ class MergedReceive(Generic[Link]):
         if count >= enough or (enough_bytes is not None and size_bytes >= enough_bytes):
             return True
         return bool(self._links) and all(
-            isinstance(link.trouble, EndOfTopic) for link in self._links)
+            isinstance(link.trouble, EndOfTopic) for link in self._links) and self.has_all_links()
 
     @property
     def _all_at_end(self) -> bool:

@@ -19,7 +19,7 @@ from magnetar.many_topics.prefetch_limiter import PrefetchLimiter
 from magnetar.many_topics.stored_subscription import StoredSubscription
 from magnetar.many_topics.topic_choice import TopicPattern
 from magnetar.many_topics.topic_members import TopicMembers
-from magnetar.message import Message
+from magnetar.message import Message, of_other_topic
 from magnetar.message_id import MessageId, stored_id
 from magnetar.receiving.acknowledgements import Acknowledgement, Acknowledgements
 from magnetar.receiving.consumer import TopicConsumer
@@ -247,6 +247,7 @@ class MultiTopicConsumer(Consumer):
                 await owner.seek(
                     where, start_message_id_inclusive=start_message_id_inclusive)
             return
+        await self._members.refresh()
         await self._members.for_all(lambda one: one.seek(where))
 
     async def last_message_id(self) -> MessageId | None:
@@ -261,6 +262,7 @@ class MultiTopicConsumer(Consumer):
         """The id of the last message of each topic and partition, by full name; None if it is
         empty."""
         self._refuse_if_ended()
+        await self._members.refresh()
         topics = list(self._members.links)
         return dict(zip(
             topics, await self._members.for_all(lambda one: one.last_message_id()), strict=True))
@@ -300,7 +302,13 @@ class MultiTopicConsumer(Consumer):
     def _topic_of(self, what: Message | MessageId) -> str:
         self._refuse_if_ended()
         if isinstance(what, Message):
-            return what.topic_name
+            name_text = what.topic_name
+            if not (
+                name_text in self._members.links or what.entry.ledger_id in self._ledgers
+                or self._members.why_ended(name_text)
+            ):
+                raise of_other_topic(what, self.topic)
+            return name_text
         what = stored_id(what)
         if len(self._members.bases) == 1:
             name = TopicName.parse(self._members.bases[0])

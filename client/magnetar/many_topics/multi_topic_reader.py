@@ -84,6 +84,7 @@ class MultiTopicReader(Closable):
 
     async def last_message_ids(self) -> dict[str, MessageId | None]:
         """The id of the last message of each partition, by full name; None if it is empty."""
+        await self._members.refresh()
         topics = list(self._members.links)
         return dict(zip(
             topics, await self._members.for_all(lambda one: one.last_message_id()), strict=True))
@@ -93,7 +94,12 @@ class MultiTopicReader(Closable):
 
         Raises NotSupported for a reader with a filter: only reading on can tell.
         """
-        return any(await self._members.for_all(lambda one: one.has_message_available()))
+        if any(await self._members.for_all(Reader.has_message_available)):
+            return True
+        known = len(self._members.links)
+        await self._members.refresh()
+        return len(self._members.links) != known and any(
+            await self._members.for_all(Reader.has_message_available))
 
     async def seek(
         self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
@@ -102,6 +108,8 @@ class MultiTopicReader(Closable):
         or from a message in its own partition only; see `Reader.seek`."""
         if isinstance(where, MessageId) and where not in ENDS:
             owner = None
+            if where.partition >= len(self._members.links):
+                await self._members.refresh()
             if where.partition >= 0:
                 name = self._topic.with_partition(where.partition)
                 owner = self._members.links.get(name.full)
@@ -109,6 +117,7 @@ class MultiTopicReader(Closable):
                 raise InvalidArgument(f"{where} does not belong to a partition of {self.topic}")
             await owner.seek(where, start_message_id_inclusive=start_message_id_inclusive)
             return
+        await self._members.refresh()
         await self._members.for_all(lambda one: one.seek(where))
 
     @where_it_lives

@@ -7,6 +7,7 @@ import asyncio
 import copy
 import logging
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
@@ -49,6 +50,7 @@ class TopicMembers(Generic[Link]):
         """Called when a link is open, before it delivers anything."""
         self.merged: MergedReceive[Link] = MergedReceive(
             self._trouble, connections.enter)
+        self.merged.has_all_links = self._has_all_links
         self.links: dict[str, Link] = {}
         """Links by the full name of the topic or partition. Properties that other threads may read,
         through `magnetar.sync`, iterate over a copy, since links are added and removed
@@ -58,6 +60,10 @@ class TopicMembers(Generic[Link]):
         """Topics that are not opened again, with the reason."""
         self._told: set[str] = set()
         """Topics whose failure to open was reported."""
+        self._at_end = False
+        """Whether all links have reached their end, and the partitions must be counted again."""
+        self._all_links: set[str] | None = None
+        """The links after that count. Terminated topics do not grow."""
         self._changed = asyncio.Event()
         self._opening = asyncio.Lock()
         self._unwatch: list[Callable[[], None]] = []
@@ -107,6 +113,14 @@ class TopicMembers(Generic[Link]):
                 raise result
         return results
 
+    async def refresh(self) -> None:
+        """Open the partitions that the watch has not reported yet, for calls that must cover them
+        all. Raises the first error."""
+        await self._count_partitions()
+        for error in (await self._open_missing()).values():
+            if not self._is_gone(error):
+                raise error
+
     async def close(self) -> None:
         """Close all links, then raise the first error."""
         self.merged.finish(AlreadyClosed("the consumer is closed"))
@@ -114,7 +128,8 @@ class TopicMembers(Generic[Link]):
         if following is not None:
             await asyncio.gather(following, return_exceptions=True)
         try:
-            await self.for_all(self._close)
+            async with self._opening:  # a `refresh` may be opening links
+                await self.for_all(self._close)
         finally:
             await asyncio.gather(*self._closing, return_exceptions=True)
 
@@ -149,6 +164,31 @@ class TopicMembers(Generic[Link]):
             if count:
                 self._unwatch.append(
                     self._watches.by_name(name, partial(self._grown, name)))
+
+    async def _count_partitions(self) -> None:
+        room = asyncio.Semaphore(OPENED_AT_ONCE)
+
+        async def count(full: str) -> None:
+            async with room:
+                with suppress(TopicNotFound):  # its links report that
+                    found = await self._connections.partitions_of(
+                        full, self._deadline_s(), must_exist=True)
+                    if full in self._partitions:
+                        self._grown(TopicName.parse(full), found)
+
+        await all_done([count(full) for full, known in self._partitions.items() if known])
+
+    def _has_all_links(self) -> bool:
+        if self._all_links == self.links.keys() or not any(self._partitions.values()):
+            return True
+        if not self._at_end:
+            self._at_end = True
+            self._changed.set()
+        return False
+
+    def _deadline_s(self) -> float:
+        return (
+            self._connections.clock.monotonic_s() + self._connections.settings.operation_timeout_s)
 
     def _grown(self, name: TopicName, partitions: int | None) -> None:
         if partitions is not None and partitions > self._partitions[name.full]:
@@ -191,19 +231,16 @@ class TopicMembers(Generic[Link]):
             except TimeoutError:
                 pass
             self._changed.clear()
-            wanted = {name.full: name for name in expanded(self._partitions)}
-            if isinstance(self._choice, TopicPattern):
-                self._drop(self.links.keys() - wanted.keys())
-                self._ended = {
-                    full: error for full, error in self._ended.items() if full in wanted}
-            missing = [
-                name for full, name in wanted.items()
-                if full not in self.links and full not in self._ended
-            ]
-            clock, settings = self._connections.clock, self._connections.settings
-            async with self._opening:
-                errors = await self._open_some(
-                    missing, clock.monotonic_s() + settings.operation_timeout_s, later=True)
+            at_end, ended_links, errors = self._at_end, set(self.links), {}
+            if at_end:
+                try:
+                    await self._count_partitions()
+                except MagnetarError as failure:
+                    errors[""] = failure
+            errors |= await self._open_missing()
+            if at_end and all(map(self._is_gone, errors.values())):
+                self._at_end, self._all_links = False, ended_links
+                self.merged.wake()
             for full, error in errors.items():
                 if self._is_gone(error):
                     continue  # until its end, or its new beginning, is told
@@ -217,6 +254,21 @@ class TopicMembers(Generic[Link]):
             else:
                 wait_s = None
                 backoff.reset()
+
+    async def _open_missing(self) -> dict[str, MagnetarError]:
+        async with self._opening:
+            if self._following is None:
+                return {}
+            wanted = {name.full: name for name in expanded(self._partitions)}
+            if isinstance(self._choice, TopicPattern):
+                self._drop(self.links.keys() - wanted.keys())
+                self._ended = {
+                    full: error for full, error in self._ended.items() if full in wanted}
+            missing = [
+                name for full, name in wanted.items()
+                if full not in self.links and full not in self._ended
+            ]
+            return await self._open_some(missing, self._deadline_s(), later=True)
 
     async def _open_some(
         self, names: list[TopicName], deadline_s: float, *, later: bool

@@ -12,7 +12,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from math import inf
 
 from magnetar.errors import MagnetarError
-from magnetar.message import Message, ReceivedEntry
+from magnetar.message import Message, ReceivedEntry, check_topic, epoch_of
 from magnetar.message_id import MessageId, stored_id
 from magnetar.receiving.receive_queue import Position, ReceiveQueue, bits_of
 from magnetar.wire import broker_pb2 as pb
@@ -125,6 +125,7 @@ class Acknowledger:
         if indexes is not None:
             indexes.append(what.index)
         else:
+            check_topic(what, self._queue.topic_name)
             if len(group.entries) >= POSITIONS_A_REQUEST:
                 group = self._begin()
             group.entries[what.entry] = [what.index]
@@ -156,6 +157,8 @@ class Acknowledger:
     def add_cumulative(self, message_id: MessageId) -> Acknowledgement:
         """Acknowledge all messages up to and including this one."""
         group = self._open or self._begin()
+        if group.cumulative is not None and epoch_of(group.cumulative) != epoch_of(message_id):
+            group = self._begin()  # only the broker knows which of them counts
         if group.cumulative is None or _reach(message_id) > _reach(group.cumulative):
             group.cumulative = message_id
         return group
@@ -203,7 +206,8 @@ class Acknowledger:
         if error is None:
             for position, bits in self._bitmaps.items():
                 self._queue.acknowledged(position, bits)
-            if (last := group.cumulative) is not None:
+            last = group.cumulative
+            if last is not None and epoch_of(last) in (None, self._queue.epoch):
                 self._queue.acknowledged_up_to(
                     (last.ledger_id, last.entry_id), last.batch_index)
         group.finish(error)
@@ -226,9 +230,7 @@ class Acknowledger:
             position_of(position, bits) for position, bits in self._bitmaps.items()
         ])
         if (last := group.cumulative) is not None:
-            request.cumulative.CopyFrom(pb.Position(
-                ledger_id=last.ledger_id, entry_id=last.entry_id,
-                batch_index=last.batch_index))
+            request.cumulative.CopyFrom(cumulative_position(last))
         return request
 
 
@@ -236,6 +238,13 @@ def _reach(message_id: MessageId) -> tuple[int, int, float]:
     """How far a cumulative acknowledgement goes; the whole entry is beyond all its messages."""
     index = message_id.batch_index if message_id.batch_index >= 0 else inf
     return message_id.ledger_id, message_id.entry_id, index
+
+
+def cumulative_position(last: MessageId) -> pb.Position:
+    """The position to send for a cumulative acknowledgement."""
+    return pb.Position(
+        ledger_id=last.ledger_id, entry_id=last.entry_id, batch_index=last.batch_index,
+        epoch=epoch_of(last))
 
 
 def position_of(position: Position, bits: int | None) -> pb.Position:

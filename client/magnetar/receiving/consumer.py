@@ -20,7 +20,7 @@ from magnetar.errors import (
     SubscriptionNotFound,
 )
 from magnetar.links.connection import Connections
-from magnetar.message import Message, id_of
+from magnetar.message import Message, check_topic, id_of
 from magnetar.message_id import MessageId, stored_id
 from magnetar.receiving.acknowledgement_timer import AcknowledgementTimer
 from magnetar.receiving.acknowledgements import (
@@ -248,6 +248,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             raise InvalidArgument(
                 "cumulative acknowledgement is not possible with hold_failed_keys, since earlier"
                 " messages may wait for a failed one; acknowledge each message")
+        check_topic(message, self.topic)
         message_id = id_of(message)
         if self._is_foreign(message):
             return dropped()
@@ -264,6 +265,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         """See Consumer."""
         if self._end is not None:
             raise self._end
+        check_topic(message, self.topic)
         if self._is_foreign(message):
             return
         count = message.redelivery_count if isinstance(message, Message) else 0
@@ -277,6 +279,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         if self._end is not None:
             raise self._end
         for message in messages:
+            check_topic(message, self.topic)
             if not self._is_foreign(message):
                 self._returns.add(*_place(message), UNTRIED)
 

@@ -15,7 +15,7 @@ from magnetar.concurrency.together import all_done
 from magnetar.dead_letter import short_reason
 from magnetar.errors import AlreadyClosed, EndOfTopic, InvalidArgument
 from magnetar.links.connection import Connections
-from magnetar.message import Message, id_of
+from magnetar.message import Message, check_topic, id_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.pull_log import PullLog, Settlement, Subscribed
@@ -73,8 +73,12 @@ class PullConsumer(Closable):
         return self._closed
 
     async def open(self, deadline_s: float) -> None:
-        """Find the partitions; called by the client. The first pull opens the subscription."""
+        """Find the partitions; called by the client. A missing subscription is created now, so that
+        it gets what is published before the first pull."""
         self._add(await self._partitions())
+        first, *others = self._logs.values()
+        await first.subscribe()
+        await all_done(log.subscribe() for log in others)
 
     def _add(self, partitions: int) -> None:
         topic, options = self._topic, replace(self._options, whole_topic=partitions > 0)
@@ -83,10 +87,10 @@ class PullConsumer(Closable):
                 self._logs[name.partition] = PullLog(
                     self._connections, name, options, self._lease_ms, self._subscribed)
 
-    async def _look_for_partitions(self) -> None:
+    async def _look_for_partitions(self, every_s: float = LOOK_S) -> None:
         """There may be more of them by now."""
         now_s = self._connections.clock.monotonic_s()
-        if self._topic.partition not in self._logs and now_s - self._asked_s >= LOOK_S:
+        if self._topic.partition not in self._logs and now_s - self._asked_s >= every_s:
             self._asked_s = now_s
             self._add(await self._partitions())
 
@@ -127,6 +131,9 @@ class PullConsumer(Closable):
         else:
             found = await self._first(logs, max_messages, max_bytes, wait_millis)
         if not found and all(log.at_end for log in self._logs.values()):
+            await self._look_for_partitions(0)
+            if not all(log.at_end for log in self._logs.values()):
+                return await self._pull(max_messages, wait_millis, max_bytes)
             raise EndOfTopic(f"{self.topic} is terminated, and all its messages are acknowledged")
         return found
 
@@ -138,8 +145,7 @@ class PullConsumer(Closable):
     async def acknowledge_cumulative(self, message: Message | MessageId) -> None:
         """Acknowledge this message and all before it in the same partition."""
         self._check_open()
-        found = id_of(message)
-        await self._log_of(found).settle(Settlement(cumulative=found))
+        await (await self._log_of(message)).settle(Settlement(cumulative=id_of(message)))
 
     async def negative_acknowledge(
         self, messages: Messages, delay: Delay | None = None, reason: str = ""
@@ -245,12 +251,16 @@ class PullConsumer(Closable):
             raise failed
         return arrived[0] if arrived else []
 
-    def _log_of(self, message_id: MessageId) -> PullLog:
+    async def _log_of(self, message: Message | MessageId) -> PullLog:
+        message_id = id_of(message)
+        if message_id.partition >= 0 and message_id.partition not in self._logs:
+            await self._look_for_partitions(0)
         log = self._logs.get(message_id.partition)
         if log is None and len(self._logs) == 1:
             [log] = self._logs.values()
         if log is None:
             raise InvalidArgument(f"{self.topic} has no partition {message_id.partition}")
+        check_topic(message, log.topic)
         return log
 
     async def _settle(self, messages: Messages, tell: Tell) -> None:
@@ -258,7 +268,7 @@ class PullConsumer(Closable):
         told: dict[PullLog, Settlement] = {}
         given = [messages] if isinstance(messages, Message | MessageId) else messages
         for message in given:
-            tell(told.setdefault(self._log_of(id_of(message)), Settlement()), message)
+            tell(told.setdefault(await self._log_of(message), Settlement()), message)
         await all_done(log.settle(one) for log, one in told.items())
 
 

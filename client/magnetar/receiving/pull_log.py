@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
 from magnetar.entry import parse_prefix
-from magnetar.errors import SubscriptionNotFound, Unauthorized
+from magnetar.errors import ConsumerBusy, InvalidArgument, SubscriptionNotFound, Unauthorized
 from magnetar.links.connection import Connections
 from magnetar.links.owner_calls import OwnerCalls
 from magnetar.message import Message, ReceivedEntry, cluster_of
 from magnetar.message_id import MessageId
-from magnetar.receiving.acknowledgements import position_of
+from magnetar.receiving.acknowledgements import cumulative_position, position_of
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.receive_queue import opened_delivery
 from magnetar.topic import TopicName
@@ -66,6 +67,25 @@ class PullLog:
         self.at_end = False
         """Whether the topic is terminated and all of it was acknowledged."""
 
+    @property
+    def topic(self) -> str:
+        return self._topic.full
+
+    async def subscribe(self) -> None:
+        """Create the subscription if it is missing. A refusal is left to the first pull, which
+        gets it too, unless it is that of an older broker."""
+        opening = self._options.open_request()
+        opening.topic = self._topic.full
+
+        def request(relay: bool) -> bytes:
+            opening.relay = relay
+            return pb.ReceiveRequest(consumer=opening, subscribe_only=True).SerializeToString()
+
+        with suppress(ConsumerBusy, InvalidArgument, Unauthorized):
+            await self._calls.call(
+                "Receive", request, _reply_of, answer_s=SLACK_S,
+                patience_s=self._connections.settings.operation_timeout_s)
+
     async def receive(self, max_messages: int, max_bytes: int, wait_ms: int) -> list[Message]:
         """Pull up to `most` messages; see `PullConsumer.pull`."""
         while True:
@@ -102,9 +122,7 @@ class PullLog:
             patience_s=self._connections.settings.operation_timeout_s)
 
     def _received(self, frame: bytes, cluster: int) -> list[Message]:
-        reply = pb.ReceiveReply.FromString(frame)
-        if reply.HasField("error"):
-            raise to_exception(reply.error)
+        reply = _reply_of(frame)
         self.at_end, self._pulled_at = reply.end_of_topic, cluster
         self._subscribed.cluster = cluster
         return [message for one in reply.deliveries for message in self._messages(one, cluster)]
@@ -145,8 +163,7 @@ class PullLog:
             lease_ms=told.lease_ms, close=told.close, relay=relay,
         )
         if (last := told.cumulative) is not None and cluster_of(last) == cluster:
-            request.cumulative.CopyFrom(pb.Position(
-                ledger_id=last.ledger_id, entry_id=last.entry_id, batch_index=last.batch_index))
+            request.cumulative.CopyFrom(cumulative_position(last))
         for delay_ms, failed in told.negative.items():
             request.negative.add(positions=positions(failed), delay_ms=delay_ms, reason=told.reason)
         if told.unused:
@@ -174,6 +191,13 @@ def positions_of(message_ids: Iterable[MessageId]) -> list[pb.Position]:
         else:
             bits[key] = before | 1 << one.batch_index
     return [position_of(key, mask) for key, mask in bits.items()]
+
+
+def _reply_of(frame: bytes) -> pb.ReceiveReply:
+    reply = pb.ReceiveReply.FromString(frame)
+    if reply.HasField("error"):
+        raise to_exception(reply.error)
+    return reply
 
 
 def _settled(frame: bytes) -> None:

@@ -92,7 +92,7 @@ class ReceiveQueue:
         self, topic_name: str, partition: int, *, fixed_window: int | None = None,
         holds: bool = True,
     ) -> None:
-        self._topic_name = topic_name
+        self.topic_name = topic_name
         self._partition = partition
         self._fixed_window = fixed_window
         self._holds = holds
@@ -116,7 +116,7 @@ class ReceiveQueue:
         enough."""
         self._granted = 0
         """Permits that the broker has left on this connection."""
-        self._epoch = 0
+        self.epoch = 0
         self._new_link = True
         self.count = 0
         """Number of queued messages."""
@@ -134,12 +134,12 @@ class ReceiveQueue:
         prefix, client_part = parse_prefix(delivered.entry)
         view, meant = opened_delivery(client_part, delivered)
         self._granted -= len(meant)
-        if delivered.epoch > self._epoch:
+        if delivered.epoch > self.epoch:
             self.begin_epoch(delivered.epoch)
         elif self._new_link:
-            self._epoch = delivered.epoch  # another broker counts from the beginning
+            self.epoch = delivered.epoch  # another broker counts from the beginning
         self._new_link = False
-        if delivered.epoch < self._epoch:
+        if delivered.epoch < self.epoch:
             return
         position = (delivered.ledger_id, delivered.entry_id)
         if not_above is not None and (*position, 0) <= not_above:
@@ -156,7 +156,7 @@ class ReceiveQueue:
             self.first_delivered = position
         self._follow_size(view)
         entry = ReceivedEntry(
-            self._topic_name, self._partition, *position, view, meant,
+            self.topic_name, self._partition, *position, view, meant,
             delivered.redelivery_count, delivered.epoch,
             int.from_bytes(delivered.suspects, "little"), delivered.last_chance, self.cluster)
         entry.appended_ms, entry.received_ms = prefix.append_time_ms, self.wall_ms()
@@ -340,8 +340,8 @@ class ReceiveQueue:
 
     def begin_epoch(self, epoch: int) -> None:
         """Drop all messages delivered before a seek."""
-        if epoch > self._epoch or self._new_link:
-            self._epoch, self._new_link = epoch, False
+        if epoch > self.epoch or self._new_link:
+            self.epoch, self._new_link = epoch, False
             self._drop(lambda entry: entry.epoch < epoch)
             self.forget_positions()
 

@@ -22,7 +22,9 @@ from magnetar.enums import (
     PartitionsRoutingMode,
     ProducerAccessMode,
 )
+from magnetar.errors import InvalidArgument
 from magnetar.handlers.handling import REQUEST_TIMEOUT_S, STOP_TIMEOUT_S
+from magnetar.handlers.listener import YIELDS
 from magnetar.interceptors import Interceptor
 from magnetar.many_topics.multi_topic_reader import Start
 from magnetar.many_topics.topic_choice import Topics
@@ -306,6 +308,8 @@ class Client(Closable):
     ) -> Callable[[Message], Any]:
         if inspect.iscoroutinefunction(handler):
             return in_loop(handler)
+        if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+            raise InvalidArgument(YIELDS)
         executor = ThreadPoolExecutor(max(concurrency, 1), "magnetar handler")
         self._executors.append(executor)
         return in_thread(handler, executor)

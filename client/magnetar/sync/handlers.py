@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Executor
 from contextlib import contextmanager
@@ -22,8 +23,12 @@ def in_thread(handler: Callable[[Message], object], executor: Executor) -> Async
             return handler(message)
 
     async def handle(message: Message) -> object:
-        return await asyncio.get_running_loop().run_in_executor(
+        result = await asyncio.get_running_loop().run_in_executor(
             executor, copy_context().run, call, message)
+        if inspect.iscoroutine(result):  # an `async def` behind a plain decorator
+            with _as_failure():
+                return await result
+        return result
 
     return handle
 

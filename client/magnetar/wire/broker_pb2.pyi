@@ -440,6 +440,7 @@ class Position(_message.Message):
     ENTRY_ID_FIELD_NUMBER: _builtins.int
     BATCH_INDEX_FIELD_NUMBER: _builtins.int
     BATCH_INDEXES_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
     ledger_id: _builtins.int
     entry_id: _builtins.int
     batch_index: _builtins.int
@@ -448,6 +449,10 @@ class Position(_message.Message):
     """Acknowledge.individual and redeliver only: bitmap (as Delivery.skip) of the batch indexes
     meant; when not empty, batch_index is ignored.
     """
+    epoch: _builtins.int
+    """Cumulative acknowledgements only: Delivery.epoch of this message, if known. After a later seek
+    the acknowledgement succeeds and changes nothing.
+    """
     def __init__(
         self,
         *,
@@ -455,12 +460,15 @@ class Position(_message.Message):
         entry_id: _builtins.int = ...,
         batch_index: _builtins.int = ...,
         batch_indexes: _builtins.bytes = ...,
+        epoch: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "epoch", b"epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_index", b"batch_index", "batch_indexes", b"batch_indexes", "entry_id", b"entry_id", "ledger_id", b"ledger_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "batch_index", b"batch_index", "batch_indexes", b"batch_indexes", "entry_id", b"entry_id", "epoch", b"epoch", "ledger_id", b"ledger_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
+    _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__epoch) -> _WhichOneofReturnType__epoch | None: ...
 
 Global___Position: _TypeAlias = Position  # noqa: Y015
 
@@ -1299,6 +1307,7 @@ class ReceiveRequest(_message.Message):
     MAX_BYTES_FIELD_NUMBER: _builtins.int
     WAIT_MS_FIELD_NUMBER: _builtins.int
     LEASE_MS_FIELD_NUMBER: _builtins.int
+    SUBSCRIBE_ONLY_FIELD_NUMBER: _builtins.int
     max_messages: _builtins.int
     max_bytes: _builtins.int
     """0: as the broker likes; one message comes in any case"""
@@ -1306,6 +1315,8 @@ class ReceiveRequest(_message.Message):
     """for the first message"""
     lease_ms: _builtins.int
     """unsettled for so long: delivered again; 0: 30 s"""
+    subscribe_only: _builtins.bool
+    """Only create the subscription if it is missing. With max_messages 0, older brokers refuse it."""
     @_builtins.property
     def consumer(self) -> Global___OpenConsumer:
         """consumer_name tells the session that leases belong to"""
@@ -1318,10 +1329,11 @@ class ReceiveRequest(_message.Message):
         max_bytes: _builtins.int = ...,
         wait_ms: _builtins.int = ...,
         lease_ms: _builtins.int = ...,
+        subscribe_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_messages", b"max_messages", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_messages", b"max_messages", "subscribe_only", b"subscribe_only", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
