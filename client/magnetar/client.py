@@ -55,7 +55,7 @@ from magnetar.many_topics.multi_topic_reader import AnyReader, MultiTopicReader,
 from magnetar.many_topics.topic_choice import TopicPattern, Topics, chosen_topics
 from magnetar.message_id import MessageId
 from magnetar.receiving.consumer import TopicConsumer
-from magnetar.receiving.consumer_options import ConsumerOptions
+from magnetar.receiving.consumer_options import NEXT_IS_PAUSED, ConsumerOptions
 from magnetar.receiving.consuming import Consumer, OnActiveChanged
 from magnetar.receiving.intercepted_consumer import topic_consumer
 from magnetar.receiving.pull import PullConsumer, check_lease
@@ -299,12 +299,14 @@ class Client(Handling, Closable):
         Interceptors see each message and its outcome; those of the client come first.
         """
         chain = those_of(ConsumerInterceptor, self._interceptors, interceptors)
+        paused = NEXT_IS_PAUSED.get()
+        NEXT_IS_PAUSED.set(False)  # the consumer's tasks inherit the context
         return await self._subscribe(chosen_topics(topic, pattern), ConsumerOptions(
             subscription_name, consumer_type, initial_position, consumer_name,
             receiver_queue_size, negative_ack_redelivery_delay_ms, redelivery_backoff,
             unacked_messages_timeout_ms, hold_failed_keys, dead_letter_policy,
             batch_receive_policy, filter, tags, on_active_changed, chain, ack_grouping_time_ms,
-            replicate_subscription_state_enabled,
+            replicate_subscription_state_enabled, paused=paused,
         ))
 
     async def _subscribe(

@@ -9,8 +9,8 @@ import threading
 import pytest
 
 import magnetar.sync
-from magnetar import ConsumerType, InitialPosition
-from magnetar.errors import EndOfTopic, InvalidArgument
+from magnetar import ConsumerType, DeadLetterPolicy, InitialPosition
+from magnetar.errors import ConsumerBusy, EndOfTopic, InvalidArgument
 from magnetar.links.topic_watch import TopicWatches
 from tests.broker.peers.sites import eventually
 from tests.broker.test_topic_subscriptions import EARLIEST, TOPIC, WAIT_MS, both_kinds, site
@@ -86,6 +86,42 @@ async def test_a_handler_that_only_returns_its_work_does_not_succeed_without_it(
         await here.client.start_listeners()
         await eventually(settled)
         assert done == [1]
+
+
+@both_kinds
+async def test_a_refused_start_of_listeners_consumes_nothing(partitions):
+    async with site(partitions) as here:
+        await here.admin.subscriptions.create(TOPIC, "s")
+        await here.send(10, tag="a")
+        await here.send(10, tag="b")
+
+        async def handle(_message):
+            pass
+
+        for tag in "ab":
+            here.client.on(TOPIC, "s", tags=tag)(handle)
+        with pytest.raises(ConsumerBusy):
+            await here.client.start_listeners()
+        assert await here.backlog() == 20
+
+
+async def test_stops_that_cancel_a_handler_make_no_dead_letter():
+    async with site(2) as here:
+        await here.send(1)
+        counts = asyncio.Queue()
+
+        @here.client.on(
+            TOPIC, "s", initial_position=EARLIEST, stop_timeout_s=0,
+            dead_letter_policy=DeadLetterPolicy(2), negative_ack_redelivery_delay_ms=0)
+        async def handle(message):
+            counts.put_nowait(message.redelivery_count)
+            await asyncio.Event().wait()
+
+        for _ in range(3):
+            await here.client.start_listeners()
+            assert await counts.get() == 0
+            await here.client.stop_listeners()
+        assert await here.backlog() == 1
 
 
 # --- acknowledgements

@@ -25,7 +25,6 @@ CANCELLED_S = 5.0
 """Time for a cancelled handler to end."""
 DURABLE_S = 5.0
 """Time that a stop waits for outstanding acknowledgements before it gives messages back."""
-STOPPED = "the listener stopped while it was being handled"
 YIELDS = "the handler is a generator, so calling it runs none of its code; remove the `yield`"
 
 Handler = Callable[[Message], Coroutine[Any, Any, object]]
@@ -46,6 +45,8 @@ class _Call:
 
     message: Message
     started: bool = True
+    interrupted: bool = False
+    """Whether a stop cancelled it."""
 
 
 class Listener:
@@ -84,6 +85,8 @@ class Listener:
         self._claim: Awaitable[None] | None = None
         self._failures: list[tuple[Message, str]] = []
         """Failed messages whose handlers ended during a stop."""
+        self._interrupted: list[Message] = []
+        """Messages whose handlers a stop cancelled. They have not failed."""
         self.handled = 0
         """Number of messages whose handler succeeded."""
         self.failed = 0
@@ -109,7 +112,7 @@ class Listener:
         return _CALL.get() in self._running
 
     async def start(self) -> None:
-        """Subscribe, and handle messages from then on; raises what `subscribe` raises."""
+        """Subscribe, and handle what the consumer receives; raises what `subscribe` raises."""
         self._consumer = await self._subscribe()
         self._consumer.poison_guard.singly = True
         self._context = copy_context()
@@ -152,7 +155,7 @@ class Listener:
                 await consumer.close()
             finally:
                 self._stopping = self._fetching = self._claim = None
-                self._failures = []
+                self._failures, self._interrupted = [], []
 
     async def _end_handlers(self, consumer: Consumer, fetching: asyncio.Task[None]) -> None:
         fetching.cancel()
@@ -161,13 +164,15 @@ class Listener:
             consumer.pause()
         if self._running:
             await asyncio.wait(self._running, timeout=self._stop_timeout_s)
-        for task in self._running:
+        for task, call in self._running.items():
+            call.interrupted = True
             task.cancel()
         if self._running:
             await asyncio.wait(self._running, timeout=CANCELLED_S)
         if self._running:
             _log.error(
                 "%d handlers of %s go on after they were cancelled", len(self._running), self.name)
+            self._interrupted += [call.message for call in self._running.values()]
             self._running = {}
         if self._claim is not None:
             # What is given back before could come here once more.
@@ -178,7 +183,7 @@ class Listener:
             with suppress(MagnetarError):
                 consumer.negative_acknowledge(message, reason=failure)
         with suppress(MagnetarError):
-            consumer.give_back(self._lanes.drain())
+            consumer.give_back([*self._interrupted, *self._lanes.drain()])
 
     # Handling.
 
@@ -246,8 +251,11 @@ class Listener:
         if call is None:
             _log.warning("%s: a cancelled handler ended late", self.name)
             return
+        if task.cancelled() and call.interrupted:
+            self._interrupted.append(call.message)
+            return
         if task.cancelled():
-            failure: str | None = STOPPED if self.stopping else "the handler was cancelled"
+            failure: str | None = "the handler was cancelled"
         elif (error := task.exception()) is not None:
             failure = failure_text(error)
             _log.warning("%s: the handler of %s failed", self.name, call.message.message_id,

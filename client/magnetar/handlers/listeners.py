@@ -12,6 +12,7 @@ from magnetar.enums import ConsumerType
 from magnetar.errors import InvalidArgument
 from magnetar.handlers.listener import Handler, Listener
 from magnetar.many_topics.topic_choice import Topics
+from magnetar.receiving.consumer_options import NEXT_IS_PAUSED
 from magnetar.receiving.consuming import Consumer
 from magnetar.runtime.clock import Clock
 
@@ -47,8 +48,12 @@ class Listeners:
         holds_keys = consumer_type is ConsumerType.KeyShared if hold is None else bool(hold)
 
         async def subscribe() -> Consumer:
-            return await self._subscribe(
-                topics, subscription, consumer_type=consumer_type, **options)
+            token = NEXT_IS_PAUSED.set(True)
+            try:
+                return await self._subscribe(
+                    topics, subscription, consumer_type=consumer_type, **options)
+            finally:
+                NEXT_IS_PAUSED.reset(token)
 
         what = options.get("pattern") if topics is None else topics
         listener = Listener(
@@ -93,6 +98,10 @@ class Listeners:
         except BaseException:
             await _stop_all(begun)
             raise
+        # Not earlier: a filter would acknowledge the messages of a listener that is refused.
+        for listener in begun:
+            assert listener.consumer is not None
+            listener.consumer.resume()
 
     async def run(self) -> None:
         """Start all listeners and wait until they have ended; raises the first error.

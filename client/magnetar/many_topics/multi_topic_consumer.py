@@ -52,7 +52,7 @@ class MultiTopicConsumer(Consumer):
         self._options = options
         self._connections = connections
         self._stored = StoredSubscription(connections, options)
-        self._paused = False
+        self._paused = options.paused
         self._active = False
         self._members: TopicMembers[TopicConsumer] = TopicMembers(
             connections, watches, choice, self._make, TopicConsumer.close, self._joined)
@@ -82,6 +82,8 @@ class MultiTopicConsumer(Consumer):
     def _joined(self, one: TopicConsumer) -> None:
         if self._paused:
             one.pause()
+        elif one.paused:
+            one.resume()
 
     async def open(self, deadline_s: float) -> None:
         """Open all topics; called once by the client."""

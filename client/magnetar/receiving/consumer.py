@@ -62,6 +62,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         queue = kind(topic.full, topic.partition, fixed_window=options.window)
         super().__init__(connections, topic, queue)
         queue.wall_ms = connections.clock.wall_ms
+        queue.paused = options.paused
         self._options = options
         self._backoff = options.backoff
         self._returns = Returns(self.topic, queue, self._return)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 
 from magnetar.argument_range import check_range
@@ -20,6 +21,8 @@ from magnetar.wire import broker_pb2 as pb
 SHARED_QUEUE_SIZE = 1000
 """Messages to prefetch if other consumers could receive them instead."""
 LONGEST_ACK_GROUPING_MS = 3_600_000
+NEXT_IS_PAUSED: ContextVar[bool] = ContextVar("magnetar next consumer is paused", default=False)
+"""Set for one call of `Client.subscribe`, whose consumer then requests nothing before `resume`."""
 
 _TYPES = {
     ConsumerType.Exclusive: pb.EXCLUSIVE,
@@ -58,6 +61,8 @@ class ConsumerOptions:
     """Whether it already has the subscription, in other partitions."""
     subscribed_ms: int = 0
     """When its pattern subscription began."""
+    paused: bool = False
+    """Whether it is paused when it opens."""
 
     def __post_init__(self) -> None:
         if not self.subscription_name:
