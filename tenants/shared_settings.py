@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
@@ -22,12 +23,14 @@ from metadata.cas import create_settled, put_settled
 from metadata.deletion_marks import STAMPS, DeletionMark, DeletionMarks
 from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
-from metadata.tenants import decode_namespace, decode_tenant
+from metadata.tenants import NamespaceRecord, decode_namespace, decode_tenant
 from tenants.administration import until_unopposed
 from tenants.policies import SETTINGS, Level, checked_from_store
 
 POLICY: Final = "policy "
 _GRANT: Final = "grant "
+_ENDED: Final = "ended_grants"
+"""The field with the last stamp's time of each grant that ended here with its topic."""
 _TENANT_FIELDS: Final = ("admin_roles", "allowed_clusters", "properties")
 _LOCAL: Final = frozenset(POLICY + setting.name for setting in SETTINGS if setting.local)
 CLUSTERS: Final = POLICY + "replication_clusters"
@@ -74,7 +77,9 @@ class SharedSettings:
                 raise InvalidArgument(
                     f"{name} was deleted in {own_name}; create it there again, or stop replicating"
                     " it to that cluster")
-            now_ms = max(self._clock.wall_ms(), mark.policies_ms + 1)
+            ended = record.get(_ENDED, {})
+            offered = [one for one in offered if one.time_ms > ended.get(one.key, -1)]
+            now_ms = max(self._clock.wall_ms(), max([mark.policies_ms, *ended.values()]) + 1)
             settings = _stamped(record, changes or {}, own_name, now_ms)
             if sender and (version is not None or "://" in name):
                 offered = await self._while_listed(name, sender, offered, settings, record)
@@ -149,6 +154,22 @@ class SharedSettings:
         return RecordReader("settings", stored.value).rest(), stored.version
 
 
+def without_grants_of(record: NamespaceRecord, topic: str) -> NamespaceRecord:
+    """Return the record without the grants of a deleted topic. A peer keeps them for its own topic:
+    their end is not stamped as a change, and they are not adopted again unless they change."""
+    fields = dict(record.unknown_fields)
+    for one in record.grants:
+        if one.topic == topic and (key := _grant_key(one.role, topic)) in fields.get(STAMPS, {}):
+            stamps = fields[STAMPS] = dict(fields[STAMPS])
+            fields[_ENDED] = {**fields.get(_ENDED, {}), key: stamps.pop(key)[0]}
+    kept = tuple(one for one in record.grants if one.topic != topic)
+    return replace(record, grants=kept, unknown_fields=fields)
+
+
+def _grant_key(role: str, topic: str) -> str:
+    return _GRANT + json.dumps([role, topic])
+
+
 def clusters_in(setting: Stamped | None) -> tuple[str, ...]:
     """Return the names in a value of replication_clusters."""
     if setting is None or setting.value == "null":
@@ -172,8 +193,7 @@ def _values(record: Mapping[str, Any]) -> dict[str, Any]:
     return {
         **{field: record[field] for field in _TENANT_FIELDS if record.get(field)},
         **{POLICY + name: value for name, value in record.get("policies", {}).items()},
-        **{_GRANT + json.dumps([one["role"], one["topic"]]): one
-           for one in record.get("grants", ())}}
+        **{_grant_key(one["role"], one["topic"]): one for one in record.get("grants", ())}}
 
 
 def _stamped(

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import replace
 
 from magnetar.errors import NotFound
 from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
 from tenants.administration import until_unopposed
+from tenants.shared_settings import without_grants_of
 
 
 async def delete_topic_settings(
@@ -30,9 +30,9 @@ async def delete_topic_settings(
 
     async def delete_grants() -> None:
         record, version = await namespaces.get(topic.tenant, topic.namespace)
-        kept = tuple(one for one in record.grants if one.topic != topic.full)
-        if kept != record.grants and await still_deleting():
-            await namespaces.update(replace(record, grants=kept), version)
+        changed = without_grants_of(record, topic.full)
+        if changed.grants != record.grants and await still_deleting():
+            await namespaces.update(changed, version)
 
     for attempt in (delete_policies, delete_grants):
         with suppress(NotFound):

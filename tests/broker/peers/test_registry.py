@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 
 import aiohttp
 import pytest
@@ -149,6 +150,34 @@ async def test_settings_cross_both_ways_but_quorums_and_other_namespaces_stay():
         await west.admin.policies.set({"replication_clusters": None}, **shop)
         await eventually(lambda: east.admin.policies.get(**shop), {"ensemble_size": 2})
         assert await east.admin.permissions.list(**shop) == ()
+
+
+async def test_deleting_a_topic_ends_its_grants_at_that_site_only():
+    shop, topic = {"namespace": "public/shop"}, "persistent://public/shop/t"
+
+    async def roles(site):
+        return sorted(one.role for one in await site.admin.permissions.list(**shop))
+
+    async def exchanged(ttl_ms):
+        for one, other in ((east, west), (west, east)):
+            ttl_ms += 1
+            changed = await one.admin.policies.set({"message_ttl_ms": ttl_ms}, **shop)
+            await eventually(partial(other.admin.policies.get, **shop), changed)
+
+    async with sites("east", "west") as (east, west):
+        await east.admin.namespaces.create("public/shop", BOTH)
+        await east.admin.topics.create(topic)
+        await east.admin.permissions.grant("app", ["consume"], topic=topic)
+        await eventually(lambda: roles(west), ["app"])
+
+        await east.admin.topics.delete(topic, force=True)
+        await exchanged(1_000)
+        assert (await roles(east), await roles(west)) == ([], ["app"])
+
+        again = await west.admin.permissions.grant("app", ["produce"], topic=topic)
+        await eventually(lambda: east.admin.permissions.list(**shop), again)
+        await east.admin.permissions.revoke("app", topic=topic)
+        await eventually(lambda: roles(west), [])
 
 
 async def test_replicating_one_topic_changes_no_policy_of_its_neighbours():
