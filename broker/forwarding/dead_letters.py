@@ -6,17 +6,28 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from broker.forwarding.lane import ForwardLane, LaneHost
+from broker.forwarding.lane import ForwardLane, LaneHost, is_forwarding
 from broker.forwarding.lanes import TopicLanes
 from broker.forwarding.parcel import Piece
 from broker.forwarding.partitions import is_partition_of, planned
 from broker.log.stored_entry import StoredEntry
 from broker.state.subscription_name import group_of
-from magnetar.dead_letter import REDRIVE, DeadLetter, with_dead_letter
+from magnetar.dead_letter import (
+    BEFORE,
+    MAX_LEVELS,
+    PREFIX,
+    REDRIVE,
+    DeadLetter,
+    default_dead_letter_topic,
+    with_dead_letter,
+)
 from magnetar.entry import EntryView
-from magnetar.errors import MagnetarError
+from magnetar.errors import MagnetarError, NotSupported
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
+
+MAX_DEFAULT_TOPICS = 2
+"""How many default dead-letter topics one message may reach under one subscription name."""
 
 
 class GivingSubscription(LaneHost, Protocol):
@@ -54,16 +65,36 @@ class DeadLetterLabels:
     reason: str
     failed_at_ms: int
     withdrawn: bool = False
+    to_default_topic: bool = False
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
-        """The message's own properties, plus those of a dead letter."""
+        """The message's own properties, plus those of a dead letter. Raises NotSupported for a dead
+        letter that would be passed on for ever."""
+        properties = view.properties(index)
+        if is_forwarding(view.header.producer_name) and self._is_endless(properties):
+            raise NotSupported(
+                "this dead letter has failed again and again, so it stays here; keep the"
+                " subscription off dead-letter topics, and skip the message or delete the"
+                " subscription")
         producer_name, sequence_id, time_ms, _ = view.origin(index)
         message_id = MessageId(self.partition, entry.ledger_id, entry.entry_id, index)
         told = DeadLetter(
             self.topic, self.subscription, str(message_id), self.attempts, self.reason,
             self.failed_at_ms, time_ms, producer_name, sequence_id,
         )
-        return with_dead_letter(view.properties(index), told)
+        return with_dead_letter(properties, told)
+
+    def _is_endless(self, properties: Mapping[str, str]) -> bool:
+        """A pattern can match dead-letter topics, which makes circles and ever longer names."""
+        prefixes = [PREFIX + BEFORE * level for level in range(MAX_LEVELS)]
+        failed_in = [
+            properties.get(f"{prefix}topic", "") for prefix in prefixes
+            if properties.get(f"{prefix}subscription") == self.subscription]
+        base = TopicName.parse(self.topic).base.full
+        return (
+            f"{prefixes[-1]}topic" in properties
+            or any(_belongs(topic, base) for topic in failed_in)
+            or (self.to_default_topic and len(failed_in) >= MAX_DEFAULT_TOPICS))
 
 
 class TopicDeadLetters:
@@ -96,6 +127,8 @@ class TopicDeadLetters:
         labels = DeadLetterLabels(
             topic.full, topic.partition, group_of(subscription), attempts, reason,
             self._lanes.office.clock.wall_ms(),
+            to_default_topic=target == default_dead_letter_topic(
+                topic.full, group_of(subscription)),
         )
         # Messages planned for a former target go there: only it knows whether they arrived.
         former = planned(

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.dead_letter import MAX_LEVELS, DeadLetter, with_dead_letter, without_dead_letter
+from tests.broker.machine import machine
+from tests.broker.peers.sites import eventually
 from tests.broker.served import served
 from tests.broker.world import world
 
@@ -13,10 +17,12 @@ FIRST, SECOND = "orders-billing-dead", "orders-billing-dead-triage-dead"
 ORDERS = "persistent://public/default/orders"
 
 
-async def fail(client: Client, topic: str, subscription: str, reason: str) -> None:
+async def fail(
+    client: Client, topic: str, subscription: str, reason: str, target: str | None = None
+) -> None:
     async with await client.subscribe(
         topic, subscription, consumer_type=ConsumerType.Shared,
-        initial_position=InitialPosition.Earliest, dead_letter_policy=DeadLetterPolicy(1),
+        initial_position=InitialPosition.Earliest, dead_letter_policy=DeadLetterPolicy(1, target),
     ) as consumer:
         consumer.negative_acknowledge(await consumer.receive(5_000), reason=reason)
 
@@ -51,6 +57,31 @@ async def test_it_goes_back_level_by_level() -> None:
         last = (await letters(client, "orders", 3))[2]
         assert (last["color"], last["redriven.count"]) == ("red", "2")
         assert DeadLetter.of(last) is None
+
+
+@pytest.mark.parametrize("steps", [
+    [("orders", "s", None), ("orders-s-dead", "s", None), ("orders-s-dead-s-dead", "s", None)],
+    [("orders", "a", "x"), ("x", "b", "y"), ("y", "a", "x"), ("x", "b", "y")],
+    [(f"t{number}", "s", f"t{number + 1}") for number in range(MAX_LEVELS + 1)],
+], ids=["ever new topics", "circle", "long chain"])
+async def test_one_that_fails_everywhere_comes_to_rest(steps) -> None:
+    async with (
+        machine() as made, made.broker("b1") as node,
+        Client(f"magnetar://{node.address}") as client,
+    ):
+        async with await client.create_producer(steps[0][0]) as producer:
+            await producer.send(b"order 17")
+        for topic, subscription, target in steps:
+            await fail(client, topic, subscription, "bad", target)
+
+        async def outcome():
+            stats = await client.admin.topics.stats(topic)
+            backlog = (await client.admin.subscriptions.stats(topic, subscription)).backlog_messages
+            return "stays" if "stays here" in str(stats.blocked) else "" if backlog else "moved"
+
+        await eventually(outcome)
+        assert await outcome() == "stays"
+        assert (await client.admin.subscriptions.stats(topic, subscription)).backlog_messages == 1
 
 
 def given_up(number: int) -> DeadLetter:
