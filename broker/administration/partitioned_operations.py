@@ -32,6 +32,7 @@ from magnetar.errors import (
     MagnetarError,
     SubscriptionNotFound,
 )
+from magnetar.links.backoff import Backoff
 from magnetar.topic import TopicName
 from metadata.operations import Operation, OperationKind, OperationRepository
 from metadata.partitioned_topics import PartitionedTopicRecord
@@ -40,6 +41,7 @@ from metadata.subscriptions import SubscriptionRecord
 
 LOCK_TIMEOUT_S: Final = 20.0
 LOCK_POLL_S: Final = 0.02
+LOCK_POLL_MAX_S: Final = 1.0
 RETRY_S: Final = 0.5
 """The pause before a broker continues operations that failed or whose broker is gone."""
 
@@ -107,11 +109,12 @@ class PartitionedOperations:
     async def _lock(self, operation: Operation) -> None:
         clock = self._broker.clock
         deadline_s = clock.monotonic_s() + LOCK_TIMEOUT_S
+        backoff = Backoff(self._broker.random, LOCK_POLL_S, LOCK_POLL_MAX_S)
         while clock.monotonic_s() < deadline_s:
             with contextlib.suppress(AlreadyExists):
                 return await self._operations.create(operation)
             if not await self._resume(operation.key):
-                await clock.sleep(LOCK_POLL_S)
+                await clock.sleep(backoff.next_s())
         raise ConnectionFailed(
             f"an earlier operation on {operation.topic} is not finished after {LOCK_TIMEOUT_S:g} s;"
             " nothing was changed, try again")
@@ -139,6 +142,9 @@ class PartitionedOperations:
             name, _, member = proposal.subscription.partition(SEPARATOR)
             of = f" with a member {member!r}" if member else ""
             raise SubscriptionNotFound(f"{topic.name} has no subscription {name!r}{of}")
+        if proposal.kind is OperationKind.UNSUBSCRIBE:
+            # Every partition deletes all members, and a list for each may not fit into the record.
+            return Plan([Prepared({member: 0 for one in partitions for member in one.targets})])
         return Plan(partitions)
 
     async def _finish(self, operation: Operation) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -35,15 +35,22 @@ class Subscribing:
         self._operations = operations
         self._records = subscriptions.records
 
-    async def join(self, topic: PartitionedTopicRecord, request: OpenConsumer) -> int:
+    async def join(
+        self, topic: PartitionedTopicRecord, request: OpenConsumer, is_done: Callable[[], bool]
+    ) -> int:
         """Create or change the subscription as a consumer asks, and return how many messages a new
         one skips. Raises the errors of `agreed_settings`, and SubscriptionNotFound if the consumer
-        reconnects and it is gone."""
+        reconnects and it is gone.
+
+        A consumer asks at many partitions at once. `is_done` is called when this request has its
+        turn, so that only the first one goes to all partitions.
+        """
         proposal = Proposal(
             OperationKind.SUBSCRIBE, request.subscription, None,
             start_of(request, topic.created_ms), request.start_time_ms, request.kind,
             settings_of(request, topic.name), request.joining)
-        return await self._operations.run(topic, proposal, partial(self._plan_joining, request))
+        return await self._operations.run(
+            topic, proposal, partial(self._plan_joining, request, is_done))
 
     async def leave(self, topic: str, subscription: str, member: str) -> None:
         """Delete the subscription for a consumer that is still connected. Raises ConsumerBusy if
@@ -85,8 +92,11 @@ class Subscribing:
                     topic, Proposal(OperationKind.SUBSCRIBE, one.name), self._plan_storing)
 
     async def _plan_joining(
-        self, request: OpenConsumer, topic: PartitionedTopicRecord, proposal: Proposal
-    ) -> Plan:
+        self, request: OpenConsumer, is_done: Callable[[], bool], topic: PartitionedTopicRecord,
+        proposal: Proposal,
+    ) -> Plan | None:
+        if is_done():
+            return None
         partitions, found = await self._prepare(topic, proposal)
         if not found and request.joining is Joining.RECONNECTING and not request.must_exist:
             raise missing_subscription(topic.name, group_of(request.subscription))

@@ -24,9 +24,9 @@ from metadata.partitioned_topics import PartitionedTopicRecord
 from metadata.store import MetadataStore
 from metadata.subscriptions import SubscriptionRecord, SubscriptionRepository
 
-Subscribe = Callable[[PartitionedTopicRecord, OpenConsumer], Awaitable[int]]
-"""Creates or changes a subscription in all partitions, as the consumer asks. Returns how many
-stored messages a new one skips."""
+Subscribe = Callable[[PartitionedTopicRecord, OpenConsumer, Callable[[], bool]], Awaitable[int]]
+"""Creates or changes a subscription in all partitions, as the consumer asks, unless the function
+says that this was done meanwhile. Returns how many stored messages a new one skips."""
 
 
 class TopicSubscriptions:
@@ -99,18 +99,28 @@ class TopicSubscriptions:
                 return request
             if found.delete_record is None and not request.whole_topic:
                 return request
-            wanted = settings_of(request, topic.name)
-            agreed = agreed_settings(found.settings, found, request.kind, wanted, request.joining)
-            if found.delete_record is not None and agreed == found.settings:
-                return replace(request, joining=Joining.AGREED)
+        fits = partial(_fits, topic, own_name, request)
+        if fits():
+            return replace(request, joining=Joining.AGREED)
         base = await self.base_of(name)
         if base is None or not (
             request.whole_topic or await self.records.find(base, paths.key_of(own_name))
         ):
             return request
         topic.check_room_for_consumer()
-        skipped = await self.subscribe(base, replace(request, subscription=own_name))
+        skipped = await self.subscribe(base, replace(request, subscription=own_name), fits)
         return replace(request, joining=Joining.AGREED, skipped_messages=skipped)
 
     def _link(self, subscription: Subscription, base: PartitionedTopicRecord) -> None:
         subscription.delete_record = partial(self.records.delete, base, subscription.name)
+
+
+def _fits(topic: Topic, name: str, request: OpenConsumer) -> bool:
+    """Whether the partition has the topic's subscription, and the consumer changes nothing in it.
+    Raises the errors of `agreed_settings`."""
+    found = topic.state.subscriptions.get(name)
+    if found is None or found.deleted:
+        return False
+    wanted = settings_of(request, topic.name)
+    agreed = agreed_settings(found.settings, found, request.kind, wanted, request.joining)
+    return found.delete_record is not None and agreed == found.settings

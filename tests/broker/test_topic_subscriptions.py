@@ -504,3 +504,35 @@ async def test_a_skip_withdraws_only_what_it_skips(kind):
         await eventually(lambda: consumer.ready_messages, 5)
         await consumer.acknowledge(in_hand)
         assert await take(consumer, 5) == ["m4", "m5", "m6", "m7", "m8"]
+
+
+async def test_a_consumer_creates_or_changes_its_subscription_once_for_all_partitions(monkeypatch):
+    applied, apply = [], LocalOperations.apply
+
+    async def counted(self, topic, *arguments):
+        applied.append(topic)
+        return await apply(self, topic, *arguments)
+
+    monkeypatch.setattr(LocalOperations, "apply", counted)
+    async with site(6) as here:
+        for tags in ("red", "blue"):
+            applied.clear()
+            await (await here.client.subscribe(TOPIC, "s", tags=tags)).close()
+            assert len(applied) == 6
+
+
+async def test_the_record_of_a_groups_deletion_names_each_member_once(failing):
+    async with site(4) as here:
+        for member in ("ann", "bob"):
+            await (await here.client.subscribe(
+                TOPIC, "s", consumer_type=ConsumerType.Broadcast, consumer_name=member)).close()
+        failing.add(3)
+        with pytest.raises(ConnectionFailed, match="will be finished"):
+            await here.admin.subscriptions.delete(TOPIC, "s")
+        (key,) = await here.stored(paths.OPERATIONS)
+        session = here.machine.store.open_session()
+        assert (await session.get(paths.operation(key))).value.count(b"ann") == 1
+        await session.close()
+        failing.clear()
+        await eventually(lambda: here.stored(paths.OPERATIONS), [])
+        assert not await here.admin.subscriptions.list(TOPIC)
