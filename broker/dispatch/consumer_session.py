@@ -78,8 +78,8 @@ class ConsumerSession:
     __slots__ = (
         "_deliver", "_ended", "_frame_bytes", "_on_event", "_outgoing", "_outgoing_bytes",
         "_subscription", "backlog_bytes", "begun", "closed", "consumer_id", "delivered_messages",
-        "exact", "held", "lost_access", "name", "parked", "permits", "return_token",
-        "skipped_messages", "tells_beginnings", "told_end", "unacknowledged",
+        "exact", "held", "lost_access", "missed_messages", "name", "parked", "permits",
+        "return_token", "skipped_messages", "tells_beginnings", "told_end", "unacknowledged",
     )
 
     def __init__(
@@ -113,7 +113,7 @@ class ConsumerSession:
         """By entry, the messages that the client reported as handed to its application."""
         self.parked = False
         """Whether it left the rotation for lack of room; set by `broker.dispatch.choice`."""
-        self.skipped_messages = 0
+        self.skipped_messages = self.missed_messages = 0
         """If it created its subscription: the stored messages before the start."""
         self.told_end = False
         self.closed = False

@@ -66,7 +66,7 @@ class ConsumerStream:
                 keep_alive_ms=keep_alive_ms,
                 return_token=session.return_token if session.tells_beginnings else "",
                 acknowledgements_may_wait=session.acknowledgements_may_wait,
-                skipped_messages=session.skipped_messages,
+                skipped_messages=session.skipped_messages, missed_messages=session.missed_messages,
             )
             self._writer.put(pb.ConsumeReply(opened=opened).SerializeToString())
             for event in self._early:

@@ -12,9 +12,14 @@ from magnetar.errors import MagnetarError, SubscriptionNotFound
 def start_of(request: OpenConsumer, topic_created_ms: int) -> InitialPosition:
     """A topic that is newer than a pattern's subscription is consumed from its first message."""
     re_created = request.joining is Joining.RECONNECTING and request.must_exist
-    if re_created or 0 < request.subscribed_ms <= topic_created_ms:
+    if re_created or is_later_topic(request, topic_created_ms):
         return InitialPosition.EARLIEST
     return request.initial_position
+
+
+def is_later_topic(request: OpenConsumer, topic_created_ms: int) -> bool:
+    """Whether the topic is newer than the consumer's pattern subscription."""
+    return 0 < request.subscribed_ms <= topic_created_ms
 
 
 async def stored_messages(log: TopicLog) -> int:

@@ -161,6 +161,8 @@ class Subscription:
         self.expected = ExpectedConsumers(self)
         self.delete_record: Callable[[], Awaitable[None]] | None = None
         """Set if the subscription covers a partitioned topic: deletes the record that says so."""
+        self.is_new = False
+        """Whether this owner created it, and no consumer has joined yet."""
         self.last_seek = ""
         """The id of the last seek of the whole topic, which a retry must not repeat."""
         self._start = asyncio.Lock()

@@ -48,7 +48,12 @@ from broker.state.state_records import StateRecord, SubscriptionCreated, Subscri
 from broker.state.subscription_name import SEPARATOR, group_of
 from broker.subscriptions import broadcast_groups
 from broker.subscriptions.agreement import settings_of
-from broker.subscriptions.start import missing_subscription, start_of, stored_messages
+from broker.subscriptions.start import (
+    is_later_topic,
+    missing_subscription,
+    start_of,
+    stored_messages,
+)
 from broker.subscriptions.subscription import Subscription
 from broker.topic.backlog_quota import BacklogQuota
 from broker.topic.dead_letter_detection import has_dead_letters, is_dead_letter_batch
@@ -299,6 +304,9 @@ class Topic:
             session.close()
             self.refuse_if_closing()
         session.skipped_messages = skipped
+        if subscription.is_new and is_later_topic(request, self.log.managed.record.created_ms):
+            session.missed_messages = subscription.start
+        subscription.is_new = False
         return session
 
     def check_room_for_consumer(self) -> None:
@@ -364,6 +372,7 @@ class Topic:
         found = self.state.subscriptions.get(name)
         if found is None:
             found = self.state.subscriptions[name] = self._make(name, kind, floor, durable=durable)
+            found.is_new = True
             created = SubscriptionCreated(name, kind, floor, found.created_ms)
             records = [created, *found.set_settings(settings)]
             if durable:

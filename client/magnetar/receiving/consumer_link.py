@@ -336,6 +336,11 @@ class ConsumerLink(KeptLink):
             raise ConnectionFailed("the broker did not answer the opening of the consumer")
         self._given_name = reply.opened.consumer_name
         self._skipped += reply.opened.skipped_messages
+        if reply.opened.missed_messages:
+            _log.warning(
+                "%s: %d message(s) were deleted before the pattern consumer found this topic; set a"
+                " retention on the namespace to keep messages while the consumer is stopped",
+                self.topic, reply.opened.missed_messages)
         before, self._return_token = self._return_token, reply.opened.return_token
         self._came_back = bool(before) and before == self._return_token
         self._keep_alive.agreed(reply.opened.keep_alive_ms)

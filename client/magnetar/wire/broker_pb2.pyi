@@ -888,6 +888,7 @@ class ConsumerOpened(_message.Message):
     RETURN_TOKEN_FIELD_NUMBER: _builtins.int
     ACKNOWLEDGEMENTS_MAY_WAIT_FIELD_NUMBER: _builtins.int
     SKIPPED_MESSAGES_FIELD_NUMBER: _builtins.int
+    MISSED_MESSAGES_FIELD_NUMBER: _builtins.int
     consumer_id: _builtins.int
     topic: _builtins.str
     consumer_name: _builtins.str
@@ -903,6 +904,8 @@ class ConsumerOpened(_message.Message):
     """
     skipped_messages: _builtins.int
     """this opening created the subscription, after so many stored messages"""
+    missed_messages: _builtins.int
+    """The topic is newer than the pattern subscription, and had deleted so many messages before this."""
     def __init__(
         self,
         *,
@@ -913,10 +916,11 @@ class ConsumerOpened(_message.Message):
         return_token: _builtins.str = ...,
         acknowledgements_may_wait: _builtins.bool = ...,
         skipped_messages: _builtins.int = ...,
+        missed_messages: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledgements_may_wait", b"acknowledgements_may_wait", "consumer_id", b"consumer_id", "consumer_name", b"consumer_name", "keep_alive_ms", b"keep_alive_ms", "return_token", b"return_token", "skipped_messages", b"skipped_messages", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledgements_may_wait", b"acknowledgements_may_wait", "consumer_id", b"consumer_id", "consumer_name", b"consumer_name", "keep_alive_ms", b"keep_alive_ms", "missed_messages", b"missed_messages", "return_token", b"return_token", "skipped_messages", b"skipped_messages", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
