@@ -273,6 +273,24 @@ async def test_a_refused_unsubscribe_keeps_the_whole_backlog_and_the_consumer():
         assert await take(consumer, 40) == sent
 
 
+@both_kinds
+async def test_an_unsubscribe_that_one_topic_refuses_keeps_the_backlog_of_the_others(partitions):
+    async with site(partitions) as here:
+        await here.admin.topics.create("busy", partitions)
+        consumer = await here.client.subscribe([TOPIC, "busy"], "s", **SHARED)
+        other = await here.client.subscribe("busy", "s", **SHARED)
+        sent = await here.send(8)
+
+        with pytest.raises(ConsumerBusy, match="busy"):
+            await consumer.unsubscribe()
+
+        assert await here.backlog() == 8
+        assert await take(consumer, 8) == sent
+        await other.close()
+        await consumer.unsubscribe()
+        assert not await here.admin.subscriptions.list(TOPIC)
+
+
 @pytest.mark.parametrize("upgrading", [False, True])
 async def test_a_refused_termination_ends_no_partition(upgrading, monkeypatch):
     monkeypatch.setattr(TopicSubscriptions, "supported", not upgrading)

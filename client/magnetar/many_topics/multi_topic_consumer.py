@@ -270,8 +270,12 @@ class MultiTopicConsumer(Consumer):
             topics, await self._members.for_all(lambda one: one.last_message_id()), strict=True))
 
     async def unsubscribe(self) -> None:
-        """Delete the subscription in every topic, and close the consumer."""
+        """Delete the subscription in every topic, and close the consumer. Raises ConsumerBusy, and
+        deletes nothing, if other consumers use it in any topic."""
         self._refuse_if_ended()
+        if len(self._members.bases) > 1:
+            await self._members.for_all(
+                lambda one: self._stored.refuse_if_shared(TopicName.parse(one.topic)))
         for topic in map(TopicName.parse, self._members.bases):
             if self._members.takes_all(topic):
                 await self._stored.delete(topic)

@@ -5,14 +5,23 @@ Brokers of release 0.2 do not know them. The consumer then works with each topic
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 
 from magnetar.admin.any_broker import AnyBroker
 from magnetar.admin.transport import ask
 from magnetar.enums import ConsumerType
-from magnetar.errors import NotSupported, ResourceNotFound, SubscriptionNotFound, Unauthorized
+from magnetar.errors import (
+    ConsumerBusy,
+    NotSupported,
+    ResourceNotFound,
+    SubscriptionNotFound,
+    TopicNotFound,
+    Unauthorized,
+)
 from magnetar.links.connection import Connections
 from magnetar.many_topics.topic_choice import TopicPattern
+from magnetar.many_topics.topic_members import OPENED_AT_ONCE
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.topic import TopicName
 from magnetar.wire import admin_pb2 as pb
@@ -27,6 +36,7 @@ class StoredSubscription:
         self._name = options.subscription_name
         is_member = options.consumer_type is ConsumerType.Broadcast
         self._member = options.consumer_name if is_member else ""
+        self._checks = asyncio.Semaphore(OPENED_AT_ONCE)
 
     async def begin(self, pattern: TopicPattern) -> int:
         """Return when the pattern subscription began; 0 if that is not recorded."""
@@ -43,14 +53,26 @@ class StoredSubscription:
                 AnyBroker(self._connections, pattern.namespace), "Unsubscribe",
                 self._request(pattern), pb.DoneReply)
 
+    async def refuse_if_shared(self, topic: TopicName) -> None:
+        """Raise ConsumerBusy if it has several consumers in this topic or partition."""
+        request = pb.SubscriptionRequest(
+            topic=topic.full, subscription=self._name, member=self._member)
+        with suppress(NotSupported, SubscriptionNotFound, TopicNotFound, Unauthorized):
+            async with self._checks:
+                reply = await ask(
+                    self._broker_of(topic), "SubscriptionStats", request, pb.SubscriptionStatsReply)
+            if len(reply.stats.consumers) > 1:
+                raise ConsumerBusy(f"other consumers use subscription {self._name!r}")
+
     async def delete(self, topic: TopicName) -> None:
         """Delete it in all partitions or, with ConsumerBusy, in none."""
         request = pb.SubscriberRequest(
             topic=topic.full, subscription=self._name, member=self._member)
         with suppress(NotSupported, SubscriptionNotFound):
-            await ask(
-                AnyBroker(self._connections, f"{topic.tenant}/{topic.namespace}"), "Unsubscribe",
-                request, pb.DoneReply)
+            await ask(self._broker_of(topic), "Unsubscribe", request, pb.DoneReply)
+
+    def _broker_of(self, topic: TopicName) -> AnyBroker:
+        return AnyBroker(self._connections, f"{topic.tenant}/{topic.namespace}")
 
     def _request(self, pattern: TopicPattern) -> pb.SubscriberRequest:
         return pb.SubscriberRequest(
