@@ -220,7 +220,8 @@ class Publishing:
                 known = self._state.sources.get(name)
                 # A producer is told its epoch only once that is durable.
                 new_epoch = begins or known is None or known.epoch != epoch
-                source = self._state.sources.open(name, epoch, new_name=new_name)
+                source = self._state.sources.open(
+                    name, epoch, new_name=new_name, now_ms=self._clock.wall_ms())
                 if known is None and not source.automatic:
                     source.partitions = access.partitions
                 session = ProducerSession(

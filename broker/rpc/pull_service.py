@@ -57,15 +57,16 @@ class PullService:
     async def _receive(self, request: pb.ReceiveRequest, context: Context) -> bytes:
         opening = open_consumer_of(request.consumer)
         asked = PullRequest(
-            request.max_messages, request.max_bytes, request.wait_ms / 1000,
-            request.lease_ms / 1000, request.subscribe_only)
+            1 if request.wait_only else request.max_messages, request.max_bytes,
+            request.wait_ms / 1000, request.lease_ms / 1000, request.subscribe_only)
         answer = await self._broker.receive(
             await principal_of(self._broker.access, context), opening, asked)
-        if context.cancelled():
+        if context.cancelled() or request.wait_only:
             answer.unanswered()
         return pb.ReceiveReply(
-            deliveries=map(_delivery, answer.deliveries), consumer_name=opening.consumer_name,
-            end_of_topic=answer.end_of_topic,
+            deliveries=() if request.wait_only else map(_delivery, answer.deliveries),
+            consumer_name=opening.consumer_name, end_of_topic=answer.end_of_topic,
+            available=request.wait_only and bool(answer.deliveries),
         ).SerializeToString()
 
     async def settle(self, frame: bytes, context: Context) -> bytes:

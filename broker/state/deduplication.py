@@ -156,11 +156,14 @@ class Deduplication:
     def __len__(self) -> int:
         return len(self._sources)
 
-    def open(self, name: str, epoch: int, *, new_name: bool = False) -> Source:
+    def open(self, name: str, epoch: int, *, new_name: bool = False, now_ms: int = 0) -> Source:
         """Open a producer; returns its source, which has the epoch to use.
 
         `epoch` 0 is a first open, which takes the name over; a higher one is a reconnect. Raises
         ProducerFenced when a newer producer has the name, InvalidArgument for reserved names.
+
+        A new epoch is at least `now_ms`. Otherwise a producer from before the topic was re-created
+        or restored could have the same one, and its messages would count as duplicates.
         """
         automatic = name.startswith(AUTOMATIC_PREFIX)
         if automatic and epoch == 0 and not new_name:
@@ -172,7 +175,7 @@ class Deduplication:
             source = self._sources[name] = Source(name, automatic)
         if epoch and epoch < source.epoch:
             raise ProducerFenced(f"a newer producer took over the name {name!r}")
-        source.epoch = epoch or source.epoch + 1
+        source.epoch = epoch or max(source.epoch + 1, now_ms)
         source.idle_since_ms = 0
         self._dirty[name] = source
         return source

@@ -267,12 +267,12 @@ async def test_closing_ends_a_pull_that_waits(partitions: int) -> None:
 class ScriptedLog:
     """Answers a call that waits with what it was told to, at once."""
 
-    at_end = False
+    at_end = available = False
 
     def __init__(self, answer: list[Message] | MagnetarError) -> None:
         self.answer = answer
 
-    async def receive(self, _messages: int, _max_bytes: int, wait_ms: int) -> list[Message]:
+    async def receive(self, _messages, _max_bytes, wait_ms, **_options) -> list[Message]:
         if not wait_ms:
             return []
         if isinstance(self.answer, MagnetarError):

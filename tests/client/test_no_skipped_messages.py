@@ -10,8 +10,10 @@ import pytest
 
 import magnetar.sync
 from magnetar import ConsumerType, DeadLetterPolicy, InitialPosition
-from magnetar.errors import ConsumerBusy, EndOfTopic, InvalidArgument
+from magnetar.errors import ConsumerBusy, EndOfTopic, InvalidArgument, ProducerFenced
 from magnetar.links.topic_watch import TopicWatches
+from magnetar.receiving.pull_log import PullLog
+from magnetar.sending.producer import Producer
 from tests.broker.peers.sites import eventually
 from tests.broker.test_topic_subscriptions import EARLIEST, TOPIC, WAIT_MS, both_kinds, site
 
@@ -124,6 +126,61 @@ async def test_stops_that_cancel_a_handler_make_no_dead_letter():
         assert await here.backlog() == 1
 
 
+async def test_a_blocking_handler_does_not_wait_for_the_thread_of_a_cancelled_call():
+    def work(url):
+        first, second, end = (threading.Event() for _ in range(3))
+        with magnetar.sync.Client(url) as client:
+            @client.on(TOPIC, "s", initial_position=EARLIEST, stop_timeout_s=0)
+            def handle(_message):
+                if first.is_set():
+                    second.set()
+                else:
+                    first.set()
+                    end.wait()
+
+            try:
+                client.start_listeners()
+                assert first.wait(WAIT_MS / 1000)
+                client.stop_listeners()
+                client.start_listeners()
+                return second.wait(WAIT_MS / 1000)
+            finally:
+                end.set()
+
+    async with site(0) as here:
+        await here.send(1)
+        assert await asyncio.to_thread(work, f"magnetar://{here.nodes[0].address}")
+
+
+# --- producers
+
+
+@both_kinds
+@pytest.mark.parametrize("name", [None, "app"])
+async def test_a_producer_of_a_deleted_topic_is_not_taken_for_a_namesake_in_the_next(
+    partitions, name, monkeypatch
+):
+    may_return, reconnect = asyncio.Event(), Producer._reconnect
+
+    async def later(producer):
+        await may_return.wait()
+        return await reconnect(producer)
+
+    monkeypatch.setattr(Producer, "_reconnect", later)
+    async with site(partitions) as here:
+        earlier = await here.client.create_producer(TOPIC, name)
+        await here.admin.topics.unload(TOPIC)
+        await here.admin.topics.delete(TOPIC, force=True)
+        await here.admin.topics.create(TOPIC, partitions)
+        async with await here.client.create_producer(TOPIC, name) as namesake:
+            await namesake.send(b"stored", partition_key="k")
+
+        sent = earlier.send(b"no duplicate", partition_key="k")
+        may_return.set()
+        with pytest.raises(ProducerFenced):
+            await sent
+
+
 # --- acknowledgements
 
 
@@ -200,6 +257,30 @@ async def test_creating_a_puller_does_not_change_an_existing_subscription(partit
         await (await here.client.subscribe(TOPIC, "s", tags="a")).close()
         await here.client.create_puller(TOPIC, "s")
         assert (await here.stats()).tags == "a"
+
+
+async def test_a_waiting_pull_leases_only_the_messages_that_it_returns(monkeypatch):
+    answered, answer = [], PullLog._receive
+
+    async def answered_together(log, max_messages, max_bytes, wait_ms, *more):
+        found = await answer(log, max_messages, max_bytes, wait_ms, *more)
+        if wait_ms:
+            answered.append(log)
+            await eventually(lambda: len(answered) == 2)
+            if log is answered[1]:
+                await asyncio.Event().wait()  # still on its way
+        else:
+            polled.append(log)
+        return found
+
+    polled = []
+    monkeypatch.setattr(PullLog, "_receive", answered_together)
+    async with site(2) as here:
+        puller = await here.client.create_puller(TOPIC, "s")
+        pulling = asyncio.create_task(puller.pull(100, WAIT_MS))
+        await eventually(lambda: len(polled) == 2)
+        await here.send(20)
+        assert len(await pulling) == (await here.stats()).unacknowledged_messages > 0
 
 
 # --- partitions that the client does not know yet

@@ -218,28 +218,47 @@ class PullConsumer(Closable):
     ) -> list[Message]:
         """Ask the partitions in turn; if all are empty, wait for any of them."""
         deadline_s = self._connections.clock.monotonic_s() + wait_ms / 1000
-        for log in logs:
-            found = await log.receive(max_messages, max_bytes, 0)
+        asked = logs
+        while asked:
+            for log in asked:
+                found = await log.receive(max_messages, max_bytes, 0)
+                if found:
+                    return found
+            left_ms = round((deadline_s - self._connections.clock.monotonic_s()) * 1000)
+            if left_ms <= 0:
+                break
+            found, asked = await self._wait_for_any(logs, max_messages, max_bytes, left_ms)
             if found:
                 return found
-        left_ms = round((deadline_s - self._connections.clock.monotonic_s()) * 1000)
-        if left_ms <= 0:
-            return []
+        return []
+
+    async def _wait_for_any(
+        self, logs: list[PullLog], max_messages: int, max_bytes: int, wait_ms: int
+    ) -> tuple[list[Message], list[PullLog]]:
+        """Return the messages of an older broker, and the partitions that have messages.
+
+        The calls lease nothing, because all but one are cancelled: messages in an answer that is on
+        its way by then would count as failed.
+        """
         waiting = {
-            asyncio.ensure_future(log.receive(max_messages, max_bytes, left_ms)): log
+            asyncio.ensure_future(
+                log.receive(max_messages, max_bytes, wait_ms, wait_only=True)): log
             for log in logs
         }
         arrived: list[list[Message]] = []
+        available: list[PullLog] = []
         failed: BaseException | None = None
         try:
-            while waiting and not arrived and failed is None:
+            while waiting and not arrived and not available and failed is None:
                 done, _ = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
-                    del waiting[task]
+                    log = waiting.pop(task)
                     if (error := task.exception()) is not None:
                         failed = error
                     elif messages := task.result():
                         arrived.append(messages)
+                    elif log.available:
+                        available.append(log)
         finally:
             # The broker takes back uncounted what these have not been answered with.
             for task in waiting:
@@ -249,7 +268,7 @@ class PullConsumer(Closable):
             await self.give_back(messages)
         if failed is not None and not arrived:
             raise failed
-        return arrived[0] if arrived else []
+        return arrived[0] if arrived else [], available
 
     async def _log_of(self, message: Message | MessageId) -> PullLog:
         message_id = id_of(message)

@@ -66,6 +66,8 @@ class PullLog:
         self._pulled_at: int | None = None
         self.at_end = False
         """Whether the topic is terminated and all of it was acknowledged."""
+        self.available = False
+        """Whether the last call only waited, and there was a message."""
 
     @property
     def topic(self) -> str:
@@ -86,16 +88,21 @@ class PullLog:
                 "Receive", request, _reply_of, answer_s=SLACK_S,
                 patience_s=self._connections.settings.operation_timeout_s)
 
-    async def receive(self, max_messages: int, max_bytes: int, wait_ms: int) -> list[Message]:
-        """Pull up to `most` messages; see `PullConsumer.pull`."""
+    async def receive(
+        self, max_messages: int, max_bytes: int, wait_ms: int, *, wait_only: bool = False
+    ) -> list[Message]:
+        """Pull messages; see `PullConsumer.pull`. With `wait_only`, set `available` instead,
+        unless the broker is of an earlier release."""
         while True:
             asked_ms = min(wait_ms, LONGEST_ANSWER_MS)
             wait_ms -= asked_ms
-            found = await self._receive(max_messages, max_bytes, asked_ms)
-            if found or self.at_end or wait_ms <= 0:
+            found = await self._receive(max_messages, max_bytes, asked_ms, wait_only)
+            if found or self.available or self.at_end or wait_ms <= 0:
                 return found
 
-    async def _receive(self, max_messages: int, max_bytes: int, wait_ms: int) -> list[Message]:
+    async def _receive(
+        self, max_messages: int, max_bytes: int, wait_ms: int, wait_only: bool
+    ) -> list[Message]:
         opening = self._options.open_request()
         opening.topic = self._topic.full
         cluster, now_s = 0, self._connections.clock.monotonic_s
@@ -112,7 +119,7 @@ class PullLog:
             opening.site_changed = self._subscribed.cluster not in (None, cluster)
             return pb.ReceiveRequest(
                 consumer=opening, max_messages=max_messages, max_bytes=max_bytes,
-                wait_ms=left_ms, lease_ms=self._lease_ms,
+                wait_ms=left_ms, lease_ms=self._lease_ms, wait_only=wait_only,
             ).SerializeToString()
 
         self._pulled = True
@@ -124,7 +131,7 @@ class PullLog:
     def _received(self, frame: bytes, cluster: int) -> list[Message]:
         reply = _reply_of(frame)
         self.at_end, self._pulled_at = reply.end_of_topic, cluster
-        self._subscribed.cluster = cluster
+        self._subscribed.cluster, self.available = cluster, reply.available
         return [message for one in reply.deliveries for message in self._messages(one, cluster)]
 
     def _messages(self, delivery: pb.Delivery, cluster: int) -> Iterable[Message]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from random import Random
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -37,7 +36,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.sending.routing import MessageRouter
 from magnetar.sync.closable import Closable
 from magnetar.sync.consumer import Consumer
-from magnetar.sync.handlers import in_loop, in_thread
+from magnetar.sync.handlers import HandlerThreads, in_loop, in_thread
 from magnetar.sync.producer import Producer
 from magnetar.sync.pull import PullConsumer
 from magnetar.sync.reader import Reader
@@ -90,7 +89,7 @@ class Client(Closable):
                 random=random)
 
         self._client = self._run(work())
-        self._executors: list[ThreadPoolExecutor] = []
+        self._threads: list[HandlerThreads] = []
         self._admin: Admin | None = None
 
     @property
@@ -310,14 +309,13 @@ class Client(Closable):
             return in_loop(handler)
         if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
             raise InvalidArgument(YIELDS)
-        executor = ThreadPoolExecutor(max(concurrency, 1), "magnetar handler")
-        self._executors.append(executor)
-        return in_thread(handler, executor)
+        self._threads.append(HandlerThreads(concurrency))
+        return in_thread(handler, self._threads[-1])
 
     def close(self) -> None:
         """Stop all handlers, and close everything made by this client."""
         try:
             self._leave(self._client.close())
         finally:
-            for executor in self._executors:
-                executor.shutdown(wait=False, cancel_futures=True)
+            for threads in self._threads:
+                threads.close()

@@ -1312,6 +1312,7 @@ class ReceiveRequest(_message.Message):
     WAIT_MS_FIELD_NUMBER: _builtins.int
     LEASE_MS_FIELD_NUMBER: _builtins.int
     SUBSCRIBE_ONLY_FIELD_NUMBER: _builtins.int
+    WAIT_ONLY_FIELD_NUMBER: _builtins.int
     max_messages: _builtins.int
     max_bytes: _builtins.int
     """0: as the broker likes; one message comes in any case"""
@@ -1321,6 +1322,8 @@ class ReceiveRequest(_message.Message):
     """unsettled for so long: delivered again; 0: 30 s"""
     subscribe_only: _builtins.bool
     """Only create the subscription if it is missing. With max_messages 0, older brokers refuse it."""
+    wait_only: _builtins.bool
+    """Wait for a message, but lease none and answer with `available`. Older brokers send messages."""
     @_builtins.property
     def consumer(self) -> Global___OpenConsumer:
         """consumer_name tells the session that leases belong to"""
@@ -1334,10 +1337,11 @@ class ReceiveRequest(_message.Message):
         wait_ms: _builtins.int = ...,
         lease_ms: _builtins.int = ...,
         subscribe_only: _builtins.bool = ...,
+        wait_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_messages", b"max_messages", "subscribe_only", b"subscribe_only", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_messages", b"max_messages", "subscribe_only", b"subscribe_only", "wait_ms", b"wait_ms", "wait_only", b"wait_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1351,8 +1355,11 @@ class ReceiveReply(_message.Message):
     DELIVERIES_FIELD_NUMBER: _builtins.int
     CONSUMER_NAME_FIELD_NUMBER: _builtins.int
     END_OF_TOPIC_FIELD_NUMBER: _builtins.int
+    AVAILABLE_FIELD_NUMBER: _builtins.int
     consumer_name: _builtins.str
     end_of_topic: _builtins.bool
+    available: _builtins.bool
+    """see ReceiveRequest.wait_only"""
     @_builtins.property
     def error(self) -> Global___Error: ...
     @_builtins.property
@@ -1364,10 +1371,11 @@ class ReceiveReply(_message.Message):
         deliveries: _abc.Iterable[Global___Delivery] | None = ...,
         consumer_name: _builtins.str = ...,
         end_of_topic: _builtins.bool = ...,
+        available: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "deliveries", b"deliveries", "end_of_topic", b"end_of_topic", "error", b"error"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["available", b"available", "consumer_name", b"consumer_name", "deliveries", b"deliveries", "end_of_topic", b"end_of_topic", "error", b"error"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
