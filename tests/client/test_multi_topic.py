@@ -219,15 +219,8 @@ async def test_one_topic_in_trouble_is_told_once_and_does_not_keep_the_others(
         subscription_name="s", pattern=ORDERS, initial_position=EARLIEST)
     async with Client(here.broker.url) as other:
         await other.create_producer("orders-a")
-        # It has the subscription of the new topic before we do, or after.
-        while True:
-            try:
-                taken = await other.subscribe("orders-b", "s", initial_position=EARLIEST)
-                break
-            except ConsumerBusy:
-                topic = await here.broker.node.topic(full("orders-b"))
-                for session in list(topic.subscriptions()[0].consumers):
-                    session.end(ConsumerBusy("moved"))
+        async with consumer._members._opening:  # so that the other client is first
+            taken = await other.subscribe("orders-b", "s", initial_position=EARLIEST)
         await publish(here, "orders-a", b"a")
         await publish(here, "orders-b", b"b")
         found, errors = [], []
