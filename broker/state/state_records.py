@@ -341,12 +341,7 @@ def encode(record: StateRecord) -> bytes:
         case SourcesAdvanced():
             out = _write_sources(_Kind.SOURCES_ADVANCED, _Kind.SOURCES_WITH_DETAILS, record.sources)
         case ScheduleProgress():
-            out = Writer(_Kind.SCHEDULE_PROGRESS)
-            for value in (
-                record.ledger_id + 1, record.entry_id + 1, record.next_sequence,
-                record.fired_due_ms + 1, record.fired_sequence + 1,
-            ):
-                out.number(value)
+            out = _write_progress(record)
         case ScheduleSourcesAdvanced():
             out = _write_sources(
                 _Kind.SCHEDULE_SOURCES_ADVANCED, _Kind.SCHEDULE_SOURCES_WITH_DETAILS,
@@ -373,6 +368,16 @@ def encode(record: StateRecord) -> bytes:
         case _:
             out = write_replication(record)
     return bytes(out.out)
+
+
+def _write_progress(record: ScheduleProgress) -> Writer:
+    out = Writer(_Kind.SCHEDULE_PROGRESS)
+    for value in (
+        record.ledger_id + 1, record.entry_id + 1, record.next_sequence,
+        record.fired_due_ms + 1, record.fired_sequence + 1,
+    ):
+        out.number(value)
+    return out
 
 
 def _write_counted(record: ConsumersCounted) -> Writer:
