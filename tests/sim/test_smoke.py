@@ -19,6 +19,7 @@ ONCE_FAILED = (
     (305221201, "cluster"),
     (365725546, "cluster"),  # a worker dies while its topic is handed over
     (285879735, "log"),  # a bookie reads the registrations from a metadata server that lags
+    (305221450, "sites"),  # a subscription is replicated after its state was compacted
 )
 
 
