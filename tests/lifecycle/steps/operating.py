@@ -9,7 +9,7 @@ from magnetar.errors import ResourceExists
 from tests.lifecycle.checks import check_all, check_standby
 from tests.lifecycle.model import Topic
 from tests.lifecycle.sites import Site
-from tests.lifecycle.steps.publishing import until_due
+from tests.lifecycle.steps.publishing import release_at, until_due
 from tests.lifecycle.steps.registry import active_site, sites, step, topics
 from tests.lifecycle.steps.replication import until_settings_agree
 from tests.lifecycle.world import Backup, World, full
@@ -86,6 +86,9 @@ async def _after_restore_beside_peer(world: World, site: Site, backup: Backup) -
         else:
             with suppress(ResourceExists):
                 await site.admin.topics.create(full(topic), topic.partitions)
+        # Lost delayed messages, and their moves, come back only when they are due.
+        for one in sorted(world.sites, key=lambda one: one is site):
+            await release_at(world, topic, one)
     if site is world.active:
         model.forget_options()
         for topic in topics(world):

@@ -7,6 +7,7 @@ from collections import Counter
 from magnetar import ProducerAccessMode, ScheduleOutcome
 from magnetar.errors import MagnetarError
 from tests.lifecycle.model import Topic
+from tests.lifecycle.sites import Site
 from tests.lifecycle.steps.registry import open_topics, step
 from tests.lifecycle.verdict import MANUAL, SEND, listed, require, until
 from tests.lifecycle.workers import close_ended
@@ -40,12 +41,17 @@ async def release_delayed(world: World, topic: Topic) -> None:
     """Move all delayed messages to now, and wait until they are in the topic."""
     await until_due(world, topic)
     if topic.delayed:
-        for one in (await world.admin.schedule.list(full(topic))).messages:
-            outcome = await world.admin.schedule.move(full(topic), one.scheduled_id, 1)
-            require(outcome is ScheduleOutcome.MOVED, MANUAL, f"a move answered {outcome}")
-        world.model.confirm(topic, topic.delayed)
-        topic.delayed = set()
+        await release_at(world, topic, world.active)
         await until_due(world, topic)
+
+
+async def release_at(world: World, topic: Topic, site: Site) -> None:
+    for one in (await site.admin.schedule.list(full(topic))).messages:
+        outcome = await site.admin.schedule.move(full(topic), one.scheduled_id, 1)
+        require(outcome in (ScheduleOutcome.MOVED, ScheduleOutcome.DELIVERED), MANUAL,
+                f"a move answered {outcome}")
+    world.model.confirm(topic, topic.delayed)
+    topic.delayed = set()
 
 
 async def until_due(world: World, topic: Topic) -> None:
