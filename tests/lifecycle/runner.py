@@ -13,6 +13,7 @@ from tests.lifecycle.checks import check_all, check_standby
 from tests.lifecycle.steps import STEPS, Step
 from tests.lifecycle.steps.backlogs import create_subscription
 from tests.lifecycle.steps.consuming import work
+from tests.lifecycle.steps.operating import back_up
 from tests.lifecycle.steps.publishing import release_delayed
 from tests.lifecycle.steps.replication import turn_replication_on
 from tests.lifecycle.steps.topics import create_topic
@@ -101,6 +102,10 @@ async def _start(world: World) -> None:
         await turn_replication_on(world, world.standby)
     topic = await create_topic(world, TOPICS[0])
     await create_subscription(world, (topic, SUBSCRIPTIONS[0]))
+    if world.replicating and world.chance(0.6):
+        world.note("backed up")
+        await world.publish(topic, 3)
+        await back_up(world, world.active)
 
 
 async def _finish(world: World) -> None:

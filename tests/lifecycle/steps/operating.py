@@ -51,7 +51,7 @@ async def back_up(world: World, site: Site) -> None:
     await site.start()
 
 
-@step(2.5, lambda world: [site for site in _restorable(world) if site in world.backups])
+@step(4, lambda world: [site for site in _restorable(world) if site in world.backups])
 async def restore(world: World, site: Site) -> None:
     """A single site goes back in time, and the model with it. A replicated one is refilled."""
     if site is world.active:  # message ids from before a restore mean nothing after it
