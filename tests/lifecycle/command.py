@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import itertools
 import logging
 import multiprocessing
 import os
@@ -17,10 +18,12 @@ from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from dataclasses import dataclass
+from random import Random
 
 from tests.lifecycle.runner import Outcome, run_seed
 from tests.lifecycle.steps import STEPS
 from tests.lifecycle.verdict import PATIENCE_S
+from tests.lifecycle.world import Shape
 
 LONG_RUN_STEPS = 4_000
 """In a run of this many steps, every kind of step must occur."""
@@ -56,6 +59,8 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--steps", type=int, default=40, help="steps per seed")
     parser.add_argument("--without", nargs="+", default=(), choices=sorted(STEPS), metavar="STEP",
                         help="kinds of steps to leave out, to narrow a failure down")
+    parser.add_argument("--sites", type=int, choices=(1, 2),
+                        help="skip the seeds that have another number of sites")
     parser.add_argument("--jobs", type=int, default=1, help="processes")
     parser.add_argument("--patience", type=float, default=PATIENCE_S.get(),
                         help="seconds that a condition may take to come true")
@@ -68,7 +73,9 @@ def _options() -> argparse.Namespace:
 def main() -> int:
     options = _options()
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
-    seeds = range(options.seed, options.seed + options.seeds)
+    seeds = [*itertools.islice((
+        seed for seed in itertools.count(options.seed)
+        if options.sites in (None, Shape.draw(Random(seed)).sites)), options.seeds)]
     print(f"seeds {seeds[0]} to {seeds[-1]}, {options.steps} steps each", flush=True)
     results: list[Result] = []
     with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn")) as pool:

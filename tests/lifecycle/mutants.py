@@ -3,8 +3,8 @@
     python -m tests.lifecycle.mutants --jobs 2
     python -m tests.lifecycle.mutants --only renewal --seed 17
 
-Each fault is put back into a scratch copy of the tree. It is found when a seed fails there, and
-passes in this tree.
+Each fault is put back into a scratch copy of the tree. It is found when a seed fails there with
+the fault's symptom, and passes in this tree.
 """
 
 from __future__ import annotations
@@ -17,24 +17,24 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from concurrent.futures import ThreadPoolExecutor
-from functools import partial
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 
-from tests.lifecycle.mutant_catalog import CATALOG
-from tests.sim.mutant_catalog import Mutant
+from tests.lifecycle.mutant_catalog import CATALOG, Mutant
 from tests.sim.mutants import ROOT, copy_tree, plant
 
 
-def _run_seeds(root: Path, first: int, count: int, patience_s: float) -> tuple[int, str] | None:
-    """Return the first seed that fails, with its violation."""
+def _run_seeds(
+    root: Path, first: int, count: int, sites: int, patience_s: float
+) -> tuple[int, int, str] | None:
+    """Return the first seed that fails, the number of seeds until then, and the violation."""
     run = subprocess.run(
         [sys.executable, "-m", "tests.lifecycle", "--seed", str(first), "--seeds", str(count),
-         "--patience", str(patience_s), "--stop-at-first"],
+         "--sites", str(sites), "--patience", str(patience_s), "--stop-at-first"],
         cwd=root, capture_output=True, text=True, check=False,
         env=dict(os.environ, PYTHONPATH=f"{root}:{root / 'client'}", PYTHONDONTWRITEBYTECODE=""))
     if found := re.search(r"^seed (\d+) FAILED\n\s+(.*)", run.stdout, re.MULTILINE):
-        return int(found[1]), found[2]
+        return int(found[1]), run.stdout.count(" passed in ") + 1, found[2]
     if run.returncode:
         raise RuntimeError(f"the test does not run in {root}: {(run.stderr or run.stdout)[-600:]}")
     return None
@@ -50,13 +50,15 @@ def try_mutant(options: argparse.Namespace, mutant: Mutant) -> tuple[bool, str]:
                 ROOT / name, scratch / name, ignore=shutil.ignore_patterns("__pycache__"))
         if problem := plant(mutant, scratch):
             return False, f"CANNOT BE PLANTED: {problem}"
-        failure = _run_seeds(scratch, options.seed, options.seeds, options.patience)
+        failure = _run_seeds(scratch, options.seed, options.seeds, mutant.sites, options.patience)
     if failure is None:
         return False, f"NOT FOUND ({mutant.defect})"
-    seed, violation = failure
-    if (control := _run_seeds(ROOT, seed, 1, options.patience)) is not None:
-        return False, f"SEED {seed} FAILS WITHOUT THE MUTANT TOO: {control[1]}"
-    return True, f"found by seed {seed}, number {seed - options.seed + 1}: {violation[:160]}"
+    seed, tried, violation = failure
+    if not re.search(mutant.symptom, violation):
+        return False, f"SEED {seed} FAILS IN ANOTHER WAY: {violation}"
+    if (control := _run_seeds(ROOT, seed, 1, mutant.sites, options.patience)) is not None:
+        return False, f"SEED {seed} FAILS WITHOUT THE MUTANT TOO: {control[2]}"
+    return True, f"found by seed {seed}, number {tried}: {violation[:160]}"
 
 
 def main() -> int:
@@ -73,8 +75,9 @@ def main() -> int:
     print(f"seeds from {options.seed} on", flush=True)
     found = 0
     with ThreadPoolExecutor(options.jobs) as pool:
-        verdicts = pool.map(partial(try_mutant, options), chosen)
-        for mutant, (is_found, evidence) in zip(chosen, verdicts, strict=True):
+        trials = {pool.submit(try_mutant, options, mutant): mutant for mutant in chosen}
+        for trial in as_completed(trials):
+            mutant, (is_found, evidence) = trials[trial], trial.result()
             found += is_found
             print(f"{mutant.name:36} {evidence}", flush=True)
     print(f"{found} of {len(chosen)} mutants found")

@@ -69,6 +69,7 @@ class Shape:
 class Backup:
     data: Data
     model: Model
+    active: Site
 
 
 class World:

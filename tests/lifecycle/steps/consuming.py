@@ -46,19 +46,22 @@ async def subscribe_by_pattern(world: World, target: tuple[Topic, str]) -> None:
 def _shared(world: World) -> list[Subscription]:
     return [
         one for one in open_subscriptions(world)
-        if world.workers_of(one) and one.options.type in SHARING_TYPES
-        and len(world.workers) < MAX_WORKERS]
+        if one.options and one.options.type in SHARING_TYPES and len(world.workers) < MAX_WORKERS]
 
 
-@step(5, _shared)
+@step(6, _shared)
 async def add_worker(world: World, subscription: Subscription) -> None:
     """It may leave out the dead-letter policy that connected workers have set."""
+    await world.staff(subscription)
     options = subscription.options
     kind = world.draw_kind(subscription.name, options)
     streams = [one for one in world.workers_of(subscription) if not isinstance(one, Puller)]
     if streams and subscription.name != BY_PATTERN and world.chance(0.7):
         options = replace(options, max_deliveries=0)
     await world.join(subscription.topic, subscription.name, options, kind)
+    if world.chance(0.5):
+        world.note("all reconnect")
+        await world.admin.topics.unload(full(subscription.topic))
 
 
 @step(3, lambda world: [one for one in subscriptions(world) if world.workers_of(one)])

@@ -10,7 +10,7 @@ from tests.lifecycle.checks import check_all, check_standby
 from tests.lifecycle.model import Topic
 from tests.lifecycle.sites import Site
 from tests.lifecycle.steps.publishing import release_at, until_due
-from tests.lifecycle.steps.registry import active_site, sites, step, topics
+from tests.lifecycle.steps.registry import active_site, open_topics, sites, step, topics
 from tests.lifecycle.steps.replication import until_settings_agree
 from tests.lifecycle.world import Backup, World, full
 
@@ -47,7 +47,7 @@ def _restorable(world: World) -> list[Site]:
 @step(2.5, lambda world: [site for site in _restorable(world) if site not in world.backups])
 async def back_up(world: World, site: Site) -> None:
     await site.stop()
-    world.backups[site] = Backup(site.data.copy(), copy.deepcopy(world.model))
+    world.backups[site] = Backup(site.data.copy(), copy.deepcopy(world.model), world.active)
     await site.start()
 
 
@@ -64,9 +64,19 @@ async def restore(world: World, site: Site) -> None:
     if world.standby:
         await check_standby(world)
     backup = world.backups.pop(site)
+    begins_alone = world.standby and site is world.active is backup.active and world.chance(0.7)
+    if begins_alone:
+        world.note("takes messages before it reaches its peer")
+        await world.standby.stop()
     await site.stop()
     site.data = backup.data
     await site.start()
+    if begins_alone:
+        for topic in open_topics(world):
+            if topic.name in backup.model.topics:
+                await world.publish(topic, 7)
+        await world.close_producers()
+        await world.standby.start()
     if world.standby:
         await _after_restore_beside_peer(world, site, backup)
     else:
