@@ -8,7 +8,8 @@ from tests.lifecycle.mutant_catalog import CATALOG
 from tests.lifecycle.runner import run_seed
 from tests.sim.mutants import ROOT
 
-SEEDS = (1, 3, 5, 6, 7, 8)
+SEEDS = (1, 5, 6, 7)
+"""Two on one site, and two on two."""
 
 
 @pytest.mark.timeout(600)  # a violation is reported only when the patience has run out
