@@ -157,8 +157,9 @@ class PullSessions:
         if told.individual or told.cumulative is not None:
             await done(partial(subscription.acknowledge, told.individual, told.cumulative))
             if session is not None:
-                session.settled(told.individual)
-                if (last := subscription.unless_sought(told.cumulative)) is not None:
+                individual, last = subscription.since_seek(told.individual, told.cumulative)
+                session.settled(individual)
+                if last is not None:
                     session.settled_through(last)
         if told.close and session is not None:
             session.close()

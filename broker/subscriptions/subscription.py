@@ -487,14 +487,20 @@ class Subscription:
                 f"a {self.kind.name.lower()} subscription cannot acknowledge cumulatively: {why}"
             ))
         else:
-            self._acknowledging.acknowledge(individual, self.unless_sought(cumulative), on_done)
+            self._acknowledging.acknowledge(*self.since_seek(individual, cumulative), on_done)
 
-    def unless_sought(self, cumulative: MessagePosition | None) -> MessagePosition | None:
-        """Return None for a message that was delivered before the last seek: acknowledging all
-        before it would undo that seek."""
-        if cumulative is not None and cumulative.epoch is not None:
-            return cumulative if cumulative.epoch >= self.epoch else None
-        return cumulative
+    def since_seek(
+        self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None
+    ) -> tuple[Sequence[MessagePosition], MessagePosition | None]:
+        """Leave out the messages that were delivered before the last seek, because acknowledging
+        them would undo it."""
+        def counts(position: MessagePosition) -> bool:
+            return position.epoch is None or position.epoch >= self.epoch
+
+        if not self.epoch:
+            return individual, cumulative
+        return [*filter(counts, individual)], (
+            cumulative if cumulative is not None and counts(cumulative) else None)
 
     async def flushed(self) -> None:
         """Wait until all acknowledgements so far are durable. Write errors propagate."""

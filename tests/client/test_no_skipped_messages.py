@@ -10,12 +10,14 @@ import pytest
 
 import magnetar.sync
 from magnetar import ConsumerType, DeadLetterPolicy, InitialPosition
+from magnetar.cli.messaging.consume import consume
+from magnetar.cli.messaging.output import Output
 from magnetar.errors import ConsumerBusy, EndOfTopic, InvalidArgument, ProducerFenced
 from magnetar.links.topic_watch import TopicWatches
 from magnetar.receiving.pull_log import PullLog
 from magnetar.sending.producer import Producer
 from tests.broker.peers.sites import eventually
-from tests.broker.test_topic_subscriptions import EARLIEST, TOPIC, WAIT_MS, both_kinds, site
+from tests.broker.test_topic_subscriptions import EARLIEST, SHARED, TOPIC, WAIT_MS, both_kinds, site
 
 
 @pytest.fixture
@@ -235,6 +237,41 @@ async def test_a_message_of_another_topic_cannot_be_settled(partitions):
                 settle(message)
         with pytest.raises(InvalidArgument):
             await puller.acknowledge(message)
+
+
+@pytest.mark.parametrize("pulls", [False, True])
+async def test_late_acknowledgements_do_not_take_messages_out_of_a_replay(pulls):
+    async with site(2) as here:
+        consumer = await (here.client.create_puller if pulls else here.client.subscribe)(TOPIC, "s")
+        acknowledge = consumer.acknowledge if pulls else consumer.acknowledge_many
+
+        async def receive():
+            return await pull(consumer, 20) if pulls else [
+                await consumer.receive(WAIT_MS) for _ in range(20)]
+
+        await here.send(20)
+        before = await receive()
+        await here.admin.subscriptions.seek(TOPIC, "s", EARLIEST)
+        await acknowledge(before)
+        assert await here.backlog() == 20
+        await acknowledge([*(await receive())[:15], *before])
+        assert await here.backlog() == 5
+
+
+async def test_messages_that_consume_cannot_print_have_not_failed(monkeypatch):
+    def full(_output, _lines):
+        raise OSError("No space left on device")
+
+    def work(url):
+        with pytest.raises(OSError, match="No space"):
+            consume.__wrapped__("s", [TOPIC], shared=True, url=url)
+
+    monkeypatch.setattr(Output, "write", full)
+    async with site(0) as here:
+        await here.send(5)
+        await asyncio.to_thread(work, f"magnetar://{here.nodes[0].address}")
+        consumer = await here.client.subscribe(TOPIC, "s", **SHARED)
+        assert [(await consumer.receive(WAIT_MS)).redelivery_count for _ in range(5)] == [0] * 5
 
 
 # --- pullers

@@ -24,13 +24,16 @@ POSITIONS_A_REQUEST = 10_000
 class Acknowledgement:
     """A group of acknowledgements; await it to know that they are durable."""
 
-    __slots__ = ("_future", "_on_awaited", "cumulative", "done", "entries", "error", "ids")
+    __slots__ = (
+        "_future", "_on_awaited", "cumulative", "done", "entries", "epoch", "error", "ids")
 
     def __init__(self, on_awaited: Callable[[], None] = lambda: None) -> None:
         self._on_awaited = on_awaited
         self.entries: dict[ReceivedEntry, list[int]] = {}
         self.ids: dict[Position, int | None] = {}
         self.cumulative: MessageId | None = None
+        self.epoch: int | None = None
+        """The epoch of all its messages. The broker ignores the group after a later seek."""
         self.done = False
         self.error: MagnetarError | None = None
         self._future: asyncio.Future[None] | None = None
@@ -120,14 +123,14 @@ class Acknowledger:
         """Acknowledge one message; raises InvalidArgument."""
         if not isinstance(what, Message):
             return self._add_id(stored_id(what))
-        group = self._open or self._begin()
+        group = self._group(what.entry.epoch)
         indexes = group.entries.get(what.entry)
         if indexes is not None:
             indexes.append(what.index)
         else:
             check_topic(what, self._queue.topic_name)
             if len(group.entries) >= POSITIONS_A_REQUEST:
-                group = self._begin()
+                group = self._begin(group.epoch)
             group.entries[what.entry] = [what.index]
         return group
 
@@ -148,25 +151,28 @@ class Acknowledger:
                 yield self.add(what)
 
     def _add_id(self, message_id: MessageId) -> Acknowledgement:
-        group = self._open or self._begin()
+        group = self._group(epoch_of(message_id))
         if len(group.ids) >= POSITIONS_A_REQUEST:
-            group = self._begin()
+            group = self._begin(group.epoch)
         group.add_id(message_id)
         return group
 
     def add_cumulative(self, message_id: MessageId) -> Acknowledgement:
         """Acknowledge all messages up to and including this one."""
-        group = self._open or self._begin()
-        if group.cumulative is not None and epoch_of(group.cumulative) != epoch_of(message_id):
-            group = self._begin()  # only the broker knows which of them counts
+        group = self._group(epoch_of(message_id))
         if group.cumulative is None or _reach(message_id) > _reach(group.cumulative):
             group.cumulative = message_id
         return group
 
-    def _begin(self) -> Acknowledgement:
+    def _group(self, epoch: int | None) -> Acknowledgement:
+        group = self._open
+        return group if group is not None and group.epoch == epoch else self._begin(epoch)
+
+    def _begin(self, epoch: int | None) -> Acknowledgement:
         if self._open is not None:
             self._full.append(self._open)
         self._open = Acknowledgement(self._on_awaited)
+        self._open.epoch = epoch
         return self._open
 
     @property
@@ -203,11 +209,10 @@ class Acknowledger:
         if group is None or request_id != self._request_id:
             return False
         self._in_flight = None
-        if error is None:
+        if error is None and (group.epoch is None or group.epoch >= self._queue.epoch):
             for position, bits in self._bitmaps.items():
                 self._queue.acknowledged(position, bits)
-            last = group.cumulative
-            if last is not None and epoch_of(last) in (None, self._queue.epoch):
+            if (last := group.cumulative) is not None:
                 self._queue.acknowledged_up_to(
                     (last.ledger_id, last.entry_id), last.batch_index)
         group.finish(error)
@@ -227,7 +232,7 @@ class Acknowledger:
         self._request_id = request_id
         self._bitmaps = group.bitmaps()
         request = pb.Acknowledge(request_id=request_id, individual=[
-            position_of(position, bits) for position, bits in self._bitmaps.items()
+            position_of(position, bits, group.epoch) for position, bits in self._bitmaps.items()
         ])
         if (last := group.cumulative) is not None:
             request.cumulative.CopyFrom(cumulative_position(last))
@@ -247,9 +252,9 @@ def cumulative_position(last: MessageId) -> pb.Position:
         epoch=epoch_of(last))
 
 
-def position_of(position: Position, bits: int | None) -> pb.Position:
+def position_of(position: Position, bits: int | None, epoch: int | None = None) -> pb.Position:
     """As the wire has it; None: the whole entry."""
-    found = pb.Position(ledger_id=position[0], entry_id=position[1], batch_index=-1)
+    found = pb.Position(ledger_id=position[0], entry_id=position[1], batch_index=-1, epoch=epoch)
     if bits is not None:
         found.batch_indexes = bits.to_bytes((bits.bit_length() + 7) // 8, "little")
     return found

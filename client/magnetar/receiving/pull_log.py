@@ -11,7 +11,7 @@ from magnetar.entry import parse_prefix
 from magnetar.errors import ConsumerBusy, InvalidArgument, SubscriptionNotFound, Unauthorized
 from magnetar.links.connection import Connections
 from magnetar.links.owner_calls import OwnerCalls
-from magnetar.message import Message, ReceivedEntry, cluster_of
+from magnetar.message import Message, ReceivedEntry, cluster_of, epoch_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.acknowledgements import cumulative_position, position_of
 from magnetar.receiving.consumer_options import ConsumerOptions
@@ -189,15 +189,15 @@ class PullLog:
 
 def positions_of(message_ids: Iterable[MessageId]) -> list[pb.Position]:
     """The positions to send, one for each entry; a batch index below 0 is the whole entry."""
-    bits: dict[tuple[int, int], int | None] = {}
+    bits: dict[tuple[tuple[int, int], int | None], int | None] = {}
     for one in message_ids:
-        key = (one.ledger_id, one.entry_id)
+        key = ((one.ledger_id, one.entry_id), epoch_of(one))
         before = bits.get(key, 0)
         if one.batch_index < 0 or before is None:
             bits[key] = None
         else:
             bits[key] = before | 1 << one.batch_index
-    return [position_of(key, mask) for key, mask in bits.items()]
+    return [position_of(entry, mask, epoch) for (entry, epoch), mask in bits.items()]
 
 
 def _reply_of(frame: bytes) -> pb.ReceiveReply:

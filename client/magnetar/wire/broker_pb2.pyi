@@ -450,8 +450,8 @@ class Position(_message.Message):
     meant; when not empty, batch_index is ignored.
     """
     epoch: _builtins.int
-    """Cumulative acknowledgements only: Delivery.epoch of this message, if known. After a later seek
-    the acknowledgement succeeds and changes nothing.
+    """Acknowledgements only: Delivery.epoch of these messages, if known. After a later seek the
+    acknowledgement succeeds and changes nothing.
     """
     def __init__(
         self,

@@ -99,9 +99,8 @@ def _print(consumer: Consumer, count: int, wait_ms: int, printer: Printer) -> No
             if wait_ms:
                 return
             raise
-        read = printer.print(messages, consumer.acknowledge_many)
+        read = printer.print(messages, consumer.acknowledge_many, consumer.give_back)
         if read < len(messages) or not messages:
-            consumer.give_back(messages[read:])
             return
         printed += read
 

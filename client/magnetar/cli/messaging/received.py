@@ -46,9 +46,20 @@ class Printer:
         """Whether whoever read the messages has gone."""
         return self._output.abandoned
 
-    def print(self, messages: Sequence[Message], settle: Settle | None = None) -> int:
-        """How many were read; `settle` is told of them, and of no other. Fewer than all: nobody
-        reads any more."""
+    def print(
+        self, messages: Sequence[Message], settle: Settle | None = None,
+        give_back: Settle | None = None,
+    ) -> int:
+        """Return how many were read; fewer than all: nobody reads any more. `settle` gets those,
+        and `give_back` the others, also if writing fails."""
+        before = self._output.lines
+        try:
+            return self._print(messages, settle)
+        finally:
+            if give_back is not None and (unread := messages[self._output.lines - before:]):
+                give_back(unread)
+
+    def _print(self, messages: Sequence[Message], settle: Settle | None) -> int:
         lines = [self._line(message) for message in messages]
         read, before = 0, self._output.lines
         while read < len(messages):
