@@ -104,6 +104,7 @@ from magnetar.topic import TopicName
 from magnetar.wire.broker_pb2 import OpenReplication
 from metadata.brokers import BrokerDirectory
 from metadata.deletion_marks import DeletionMarks
+from metadata.held_level import HeldLevel
 from metadata.levels import SteadyLevel
 from metadata.partitioned_topics import AnyTopicRecord, PartitionedTopicRecord
 from metadata.patience import while_answering, withdrawn
@@ -243,6 +244,8 @@ class Broker:
     async def start(self, sharing: Sharing | None = None) -> None:
         """Join the cluster."""
         self._cancels.append(self._store.on_session(self._session_changed))
+        held_level = HeldLevel(self._store, self.directory, self.clock)
+        await held_level.restore(self._level)
         await self.directory.start()
         await self.peers.refresh()
         self._cancels.append(self.directory.on_change(self._brokers_changed))
@@ -257,6 +260,7 @@ class Broker:
         self.balancer.start()
         loop = asyncio.get_running_loop()
         self._tasks += [
+            loop.create_task(held_level.run(), name="held level"),
             loop.create_task(self.peers.run(), name="peers"),
             loop.create_task(report_lag(
                 LagReports(self._store), self.settings.broker_id, self.registry, self.clock,

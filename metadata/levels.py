@@ -60,6 +60,11 @@ class SteadyLevel:
         self._level = self._last = NO_BOUND
         self._held_s = 0.0
 
+    def hold(self, level: int, gone_s: float) -> None:
+        """Continue as if a process of this level had gone so many seconds ago."""
+        self._level, self._last = level, NO_BOUND
+        self._held_s = self._clock.monotonic_s() - gone_s
+
     def look(self, processes: Collection[Announced]) -> int:
         """The level now. Call it also whenever a process comes or goes."""
         if not processes:

@@ -2,6 +2,7 @@
 
     /cluster                                    who the cluster is
     /key-confirmations/STAGE-PROCESS            a process knows this stage of a key rotation
+    /held-level                                 the level of the last old broker, and when it went
     /peers                                      its name, and the clusters at other sites
     /policies/cluster                           policies of the whole cluster
     /policies/revoked-tokens                    the ids of revoked tokens
@@ -47,6 +48,7 @@ from magnetar.ids import BookieId, BrokerId, LedgerId
 
 CLUSTER: Final = "/cluster"
 KEY_CONFIRMATIONS: Final = "/key-confirmations"
+HELD_LEVEL: Final = "/held-level"
 PEERS: Final = "/peers"
 CLUSTER_POLICIES: Final = "/policies/cluster"
 REVOKED_TOKENS: Final = "/policies/revoked-tokens"

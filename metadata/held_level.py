@@ -1,0 +1,85 @@
+"""Records the level of the last old broker, for brokers that start after it has gone.
+
+Without it the last broker of an upgrade would write new formats at once, since it never saw an old
+one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from magnetar.errors import MetadataError, NotFound
+from magnetar.runtime.clock import Clock
+from metadata import paths
+from metadata.brokers import BrokerDirectory
+from metadata.cas import create_settled, put_settled
+from metadata.levels import GONE_S, LEVEL, SteadyLevel, common_level
+from metadata.records import RecordReader, encode_record
+from metadata.store import MetadataStore
+
+RETRY_S: Final = 1.0
+
+_log = logging.getLogger(__name__)
+
+
+class HeldLevel:
+    def __init__(self, store: MetadataStore, directory: BrokerDirectory, clock: Clock) -> None:
+        self._store = store
+        self._directory = directory
+        self._clock = clock
+        self._old_broker_runs = False
+        """Whether the record says so."""
+
+    async def restore(self, level: SteadyLevel) -> None:
+        """Keep `level` down for as long as the other brokers do. Raises MetadataError."""
+        if (found := await self._read()) is not None:
+            held, gone_ms, _ = found
+            self._old_broker_runs = not gone_ms
+            gone_s = max(self._clock.wall_ms() - gone_ms, 0) / 1000 if gone_ms else 0
+            if gone_s < GONE_S:
+                level.hold(held, gone_s)
+
+    async def run(self) -> None:
+        """Keep the record up to date until cancelled."""
+        changed = asyncio.Event()
+        cancel = self._directory.on_change(changed.set)
+        try:
+            while True:
+                changed.clear()
+                try:
+                    await self._update()
+                except MetadataError as error:
+                    _log.info("recording the level of an old broker was postponed: %s", error)
+                    await self._clock.sleep(RETRY_S)
+                else:
+                    await changed.wait()
+        finally:
+            cancel()
+
+    async def _update(self) -> None:
+        brokers = self._directory.all()
+        level = common_level(brokers)
+        if not brokers or (level < LEVEL) == self._old_broker_runs:
+            return
+        found = await self._read()
+        if level < LEVEL:
+            value = encode_record({"level": level, "gone_ms": 0})
+            if found is None:
+                await create_settled(self._store, paths.HELD_LEVEL, value)
+            elif found[:2] != (level, 0):
+                await put_settled(self._store, paths.HELD_LEVEL, value, found[2])
+        elif found is not None and not found[1]:
+            value = encode_record({"level": found[0], "gone_ms": self._clock.wall_ms()})
+            await put_settled(self._store, paths.HELD_LEVEL, value, found[2])
+        self._old_broker_runs = level < LEVEL
+
+    async def _read(self) -> tuple[int, int, int] | None:
+        """Return the level, when its last broker went (0: not yet), and the record's version."""
+        try:
+            record = await self._store.get(paths.HELD_LEVEL)
+        except NotFound:
+            return None
+        reader = RecordReader("held level", record.value)
+        return reader.number("level"), reader.number("gone_ms"), record.version
