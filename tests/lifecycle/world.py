@@ -212,9 +212,10 @@ class World:
 
     async def join(
         self, topic: Topic, name: str, options: Options, kind: type[Worker] | None = None,
-        token: object = None,
+        token: object = None, *, holds: bool = False,
     ) -> Worker:
-        """Start a worker. If it is the only one, it sets the subscription's options."""
+        """Start a worker. If it is the only one, it sets the subscription's options. A puller
+        acknowledges its first messages, unless it `holds` them."""
         kind = kind or self.draw_kind(name, options)
         earliest = self.chance(0.5)
         topics = [*self.model.topics.values()] if name == BY_PATTERN else [topic]
@@ -233,7 +234,7 @@ class World:
             if not others:
                 for subscription in joined:
                     self.model.set_options(subscription, options)
-            if kind is Puller:
+            if kind is Puller and not holds:
                 await self.acknowledge(worker)
             if others or not (problem := await self._kept_options(joined)):
                 self.note(f"as {worker}")

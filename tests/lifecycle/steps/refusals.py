@@ -43,10 +43,11 @@ async def _occupy(world: World, subscription: Subscription) -> list[Worker]:
     await world.leave(workers)
     options = replace(subscription.options or Options(), type=ConsumerType.Shared)
     await world.publish(subscription.topic, 14)
-    puller = await world.join(subscription.topic, subscription.name, options, Puller)
+    puller = await world.join(subscription.topic, subscription.name, options, Puller, holds=True)
 
     async def has_messages() -> bool:
-        await puller.fetch()
+        if not puller.in_hand:
+            await puller.fetch()
         if not puller.in_hand and not subscription.owed:
             await world.publish(subscription.topic, 2)
         return bool(puller.in_hand)
