@@ -334,10 +334,9 @@ class TopicMembers(Generic[Link]):
             self._share()
         if isinstance(self._choice, TopicPattern):
             return None if gone else error
-        if not self.links and all(
-            name.full in self._ended for name in expanded(self._partitions)
-        ):
-            # Nothing is left, and nothing can come: this is what ended it all.
+        ended = {TopicName.parse(full).base.full for full in self._ended} if not self.links else ()
+        if ended and all(name in ended or name in self._ended for name in self._partitions):
+            # A new partition that is not open yet must not keep it alive without the others.
             self._stop_following()
             self.merged.finish(error)
             return None
