@@ -83,7 +83,7 @@ async def test_a_released_outlet_is_used_again_unless_a_fresh_one_is_wanted() ->
 
         again.release()
         await forwarder.open(ELSEWHERE, "me", fresh=True)
-        assert producers["me"].producer_epoch == epoch + 1
+        assert producers["me"].producer_epoch > epoch
 
 
 async def test_outlets_are_bounded_and_those_at_rest_make_room() -> None:

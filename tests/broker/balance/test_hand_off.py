@@ -59,7 +59,8 @@ async def test_the_successor_continues_where_the_owner_stopped() -> None:
         for (ended,) in (producer.ended, consumer.ended):
             assert isinstance(ended, TopicMoved) and ended.owner_address == str(new.broker.address)
         await until(lambda: new.broker.registry.get(TOPIC) is not None)  # without any client
-        assert (await Publisher.open(new, "p", 1)).next_sequence_id == 3
+        epoch = producer.session.producer_epoch
+        assert (await Publisher.open(new, "p", epoch)).next_sequence_id == 3
         again = await Subscriber.open(new)
         assert await again.receive(2) == [b"b", b"c"]
         assert not any(one.redelivery_count or one.suspects for one in again.deliveries)
