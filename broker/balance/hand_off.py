@@ -77,8 +77,6 @@ class HandOffs:
             self._settle(one) for one in topic.durable_subscriptions()
             if one.consumers or one.absences)
         topic.refuse_if_closing()
-        for subscription in topic.durable_subscriptions():
-            subscription.absences.give_up_all()  # the target would not know of these losses (I30)
         _log.info("handing %s over to %s", topic.name, target.broker_id)
         await self._registry.unload(topic, target)
         await self._clock.sleep(ROUND_TRIPS_S)  # let clients resume before the next move competes

@@ -630,6 +630,8 @@ class Topic:
         notify the clients. The topic is closed even if this raises."""
         if self.closing:
             return
+        for subscription in self.durable_subscriptions():
+            subscription.absences.give_up_all()  # the next owner would not know of these (I30)
         self.closing = True
         self.lanes.close()
         self.replication.close()

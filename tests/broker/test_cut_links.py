@@ -304,3 +304,17 @@ async def test_who_never_heard_that_it_came_back_comes_again() -> None:
 
         await asyncio.sleep(2 * RETURN_MS / 1000)
         assert (again.payloads, again.session.unacknowledged) == ([], 1)
+
+
+async def test_a_consumer_that_is_away_when_its_topic_is_unloaded_counts_as_lost() -> None:
+    async with world() as made:
+        node = await made.broker()
+        first = await join(node)
+        await (await Publisher.open(node)).publish(b"a")
+        await first.receive(1)
+        first.session.cut()
+
+        await node.broker.unload(await node.topic())
+
+        again = await join(node)
+        assert await again.receive(1) == [b"a"] and again.deliveries[0].suspects

@@ -18,6 +18,7 @@ ONCE_FAILED = (
     (305221181, "cluster"),  # a topic with a full memtable is fenced while it loads
     (305221201, "cluster"),
     (365725546, "cluster"),  # a worker dies while its topic is handed over
+    (304675774, "cluster"),  # a worker dies shortly before its broker stops
     (285879735, "log"),  # a bookie reads the registrations from a metadata server that lags
     (305221450, "sites"),  # a subscription is replicated after its state was compacted
 )
