@@ -45,6 +45,7 @@ from magnetar.errors import (
     InvalidTopicName,
     MagnetarError,
     NotSupported,
+    TopicNotFound,
 )
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
@@ -259,11 +260,20 @@ class Redrive:
             return ""
         await self._check_permission(to)  # the target may come from an untrusted message
         if name.partition >= 0:
-            return name.full
+            if self._request.to or not await self._is_gone(name):
+                return name.full
+            name = name.base
         partitions = await self._partitions_of(name.full)
         if not partitions:
             return name.full
         return name.with_partition(partition_of(view, entry, index, partitions)).full
+
+    async def _is_gone(self, partition: TopicName) -> bool:
+        """Whether its topic was created again with fewer partitions, or none."""
+        try:
+            return partition.partition >= await self._partitions_of(partition.base.full)
+        except TopicNotFound:
+            return False  # its lane reports that, and the other targets go on
 
     async def _check_permission(self, target: str) -> None:
         if target not in self._permitted:

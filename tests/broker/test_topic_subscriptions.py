@@ -243,6 +243,23 @@ async def test_a_pattern_subscription_ends_with_its_namespace():
         assert not await here.stored(paths.pattern_subscriptions_of("public", "shop"))
 
 
+@pytest.mark.parametrize("partitions", [0, 2])
+async def test_dead_letters_go_back_to_a_topic_re_created_with_fewer_partitions(partitions):
+    async with site(4) as here:
+        failing = await here.client.subscribe(TOPIC, "s", dead_letter_policy=DeadLetterPolicy(1))
+        sent = await here.send(12)
+        for _ in sent:
+            failing.negative_acknowledge(await failing.receive(WAIT_MS), 0)
+        await eventually(here.backlog, 0)
+        await failing.close()
+        await here.admin.topics.delete(TOPIC, force=True)
+        await here.admin.topics.create(TOPIC, partitions)
+        consumer = await here.client.subscribe(TOPIC, "s")
+
+        assert (await here.client.redrive(f"{TOPIC}-s-dead")).moved == 12
+        assert await take(consumer, 12) == sent
+
+
 # --- refusals
 
 
