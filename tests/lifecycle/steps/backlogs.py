@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 
 from magnetar import InitialPosition
-from magnetar.errors import ResourceExists, ResourceInUse
+from magnetar.errors import ResourceExists, ResourceInUse, TopicNotFound
 from tests.lifecycle.checks import ALL, check_topic, filter_at, missing_at
 from tests.lifecycle.model import BY_PATTERN, Subscription, Topic
 from tests.lifecycle.steps.publishing import until_due
@@ -59,8 +59,11 @@ async def delete_subscription(world: World, subscription: Subscription) -> None:
     del subscription.topic.subscriptions[subscription.name]
     if world.replicating:
         async def has_crossed() -> bool:
-            return subscription.name not in await world.standby.admin.subscriptions.list(
-                full(subscription.topic))
+            try:
+                names = await world.standby.admin.subscriptions.list(full(subscription.topic))
+            except TopicNotFound:  # replication has only just begun
+                return False
+            return subscription.name not in names
 
         await until(has_crossed, f"{subscription} is deleted at the standby too")
     elif world.standby:
@@ -138,13 +141,18 @@ async def _remove(
 
 @step(0.7, lambda world: [NAMESPACE] if _alone(world) else [])
 async def expire(world: World, namespace: str) -> None:
-    """A short time to live removes the backlogs, but no dead letters or delayed messages."""
+    """A short time to live removes the backlogs, but no dead letters or delayed messages.
+    A topic with a longer one of its own loses nothing."""
     await world.leave(world.workers)
     for topic in topics(world):
         await until_due(world, topic)
         await check_topic(world, topic)
     await world.admin.policies.set({"message_ttl_ms": 1}, namespace=namespace)
     for subscription in subscriptions(world):
+        if "message_ttl_ms" in await world.admin.policies.get(topic=full(subscription.topic)):
+            world.note(f"{subscription} keeps its backlog")
+            continue
+
         async def has_expired(subscription: Subscription = subscription) -> bool:
             return not await world.admin.subscriptions.peek(*path(subscription))
 
