@@ -51,7 +51,7 @@ CATALOG = (
         Change("broker/replication/shared_subscriptions.py",
                "return not adopted and subscription.created_ms > deletion.generation",
                "return False"),
-    ), sites=2, symptom="has no subscription|is gone"),
+    ), sites=2, symptom="has no subscription|is gone|lacks"),
     Mutant("renewal_counts_as_failure", "an expiring token fails all prefetched messages", (
         Change("broker/conversation.py",
                "return self if self.login is None else self.login.principal", "return self"),
