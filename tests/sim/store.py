@@ -332,6 +332,8 @@ class SimStore:
         self._callbacks: list[Callable[[SessionState], None]] = []
         self.watches: dict[str, list[Callable[[], None]]] = {}
         self._pending: set[str] = set()
+        self._missed = False
+        """Whether a watch fired while the service was unreachable, perhaps between two pings."""
         self._closed = False
         self.applied_until_s = 0.0
         self.lagging: MetadataTree | None = None
@@ -365,7 +367,7 @@ class SimStore:
             self._become(SessionState.SUSPENDED)
         elif self.session_id in service.tree.sessions:
             self.heard(self._loop.time())
-            if self.state is not SessionState.CONNECTED:
+            if self.state is not SessionState.CONNECTED or self._missed:
                 self._become(SessionState.CONNECTED)
                 self._fire_all()
         else:
@@ -389,6 +391,7 @@ class SimStore:
         self._fire_all()
 
     def _fire_all(self) -> None:
+        self._missed = False
         for path in list(self.watches):
             self.fire_later(path)
 
@@ -396,7 +399,8 @@ class SimStore:
         """Coalesced: one callback answers all changes that came before it runs."""
         if path not in self._pending and self.host.alive:
             if not self._service.reachable(self.host):
-                return  # told after the reconnect, which fires every watch
+                self._missed = True
+                return
             self._pending.add(path)
             self._loop.call_in(self.host.context, self._fire, path)
 

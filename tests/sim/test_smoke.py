@@ -19,6 +19,7 @@ ONCE_FAILED = (
     (305221201, "cluster"),
     (365725546, "cluster"),  # a worker dies while its topic is handed over
     (304675774, "cluster"),  # a worker dies shortly before its broker stops
+    (296533921, "cluster"),  # bookies register while a broker is cut off between two pings
     (285879735, "log"),  # a bookie reads the registrations from a metadata server that lags
     (305221450, "sites"),  # a subscription is replicated after its state was compacted
 )
