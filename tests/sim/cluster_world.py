@@ -109,6 +109,8 @@ class ClusterWorld(World):
             max_ledger_entries=config.max_ledger_entries, consumer_return_ms=RETURN_MS,
         )
         self.losses = Losses()
+        self.failed_for_good: set[tuple[str, int]] = set()
+        """Kept-back messages that some consumer has failed once."""
         self.broker_processes = [BrokerProcess(self, f"b{n}") for n in range(2)]
         self.brokers = [*self.broker_processes]
         self.watch = KeyedWatch()

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 TICK_S = 0.03
 HOLD_S = 0.15
 """A message is with its consumer for twice that at most, unless it is kept until it leaves."""
-AGAIN_MS = 20_000
+AGAIN_MS = 30_000
 """What is never acknowledged must not keep fresh messages from their turn for ever."""
 DELAYS_MS = (0, 0, 20, 120, 400)
 
@@ -36,7 +36,6 @@ class KeyedConsumer(SimConsumer):
     def __init__(self, world: ClusterWorld, name: str, subscription: str) -> None:
         super().__init__(world, name, subscription)
         self._held: list[tuple[float, Delivered]] = []
-        self._failed: set[tuple[str, int]] = set()
 
     async def converse(self, stream: Stream, relay: bool) -> None:
         world, config = self.world, self.world.config
@@ -114,8 +113,8 @@ class KeyedConsumer(SimConsumer):
         counted = drawn >= 0.3
         delay_ms = self.random.choice(DELAYS_MS)
         if drawn >= 1.0:
-            delay_ms = AGAIN_MS if message.name in self._failed else 700
-            self._failed.add(message.name)
+            delay_ms = AGAIN_MS if message.name in self.world.failed_for_good else 700
+            self.world.failed_for_good.add(message.name)
         stream.send(messages.GiveBack(
             [MessagePosition(*message.spot)], delay_ms if counted else 0, counted))
 
