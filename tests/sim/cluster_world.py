@@ -247,6 +247,13 @@ class ClusterWorld(World):
         await asyncio.sleep(0.5)
         if self._hand_offs is not None:
             await self._hand_offs.drain_and_refill()
+        await self.within(
+            "what was given up reaches the dead-letter topic", 60.0, self._nothing_is_forwarded)
+
+    def _nothing_is_forwarded(self) -> bool:
+        brokers = (one.broker for one in self.broker_processes if one.running)
+        topics = (one.registry.get(TOPIC) for one in brokers if one is not None)
+        return not any(topic is not None and topic.is_forwarding for topic in topics)
 
     async def check(self) -> None:
         for process in self.clients:
