@@ -73,7 +73,7 @@ async def delete_chosen(chosen: Chosen) -> None:
         one.deleted = True
     for one in subscriptions:
         for consumer in list(one.consumers):
-            consumer.end(SubscriptionNotFound(
+            one.disconnect(consumer, SubscriptionNotFound(
                 f"subscription {group_of(one.name)!r} of {topic.name} was deleted"))
     # Once begun it is done for all, also when nobody waits for it any more.
     await asyncio.shield(asyncio.gather(*(

@@ -359,7 +359,7 @@ class Subscription:
                 try:
                     agreed_settings(settings, self, self.kind, self.settings, Joining.AGREED)
                 except ConsumerBusy as error:
-                    consumer.end(error)
+                    self.disconnect(consumer, error)
             await self._store_settings(settings)
 
     def set_settings(self, settings: SubscriptionSettings) -> list[StateRecord]:
@@ -441,6 +441,11 @@ class Subscription:
         self._acknowledging.schedule_flush()
         if not self.consumers:
             self._host.subscription_idle(self)
+
+    def disconnect(self, session: ConsumerSession, error: MagnetarError) -> None:
+        """End a consumer that is not at fault, so none of its messages counts as failed."""
+        self.dispatcher.returns.take_back_unused(session, {})
+        session.end(error)
 
     async def unsubscribe(self, session: ConsumerSession) -> None:
         """Delete the subscription; only its last consumer may."""

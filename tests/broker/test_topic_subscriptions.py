@@ -260,6 +260,25 @@ async def test_dead_letters_go_back_to_a_topic_re_created_with_fewer_partitions(
         assert await take(consumer, 12) == sent
 
 
+@both_kinds
+async def test_a_forced_deletion_makes_no_dead_letters_of_prefetched_messages(partitions):
+    async with site(partitions) as here:
+        await here.client.subscribe(TOPIC, "s", dead_letter_policy=DeadLetterPolicy(1))
+        await here.send(12)
+
+        async def delivered():
+            return (await here.stats()).unacknowledged_messages
+
+        await eventually(delivered, 12)
+        served = [
+            topic.state.subscriptions["s"] for node in here.nodes
+            for topic in node.broker.registry.all() if "s" in topic.state.subscriptions]
+
+        await here.admin.subscriptions.delete(TOPIC, "s", force=True)
+
+        assert served and not any(one.counts.snapshot() for one in served)
+
+
 # --- refusals
 
 
