@@ -183,10 +183,12 @@ class ScheduleRuns:
 
     async def drop_unfinished(self) -> None:
         """Delete unfinished runs of an earlier owner or a failed attempt."""
-        await self.drop([
-            run.ledger_id for run in self._owned.record.schedule_runs
-            if run.entries == UNFINISHED
-        ])
+        unfinished = _unfinished(self._owned.record)
+        if unfinished:
+            # Ask the record again: a write whose caller was cancelled may have completed a run.
+            await self._update(lambda record: _without(
+                record, [one for one in _unfinished(record) if one in unfinished]))
+            await self._deleted(unfinished)
 
     async def read(
         self, ledger_id: LedgerId, first: int, max_entries: int, max_bytes: int
@@ -219,6 +221,10 @@ class ScheduleRuns:
         for ledger_id in ledger_ids:
             self._readers.pop(ledger_id, None)
         await delete_doomed(self._owned, self._ledgers)
+
+
+def _unfinished(record: TopicRecord) -> list[LedgerId]:
+    return [run.ledger_id for run in record.schedule_runs if run.entries == UNFINISHED]
 
 
 def _without(record: TopicRecord, ledger_ids: Sequence[LedgerId]) -> TopicRecord:
