@@ -56,7 +56,7 @@ class SpaceGuard:
         self._full_at_bytes: int | None = None
         self._checks_since_full = 0
         self._no_reserve = False
-        self._forced = self._leaving = False
+        self._forced = self.leaving = False
         self._index_fails = False
         self._left_bytes = 0
         """Bytes that may be accepted before the disk must be checked again."""
@@ -77,7 +77,7 @@ class SpaceGuard:
     @property
     def is_short(self) -> bool:
         """Whether entries are refused for lack of space."""
-        return self.read_only and not (self._forced or self._leaving or self._index_fails)
+        return self.read_only and not (self._forced or self.leaving or self._index_fails)
 
     def disk_was_full(self) -> None:
         """A write failed because the disk was full, whatever its free bytes say."""
@@ -98,8 +98,8 @@ class SpaceGuard:
 
     def set_leaving(self, leaving: bool) -> None:
         """Set whether the bookie is being decommissioned."""
-        if leaving != self._leaving:
-            self._leaving = leaving
+        if leaving != self.leaving:
+            self.leaving = leaving
             self.check()
 
     def refuses(self, size_bytes: int, *, recovery: bool = False, state: bool = False) -> bool:
@@ -129,7 +129,7 @@ class SpaceGuard:
         # Accept messages again only with some spare space, so that the state does not alternate.
         wanted = entries * 11 // 10 if self.read_only else entries
         because = ""
-        if self._leaving:
+        if self.leaving:
             because = "it is being decommissioned"
         elif self._forced:
             because = "an operator made it read-only"
@@ -140,7 +140,7 @@ class SpaceGuard:
                 f"its disk is full: {max(free, 0)} of {total} bytes are free, and it takes messages"
                 f" again once {entries * 11 // 10} are"
             )
-        self._become(Room(because, not (self._forced or self._leaving) and free >= state))
+        self._become(Room(because, not (self._forced or self.leaving) and free >= state))
 
     def _note_free(self, free: int) -> None:
         if abs(free - self.rough_free_bytes) > self.rough_free_bytes * _ANNOUNCED_CHANGE:

@@ -191,6 +191,8 @@ class BookieStorage:
         size = len(body)
         if self.space.refuses(size, recovery=request.recovery, state=request.state):
             return Status.READ_ONLY
+        if self.space.leaving and not ledger.fenced:  # a recovery chose it as a replacement
+            return Status.READ_ONLY
         if (
             self.pending.size_bytes + size > self._limits.max_pending_bytes
             or self.indexer.waiting_bytes > self._limits.max_unindexed_bytes

@@ -40,6 +40,17 @@ def with_replacements(
     return replace(metadata, fragments=(*kept, fragment))
 
 
+def without_replacements(
+    metadata: LedgerMetadata, first_entry: EntryId, replaced: Mapping[BookieId, BookieId]
+) -> LedgerMetadata:
+    """Name the `replaced` bookies again in the fragments from `first_entry` on, and record that
+    those fragments lack copies."""
+    return replace(metadata, fragments=tuple(
+        Fragment(one.first_entry, tuple(replaced.get(name, name) for name in one.ensemble), True)
+        if one.first_entry >= first_entry and replaced.keys() & one.ensemble else one
+        for one in metadata.fragments))
+
+
 def marked_under_replicated(metadata: LedgerMetadata) -> LedgerMetadata:
     """Record that copies of the last fragment are missing."""
     marked = replace(metadata.fragments[-1], under_replicated=True)

@@ -143,6 +143,7 @@ class LedgerRecovery:
         self._ledger_id = metadata.ledger_id
         self._everyone = everyone
         self._start_ensemble = everyone or metadata.fragments[-1].ensemble
+        self._start_entry = metadata.fragments[-1].first_entry
         self._reading_quorums = (
             Quorums(len(everyone), len(everyone), metadata.ack_quorum) if everyone
             else self._quorums
@@ -162,6 +163,8 @@ class LedgerRecovery:
         self._generations = [0] * metadata.ensemble_size
         self._failed = 0
         self._shunned: set[BookieId] = set()
+        self._unconfirmed: dict[BookieId, BookieId] = {}
+        """Replacements that have stored nothing yet, each with the bookie that it replaced."""
         self._known_length_bytes = 0
         self._length_known = False
 
@@ -190,6 +193,7 @@ class LedgerRecovery:
             return (Closed(written, version),)
         self._move(RecoveryEvent.MARKED)
         self._start_ensemble = self._everyone or written.fragments[-1].ensemble
+        self._start_entry = written.fragments[-1].first_entry
         request = ReadLacRequest(self._ledger_id, fence=True)
         return tuple(
             SendReadLac(slot, bookie, request) for slot, bookie in enumerate(self._start_ensemble)
@@ -306,6 +310,7 @@ class LedgerRecovery:
             return self._end_deleted()
         if status is not Status.OK:
             return self._replace(slot)
+        self._unconfirmed.pop(self.metadata.fragments[-1].ensemble[slot], None)
         was_full = self._acks.pending_bytes >= MAX_UNSTORED_BYTES
         if self._acks.acknowledge(slot, entry_id):
             before = self._acks.last_add_confirmed
@@ -340,6 +345,8 @@ class LedgerRecovery:
         if not chosen:
             return self._go_without(slot)
         acks = self._acks
+        failed = ensemble[slot]
+        self._unconfirmed[chosen[0].bookie_id] = self._unconfirmed.get(failed, failed)
         self.metadata = ensemble_change.with_replacements(
             self.metadata, EntryId(acks.last_add_confirmed), {slot: chosen[0].bookie_id},
             old_lacks_copies=acks.behind_bytes[slot] > 0, new_lacks_copies=self._failed != 0,
@@ -375,6 +382,8 @@ class LedgerRecovery:
         )
         self._move(RecoveryEvent.END_FOUND)
         length = self._known_length_bytes if self._length_known else 0
+        self.metadata = ensemble_change.without_replacements(
+            self.metadata, self._start_entry, self._unconfirmed)
         ended = ensemble_change.closed(
             self._marked_if_behind(), EntryId(end), length, lacks_copies=self._failed != 0
         )

@@ -83,8 +83,10 @@ async def _wait_until_unused(
             metadata, version = await parts.records.get(ledger_id)
         except LedgerNotFound:
             return False
-        if ledger_id < restored_below and metadata.state is not LedgerState.CLOSED:
-            # It may continue on this bookie, in an ensemble that the metadata have forgotten (R8).
+        restored = ledger_id < restored_below and metadata.state is LedgerState.OPEN
+        if restored or metadata.state is LedgerState.IN_RECOVERY:
+            # It may continue on this bookie, in an ensemble that the metadata have forgotten (R8)
+            # or that a recovery has not stored yet (R13).
             with suppress(LedgerError, BadVersion):
                 await parts.repairer.close(metadata, version)
             return True

@@ -102,3 +102,11 @@ async def test_the_file_in_use_goes_on_when_a_new_one_has_no_room() -> None:
         it.disk.create = real  # type: ignore[method-assign]
         await it.fill(1, first=40)
         assert len(it.disk.names("log-")) == 2
+
+
+async def test_a_leaving_bookie_takes_recovered_entries_only_of_ledgers_that_it_fenced() -> None:
+    async with house() as it:
+        it.storage.space.set_leaving(True)
+        await it.storage.states.fence(it.storage._table.get(7))
+        assert await it.add(request(0, ledger=7, recovery=True)) is Status.OK
+        assert await it.add(request(0, ledger=8, recovery=True)) is Status.READ_ONLY

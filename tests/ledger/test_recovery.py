@@ -214,3 +214,16 @@ def test_recovered_entries_do_not_tell_a_lac_that_only_this_recovery_knows() -> 
     (send,) = run.new(SendAdd)
     assert isinstance(send, SendAdd)
     assert (send.request.entry_id, send.request.last_add_confirmed) == (1, -1)
+
+
+@pytest.mark.parametrize("refuses", [True, False])
+def test_a_replacement_that_stored_nothing_is_not_named(refuses: bool) -> None:
+    run = RecoveryRun(spare=("d",))
+    run.fenced(OK_LAC, OK_LAC)
+    run.read(0, found(0))
+    run.take(run.core.add_reply(1, 0, 0, Status.UNKNOWN))
+    if refuses:
+        run.take(run.core.add_reply(1, 1, 0, Status.READ_ONLY))
+    run.acked(0, 2)
+    run.read(1, NO_ENTRY, NO_ENTRY)
+    assert run.win().fragments == (Fragment(EntryId(0), bookies("a", "b", "c"), True),)

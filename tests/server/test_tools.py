@@ -108,3 +108,14 @@ async def test_after_restored_metadata_a_bookie_stays_until_all_ledgers_are_sett
 
     assert (await decommission(parts, "c", lambda _: None)).removed
     assert (await world.ledgers.get(ledger.ledger_id))[0].state is LedgerState.CLOSED
+
+
+async def test_a_decommission_outlasts_a_recovery_that_may_have_chosen_the_bookie(world, parts):
+    await take_down(world, parts, "c")
+    ledger = await written(world, (2, 2, 2), close=False)
+    _, version = await world.ledgers.get(ledger.ledger_id)
+    await world.ledgers.update(replace(ledger, state=LedgerState.IN_RECOVERY), version)
+
+    await decommission(parts, "c", lambda _: None)
+
+    assert (await world.ledgers.get(ledger.ledger_id))[0].state is LedgerState.CLOSED

@@ -21,6 +21,7 @@ ONCE_FAILED = (
     (304675774, "cluster"),  # a worker dies shortly before its broker stops
     (296533921, "cluster"),  # bookies register while a broker is cut off between two pings
     (565589062, "cluster"),  # a flush is cancelled while its run is recorded as complete
+    (476476147, "cluster"),  # a recovery with a stale view picks a bookie that is leaving
     (285879735, "log"),  # a bookie reads the registrations from a metadata server that lags
     (305221450, "sites"),  # a subscription is replicated after its state was compacted
 )
