@@ -703,7 +703,9 @@ class Broker:
             is_mine or self.rounds.has_taken(name))
 
     def _common_level(self) -> int:
-        return self._level.look(self.directory.all())
+        brokers, me = self.directory.all(), self._membership.registration
+        # The directory may not show this broker yet, and an empty one means the first level.
+        return self._level.look(brokers if brokers or me is None else (me,))
 
     async def _release(self, name: str, mine: Owner) -> None:
         """Give up the owner field, so that the next owner need not wait for our end. The epoch

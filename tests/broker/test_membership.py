@@ -16,6 +16,7 @@ from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
 from metadata.brokers import BrokerRepository
 from metadata.embedded import EmbeddedSession, EmbeddedStore
+from metadata.levels import LEVEL
 from metadata.store import SessionState
 from tests.broker.world import Publisher, ScriptedProbe, TestClock, until, world
 
@@ -129,3 +130,11 @@ async def test_a_broker_learns_of_its_successor_and_lets_go() -> None:
 
         assert not one.broker.serving
         assert "took over the id b1" in str(made.replaced[0])
+
+
+async def test_a_broker_that_has_not_seen_its_own_registration_uses_its_own_level(monkeypatch):
+    async with world() as made:
+        broker = (await made.broker("b1")).broker
+        monkeypatch.setattr(broker.directory, "all", tuple)
+
+        assert broker.site.level() == LEVEL
