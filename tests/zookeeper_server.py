@@ -1,9 +1,10 @@
-"""A real ZooKeeper for tests: Debian's, one process, on a free loopback port, in its own folder.
+"""A real ZooKeeper for tests: one process, on a free loopback port, in its own folder.
 
     with running_zookeeper(directory) as server:
         store = await ZooKeeperStore.connect(server.address, "/chroot")
 
-The tick is 500 ms, so sessions of 1 s and more can be had. Needs `apt-get install zookeeper`.
+The tick is 500 ms, so sessions of 1 s and more can be had. It runs Debian's ZooKeeper, or the
+jars in the folder that ZOOKEEPER_JARS names.
 """
 
 from __future__ import annotations
@@ -24,10 +25,11 @@ from cryptography.hazmat.primitives import serialization
 from magnetar.runtime.tls import TlsSettings
 from metadata.credentials import Logins
 
-JARS = Path("/usr/share/java")
-CLASS_PATH = ":".join(f"{JARS / name}.jar" for name in (
+OWN_JARS = os.environ.get("ZOOKEEPER_JARS", "")
+JARS = Path(OWN_JARS or "/usr/share/java").resolve()
+# Debian's zookeeper.jar does not name all the parts of Netty that TLS needs.
+CLASS_PATH = f"{JARS}/*" if OWN_JARS else ":".join(f"{JARS / name}.jar" for name in (
     "zookeeper", "netty-codec", "netty-resolver", "netty-transport-native-unix-common"))
-"""Debian's zookeeper.jar does not name all the parts of Netty that TLS needs."""
 TICK_MS = 500
 START_PATIENCE_S = 30.0
 _AUTH = "org.apache.zookeeper.server.auth"
@@ -36,8 +38,7 @@ _AUTH = "org.apache.zookeeper.server.auth"
 def missing_for_zookeeper() -> list[str]:
     """What a machine lacks to run ZooKeeper."""
     missing = [] if shutil.which("java") else ["java"]
-    jar = JARS / "zookeeper.jar"
-    return missing if jar.exists() else [*missing, str(jar)]
+    return missing if any(JARS.glob("zookeeper*.jar")) else [*missing, "ZooKeeper"]
 
 
 class ZooKeeperServer:
