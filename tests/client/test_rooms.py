@@ -93,6 +93,17 @@ def test_missing_libraries_of_servers_are_named_with_what_installs_them(
     assert str(refused.value).endswith(f"{sys.executable} -m pip install 'not.there<2,>=1'")
 
 
+def test_a_command_asks_only_for_the_libraries_that_it_needs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    wanted = [f'{name}>=1; extra == "server"' for name in ("pyjwt", "not.there", "neither-there")]
+    monkeypatch.setattr(rooms, "requires", lambda _name: wanted)
+
+    rooms.require_libraries("pyjwt")
+    with pytest.raises(NotSupported, match=r"pip install 'not\.there>=1'$"):
+        rooms.require_libraries("pyjwt", "not.there")
+
+
 def test_the_package_is_found_above_a_clone(tmp_path: Path) -> None:
     (tmp_path / "magnetar" / "client").mkdir(parents=True)
     environment = {name: text for name, text in os.environ.items() if name != "PYTHONPATH"}

@@ -41,9 +41,10 @@ def open_rooms() -> None:
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (str(FOLDER), inherited)))
 
 
-def require_libraries() -> None:
-    """Raises `NotSupported` where only the client's libraries are installed."""
-    if missing := missing_libraries():
+def require_libraries(*names: str) -> None:
+    """Raises `NotSupported` unless these server libraries, by default all, are installed."""
+    missing = [text for text in missing_libraries() if not names or _name_in(text) in names]
+    if missing:
         command = shlex.join([sys.executable, "-m", "pip", "install", *missing])
         raise NotSupported(
             f"the client is installed, the libraries of the servers are not; to add them: {command}"
@@ -57,7 +58,11 @@ def missing_libraries() -> list[str]:
     except PackageNotFoundError:  # run from its sources: whoever does that brings the libraries
         return []
     wanted = [text.partition(";")[0].strip() for text in requirements if _FOR_SERVERS.search(text)]
-    return [text for text in wanted if not _is_installed(re.split(r"[^\w.-]", text)[0])]
+    return [text for text in wanted if not _is_installed(_name_in(text))]
+
+
+def _name_in(requirement: str) -> str:
+    return re.split(r"[^\w.-]", requirement)[0]
 
 
 def _is_installed(distribution: str) -> bool:

@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections import deque
+from bisect import bisect_left
+from collections import Counter, deque
+from itertools import accumulate
 from typing import Any
 
 from magnetar.client import Client
 from magnetar.enums import InitialPosition
-from magnetar.errors import MagnetarError, NotSupported, OperationTimeout, ProducerQueueFull
+from magnetar.errors import MagnetarError, OperationTimeout, ProducerQueueFull
 from magnetar.message import Message
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.sending.ticket import Ticket, Tickets
@@ -25,33 +27,32 @@ CHUNK_MESSAGES = 512
 SAMPLED = 64
 """Without a rate, one latency in so many is recorded."""
 LARGEST_LATENCY_US = 600_000_000
+EXACT_BITS = 11
+"""The leading bits of a latency that are kept, which bounds the size of the histogram."""
 PERCENTILES = (50, 90, 99, 99.9, 100)
 
 
 class _Latencies:
-    """A histogram in microseconds."""
+    """A histogram in microseconds. Values are rounded up, by less than a thousandth."""
 
     def __init__(self) -> None:
-        try:
-            from hdrh.histogram import HdrHistogram
-        except ImportError as error:
-            raise NotSupported("percentiles need `pip install hdrhistogram`") from error
-        self._histogram = HdrHistogram(1, LARGEST_LATENCY_US, 3)
-        self.count = 0
+        self._counts: Counter[int] = Counter()
 
     def record(self, due_ns: int, now_ns: int) -> None:
         value_us = min(max((now_ns - due_ns) // 1000, 1), LARGEST_LATENCY_US)
-        self._histogram.record_value(value_us)
-        self.count += 1
+        self._counts[value_us | ((1 << (value_us >> EXACT_BITS).bit_length()) - 1)] += 1
 
     def report(self) -> dict[str, float]:
-        if not self.count:
+        if not self._counts:
             return {}
-        return {
-            f"p{percentile}_ms".replace("p100_", "max_"): round(
-                self._histogram.get_value_at_percentile(percentile) / 1000, 3)
-            for percentile in PERCENTILES
-        }
+        values_us = sorted(self._counts)
+        totals = [*accumulate(self._counts[value_us] for value_us in values_us)]
+        report = {}
+        for percentile in PERCENTILES:
+            rank = int(percentile * totals[-1] / 100 + 0.5)
+            name = "max_ms" if percentile == 100 else f"p{percentile}_ms"
+            report[name] = values_us[bisect_left(totals, rank)] / 1000
+        return report
 
 
 def _stamped(due_ns: int, filler: bytes) -> bytes:

@@ -49,7 +49,7 @@ def create_key(
     \b
     magnetar token create-key cluster.key
     """
-    require_libraries()
+    require_libraries("cryptography", "pyjwt")
     from magnetar.cli.operating.new_key import new_key
 
     private, public = new_key(algorithm)
@@ -76,7 +76,7 @@ def create(
     \b
     magnetar token create billing --key cluster.key --expires-in 30d > billing.token
     """
-    require_libraries()
+    require_libraries("cryptography", "pyjwt")
     from magnetar.tokens import Key
 
     if not role.strip():
@@ -103,7 +103,7 @@ def show(
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Show what a token says, unchecked, and not the token."""
-    require_libraries()
+    require_libraries("cryptography", "pyjwt")
     import jwt
 
     try:

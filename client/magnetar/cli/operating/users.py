@@ -19,7 +19,7 @@ Name = Annotated[str, typer.Argument(metavar="NAME", help="The user, which is al
 
 app = typer.Typer(
     help="Maintain a file of users and their passwords.", no_args_is_help=True,
-    rich_markup_mode=None, callback=require_libraries)
+    rich_markup_mode=None, callback=lambda: require_libraries("argon2-cffi"))
 
 
 @app.command("set")
