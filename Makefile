@@ -72,7 +72,7 @@ packages: $(installed) ## Build the packages for pip in dist/, or in PACKAGES=FO
 	@$(python) -m pip wheel --quiet --no-deps --wheel-dir $(PACKAGES) . deploy/magnetar-server
 	@$(python) -c 'from setuptools import build_meta; build_meta.build_sdist("$(PACKAGES)")' >/dev/null
 
-images: $(installed) ## Build the container images
+images: ## Build the container images
 	@deploy/build-images.sh
 
 clean: ## Remove the virtual environment and every cache

@@ -1,35 +1,55 @@
-# Two images from one base: `magnetar` (brokers, bookies, CLI) and `magnetar-zookeeper`.
-# Built by deploy/build-images.sh, which makes the base and collects the wheels; nothing here
-# needs a network. /data is no VOLUME: each container without one of its own would leave a nameless
-# volume behind.
-ARG BASE=magnetar-base:bookworm
+# Builds two images from the repository's root: `zookeeper`, and `magnetar` (brokers, bookies and the
+# command line). /data is no VOLUME: a container without a volume of its own would leave an
+# anonymous one behind.
+ARG BASE=debian:bookworm-slim
 
-# Unpacked Debian packages have no bytecode, and a read-only container could not cache any.
-FROM ${BASE} AS compiled
-RUN python3 -m compileall -q /usr/lib/python3.11
-
-FROM compiled AS installed
-COPY wheels /wheels
-# pip runs from its own wheel, so that the image needs none.
-RUN PYTHONPATH=$(echo /wheels/pip-*.whl) python3 -m pip install --quiet --no-index \
-        --no-cache-dir --disable-pip-version-check --root-user-action=ignore \
-        --find-links /wheels --target /opt/magnetar 'magnetar[server]' \
-    && mkdir -p /folders/data /folders/secrets /folders/disks/1 /folders/disks/2 /folders/disks/3 \
-        /folders/disks/more
-
-FROM compiled AS magnetar
-ENV PYTHONPATH=/opt/magnetar PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 \
-    PATH=/usr/local/bin:/usr/bin:/bin:/opt/magnetar/bin
-COPY --from=installed /opt/magnetar /opt/magnetar
+FROM ${BASE} AS python
 # A new volume takes its owner from the folder that it is mounted on.
-COPY --from=installed --chown=1000:1000 /folders /
-COPY probe start-replica create-secrets /usr/local/bin/
-USER 1000:1000
-ENTRYPOINT ["/usr/bin/python3", "-m", "magnetar"]
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends ca-certificates python3 socat \
+    && rm -rf /var/lib/apt/lists/* \
+    && groupadd --gid 1000 magnetar \
+    && useradd --uid 1000 --gid 1000 --home-dir /data --no-create-home magnetar \
+    && install --directory --owner=1000 --group=1000 \
+        /data /secrets /disks /disks/1 /disks/2 /disks/3 /disks/more
 
-FROM compiled AS zookeeper
-COPY zoo.cfg /etc/magnetar-zookeeper/zoo.cfg
-COPY --from=installed --chown=1000:1000 /folders /
-COPY probe start-zookeeper /usr/local/bin/
+# Sets the modes, which a checkout may have lost.
+FROM python AS scripts
+COPY deploy/image /image
+RUN chmod 755 /image/* && chmod 644 /image/zoo.cfg
+
+FROM python AS jars
+COPY deploy/zookeeper /source
+ARG MAVEN_REPOSITORY
+RUN python3 /source/download.py /opt/zookeeper
+
+FROM python AS zookeeper
+RUN mkdir -p /usr/share/man/man1 \
+    && apt-get update \
+    && apt-get install --yes --no-install-recommends default-jre-headless \
+    && rm -rf /var/lib/apt/lists/*
+COPY --from=jars /opt/zookeeper /opt/zookeeper
+COPY --from=scripts /image/zoo.cfg /etc/magnetar-zookeeper/zoo.cfg
+COPY --from=scripts /image/probe /image/start-zookeeper /usr/local/bin/
 USER 1000:1000
 ENTRYPOINT ["start-zookeeper"]
+
+FROM python AS packages
+RUN apt-get update && apt-get install --yes --no-install-recommends python3-pip
+ENV PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=ignore
+WORKDIR /source
+# The libraries come first, so that a change of the source does not install them again.
+COPY pyproject.toml constraints.txt ./
+RUN python3 -c 'import tomllib; p = tomllib.load(open("pyproject.toml", "rb"))["project"]; \
+print(*p["dependencies"], *p["optional-dependencies"]["server"], sep="\n")' >/requirements.txt \
+    && pip install --target /opt/magnetar --requirement /requirements.txt --constraint constraints.txt
+COPY . .
+RUN pip install --target /opt/magnetar --no-deps --upgrade . && chmod -R a+rX /opt/magnetar
+
+FROM python AS magnetar
+ENV PYTHONPATH=/opt/magnetar PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 \
+    PATH=/usr/local/bin:/usr/bin:/bin:/opt/magnetar/bin
+COPY --from=packages /opt/magnetar /opt/magnetar
+COPY --from=scripts /image/probe /image/start-replica /image/create-secrets /usr/local/bin/
+USER 1000:1000
+ENTRYPOINT ["/usr/bin/python3", "-m", "magnetar"]

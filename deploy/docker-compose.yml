@@ -1,7 +1,14 @@
 # A cluster on one machine: three ZooKeepers, three bookies, two brokers. See README.md.
-# Clients use magnetar://127.0.0.1:6650,127.0.0.1:6651, with the superuser's token:
+# Clients use magnetar://127.0.0.1:6650,127.0.0.1:6651 and http://127.0.0.1:8080, with the
+# superuser's token:
 #
-#     export MAGNETAR_TOKEN=$(docker-compose exec -T broker cat /secrets/admin.token)
+#     export MAGNETAR_TOKEN=$(docker compose exec -T broker cat /secrets/admin.token)
+
+# One service builds each image. Neither is in a registry.
+x-build: &build
+  context: ..
+  dockerfile: deploy/Dockerfile
+  args: { BASE: "${MAGNETAR_BASE_IMAGE:-debian:bookworm-slim}" }
 
 x-confined: &confined
   read_only: true
@@ -20,6 +27,7 @@ x-server: &server
 x-zookeeper: &zookeeper
   <<: *server
   image: magnetar-zookeeper:${MAGNETAR_TAG:-latest}
+  pull_policy: never
   depends_on:
     secrets: { condition: service_completed_successfully }
   healthcheck: { test: [CMD, probe, zookeeper], interval: 5s, timeout: 10s, start_period: 5m }
@@ -40,6 +48,7 @@ x-metadata: &metadata
 x-node: &node
   <<: *server
   image: &image magnetar:${MAGNETAR_TAG:-latest}
+  pull_policy: never
   mem_limit: ${MAGNETAR_MEMORY:-2g}
   healthcheck: { test: [CMD, probe, magnetar], interval: 5s, timeout: 10s, start_period: 5m }
   depends_on:
@@ -50,12 +59,15 @@ services:
   secrets:
     <<: *confined
     image: *image
+    pull_policy: never
+    build: { <<: *build, target: magnetar }
     entrypoint: [create-secrets, /secrets, /data]
     volumes: ["secrets:/secrets", "monitoring-secrets:/data"]
 
   # Keeps the name and the volume that the single ZooKeeper of release 0.1 had.
   zookeeper:
     <<: *zookeeper
+    build: { <<: *build, target: zookeeper }
     environment: { <<: *ensemble, ZOOKEEPER_HOST: zookeeper }
     volumes: ["zookeeper:/data", "secrets:/secrets:ro"]
 
@@ -72,6 +84,7 @@ services:
   initialize:
     <<: *confined
     image: *image
+    pull_policy: never
     entrypoint:
       - sh
       - -ec
@@ -118,6 +131,15 @@ services:
       <<: *after-zookeeper
       bookie: { condition: service_started }
     ports: ["127.0.0.1:${MAGNETAR_PORTS:-6650-6651}:6650"]
+
+  # Forwards one port to the HTTP port of any running broker, however many there are.
+  http:
+    <<: *node
+    mem_limit: 256m
+    entrypoint: [socat, "TCP-LISTEN:8000,fork,reuseaddr,nodelay,backlog=128", "TCP:broker:8000,nodelay"]
+    depends_on:
+      broker: { condition: service_healthy }
+    ports: ["127.0.0.1:${MAGNETAR_HTTP_PORT:-8080}:8000"]
 
   prometheus:
     <<: *server

@@ -1,8 +1,15 @@
 # Two small clusters, east and west, that replicate the namespace public/default. Each has its own
 # network, ZooKeeper, three bookies and a broker. Only the brokers share a network. See README.md.
 
+# One service builds each image. Neither is in a registry.
+x-build: &build
+  context: ..
+  dockerfile: deploy/Dockerfile
+  args: { BASE: "${MAGNETAR_BASE_IMAGE:-debian:bookworm-slim}" }
+
 x-confined: &confined
   image: magnetar:${MAGNETAR_TAG:-latest}
+  pull_policy: never
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]
@@ -48,12 +55,14 @@ services:
   # Both sites have the same key, so that a client's token survives a failover.
   secrets:
     <<: *confined
+    build: { <<: *build, target: magnetar }
     entrypoint: [create-secrets, /secrets]
     volumes: ["secrets:/secrets"]
     network_mode: none
 
   east-zookeeper:
     <<: *zookeeper
+    build: { <<: *build, target: zookeeper }
     networks: { east: { aliases: [zookeeper] } }
     volumes: ["east-zookeeper:/data", "secrets:/secrets:ro"]
 
@@ -74,7 +83,7 @@ services:
     <<: *node
     entrypoint: [magnetar, broker, --id=east-broker, --advertised=east-broker]
     networks: [east, wan]
-    ports: ["127.0.0.1:${MAGNETAR_EAST_PORT:-6660}:6650"]
+    ports: ["127.0.0.1:${MAGNETAR_EAST_PORT:-6660}:6650", "127.0.0.1:${MAGNETAR_EAST_HTTP_PORT:-8060}:8000"]
     depends_on: { east-zookeeper: *healthy, east-bookie: *healthy }
 
   west-zookeeper:
@@ -99,7 +108,7 @@ services:
     <<: *node
     entrypoint: [magnetar, broker, --id=west-broker, --advertised=west-broker]
     networks: [west, wan]
-    ports: ["127.0.0.1:${MAGNETAR_WEST_PORT:-6670}:6650"]
+    ports: ["127.0.0.1:${MAGNETAR_WEST_PORT:-6670}:6650", "127.0.0.1:${MAGNETAR_WEST_HTTP_PORT:-8070}:8000"]
     depends_on: { west-zookeeper: *healthy, west-bookie: *healthy }
 
   # Runs once, so that a later `up` keeps what an operator has changed.
