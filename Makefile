@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode help setup demo test test-all lint types sim sim-mutants lifecycle lifecycle-mutants chaos bench proto reference packages images clean
+.PHONY: bytecode zookeeper help setup demo test test-all lint types sim sim-mutants lifecycle lifecycle-mutants chaos bench proto reference packages images clean
 
 python := .venv/bin/python
 rooms := client/magnetar metadata ledger bookie tenants broker server
@@ -23,12 +23,14 @@ bytecode: $(installed)
 demo: bytecode ## Send flights through a cluster, kill a bookie and a broker, compare the result
 	@$(python) -m demo
 
-test: bytecode lint types ## Run what every change must pass: style, types, architecture, tests
-	@scripts/system-packages
+zookeeper: $(installed) ## Download the ZooKeeper that tests run into .cache
+	@$(python) deploy/zookeeper/download.py .cache/zookeeper \
+		|| echo "tests use Debian's ZooKeeper if it is installed, or the jars in ZOOKEEPER_JARS" >&2
+
+test: bytecode zookeeper lint types ## Run what every change must pass: style, types, architecture, tests
 	@$(python) -m pytest -n 3 --dist loadfile -m "not slow"
 
-test-all: bytecode lint types ## Run all tests, including the slow ones
-	@scripts/system-packages all
+test-all: bytecode zookeeper lint types ## Run all tests, including the slow ones
 	@$(python) -m pytest -n 2 --dist loadfile
 
 lint: $(installed) ## Check the style, and which rooms import which
@@ -55,10 +57,10 @@ lifecycle-mutants: bytecode ## Check that the lifecycle test finds each known fa
 FORM ?= processes
 MINUTES ?= 0
 SITES ?= 1
-chaos: bytecode ## Break a real cluster under load (make chaos SEED=1 MINUTES=30 FORM=processes SCENARIO=1,2+6)
+chaos: bytecode zookeeper ## Break a real cluster under load (make chaos SEED=1 MINUTES=30 FORM=processes SCENARIO=1,2+6)
 	@$(python) -m tests.chaos --form $(FORM) --seed $(or $(SEED),1) --minutes $(MINUTES) --sites $(SITES) --scenario "$(SCENARIO)"
 
-bench: bytecode ## Measure Magnetar and a bare data path on the same disk
+bench: bytecode zookeeper ## Measure Magnetar and a bare data path on the same disk
 	@$(python) -m bench
 
 proto: $(installed) ## Generate the committed code from proto/

@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
+pytest_plugins = ["tests.programs"]
+
 REPOSITORY = Path(__file__).resolve().parent.parent
 
 # The same examples in every run, and no verdict that depends on how busy the machine is.

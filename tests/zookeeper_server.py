@@ -3,8 +3,8 @@
     with running_zookeeper(directory) as server:
         store = await ZooKeeperStore.connect(server.address, "/chroot")
 
-The tick is 500 ms, so sessions of 1 s and more can be had. It runs Debian's ZooKeeper, or the
-jars in the folder that ZOOKEEPER_JARS names.
+The tick is 500 ms, so sessions of 1 s and more can be had. It runs the jars in the folder that
+ZOOKEEPER_JARS names, or those of `make zookeeper`, or else Debian's.
 """
 
 from __future__ import annotations
@@ -24,8 +24,10 @@ from cryptography.hazmat.primitives import serialization
 
 from magnetar.runtime.tls import TlsSettings
 from metadata.credentials import Logins
+from tests.programs import skip_for
 
-OWN_JARS = os.environ.get("ZOOKEEPER_JARS", "")
+DOWNLOADED = Path(__file__).resolve().parents[1] / ".cache/zookeeper"
+OWN_JARS = os.environ.get("ZOOKEEPER_JARS") or (DOWNLOADED if DOWNLOADED.exists() else "")
 JARS = Path(OWN_JARS or "/usr/share/java").resolve()
 # Debian's zookeeper.jar does not name all the parts of Netty that TLS needs.
 CLASS_PATH = f"{JARS}/*" if OWN_JARS else ":".join(f"{JARS / name}.jar" for name in (
@@ -160,7 +162,7 @@ def running_zookeeper(
     """A server for the length of a `with`; skips the test where ZooKeeper is not installed."""
     missing = missing_for_zookeeper()
     if missing:
-        pytest.skip(f"needs `apt-get install zookeeper`; missing: {', '.join(missing)}")
+        skip_for(*missing)
     server = ZooKeeperServer(directory, logins, tls)
     server.start()
     try:

@@ -8,6 +8,7 @@ import pytest
 
 from demo.cluster import ProcessCluster
 from tests.chaos.zookeeper_ensemble import ZooKeeperEnsemble
+from tests.programs import skip_for
 from tests.zookeeper_server import missing_for_zookeeper
 
 SESSION_TIMEOUT_S = 4.0
@@ -17,7 +18,7 @@ SESSION_TIMEOUT_S = 4.0
 def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ZooKeeperEnsemble]:
     missing = missing_for_zookeeper()
     if missing:
-        pytest.skip(f"needs ZooKeeper; missing: {', '.join(missing)}")
+        skip_for(*missing)
     servers = ZooKeeperEnsemble(tmp_path_factory.mktemp("zookeeper"))
     servers.start()
     yield servers

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import shutil
 import socket
 import subprocess
 import time
 from pathlib import Path
 
-import pytest
-
 from demo.ports import LOOPBACK, free_port
+from tests.programs import find, skip_for
 
 START_LIMIT_S = 10.0
 CONFIGURATION = """
@@ -43,9 +41,9 @@ class Nginx:
     """Cuts streams on which nothing moves for `idle`; otherwise as it comes."""
 
     def __init__(self, folder: Path, idle: str) -> None:
-        self._program = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
+        self._program = find("nginx")
         if self._program is None:
-            pytest.skip("needs nginx: `scripts/system-packages all` installs it")
+            skip_for("nginx")
         self.port = free_port()
         self._folder = folder
         self._idle = idle

@@ -10,10 +10,11 @@ import pytest
 
 from demo.cluster import ROOT
 from tests.deploy.project import engine_problem
+from tests.programs import MISSING
 from tests.zookeeper_server import missing_for_zookeeper
 
 pytestmark = [
-    pytest.mark.skipif(bool(missing_for_zookeeper()), reason="needs ZooKeeper"),
+    pytest.mark.skipif(bool(missing_for_zookeeper()), reason=f"{MISSING}ZooKeeper"),
     pytest.mark.timeout(600)]
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from demo.ports import LOOPBACK, free_port
 from demo.processes import Child, ProcessFailed, start, stop
-from tests.zookeeper_server import JARS
+from tests.zookeeper_server import CLASS_PATH
 
 SERVERS: Final = 3
 TICK_MS: Final = 500
@@ -56,7 +56,7 @@ class ZooKeeperEnsemble:
         )
         command = [
             "java", "-Xmx96m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1",
-            "-Dzookeeper.forceSync=no", "-cp", f"{folder}:{JARS / 'zookeeper.jar'}",
+            "-Dzookeeper.forceSync=no", "-cp", f"{folder}:{CLASS_PATH}",
             "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(configuration),
         ]  # fmt: skip
         name = f"zookeeper-{number + 1}"

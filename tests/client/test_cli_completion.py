@@ -15,6 +15,7 @@ from demo.ports import free_port
 from magnetar import AuthenticationToken
 from magnetar.sync import Client
 from tests.broker.rest.world import SECRET, token_of
+from tests.programs import skip_for
 from tests.server.standalone import Standalone
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -73,7 +74,7 @@ def enter(terminal: int, keys: str) -> str:
 @pytest.mark.parametrize("name", SHELLS)
 def test_tab_completes_names(name: str, server: Standalone, tmp_path: Path) -> None:
     if not shutil.which(name):
-        pytest.skip(f"needs {name}")
+        skip_for(name)
     command, preparation = SHELLS[name]
     terminal, device = os.openpty()
     shell = subprocess.Popen(

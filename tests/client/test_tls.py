@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import ssl
 import subprocess
 import sys
@@ -16,8 +15,9 @@ import pytest
 from magnetar.client import Client
 from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported
 from tests.client.memory_broker import MemoryBroker, MemoryCluster
+from tests.programs import needs
 
-pytestmark = pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")
+pytestmark = needs("openssl")
 
 
 @pytest.fixture

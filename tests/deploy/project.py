@@ -15,6 +15,9 @@ from demo.ports import free_port
 from tests.deploy.compose_file import DEPLOY
 
 LIMIT_S: Final = 600.0
+BASE_IMAGE: Final = os.environ.get("MAGNETAR_BASE_IMAGE") or "magnetar-debian:bookworm"
+COMPOSE_COMMAND: Final = ["docker-compose"] if shutil.which("docker-compose") else [
+    "docker", "compose"]
 SPARE_PORTS: Final = 50
 """The engine takes free ones among these."""
 
@@ -28,15 +31,20 @@ def output_of(*command: str | Path, **variables: str) -> str:
 
 
 def engine_problem() -> str:
-    """Why there is no Docker engine; empty if one runs."""
-    done = subprocess.run(DEPLOY / "ensure-docker.sh", capture_output=True, text=True, check=False)
-    return f"no Docker here: {done.stderr.strip()}" if done.returncode else ""
+    """Why there is no Docker engine with Compose; empty if there is one."""
+    for command in (["docker", "info"], [*COMPOSE_COMMAND, "version"]):
+        if not shutil.which(command[0]) or subprocess.run(
+            command, capture_output=True, check=False
+        ).returncode:
+            return f"needs Docker with Compose, but `{' '.join(command)}` fails"
+    return ""
 
 
 def build_images(script: Path = DEPLOY / "build-images.sh") -> None:
-    """MAGNETAR_IMAGES=built says to use the existing ones."""
+    """MAGNETAR_IMAGES=built says to use the existing ones. Nothing is pulled, unless
+    MAGNETAR_BASE_IMAGE names a base."""
     if os.environ.get("MAGNETAR_IMAGES") != "built":
-        output_of(script)
+        output_of(script, REGISTRY="" if os.environ.get("MAGNETAR_BASE_IMAGE") else "none")
 
 
 class Project:
@@ -46,13 +54,14 @@ class Project:
         self.name = f"magnetartest{secrets.token_hex(4)}"
         self.files = files
         lowest = free_port()
-        self.variables = {"MAGNETAR_PORTS": f"{lowest}-{lowest + SPARE_PORTS}", **variables}
+        self.variables = {
+            "MAGNETAR_PORTS": f"{lowest}-{lowest + SPARE_PORTS}", "MAGNETAR_BASE_IMAGE": BASE_IMAGE,
+            **{f"MAGNETAR_{site}HTTP_PORT": "0" for site in ("", "EAST_", "WEST_")}, **variables}
 
     def compose(self, *arguments: str) -> str:
-        program = ["docker-compose"] if shutil.which("docker-compose") else ["docker", "compose"]
         return output_of(
-            *program, *(f"--file={file}" for file in self.files), f"--project-name={self.name}",
-            *arguments, **self.variables)
+            *COMPOSE_COMMAND, *(f"--file={file}" for file in self.files),
+            f"--project-name={self.name}", *arguments, **self.variables)
 
     def published(self, service: str, port: int, replica: int = 1) -> str:
         return self.compose("port", f"--index={replica}", service, str(port)).strip()

@@ -1,4 +1,4 @@
-"""docker-compose.yml in a real engine. Skipped where `deploy/ensure-docker.sh` cannot get one."""
+"""docker-compose.yml in a real engine. Skipped where none runs."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from tests.deploy.compose_file import COMPOSE, DEPLOY
 from tests.deploy.project import Project, build_images, output_of
 
 RELEASE = "558ad10"
+LAST_RELEASE = "01a0faf"
 LOGIN = "--metadata-credentials=/secrets/metadata.login"
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.usefixtures("images")]
@@ -32,13 +33,43 @@ def tool(project: Project, *arguments: str) -> str:
 
 
 def wait_until_healthy(project: Project, servers: int) -> None:
-    wait_until(lambda: project.compose("ps").count("(healthy)") == servers)
+    """Besides the service `http`."""
+    wait_until(lambda: project.compose("ps").count("(healthy)") == servers + 1)
 
 
 def test_the_image_runs_the_command_line() -> None:
     shown = output_of("docker", "run", "--rm", "magnetar:latest", "--version")
 
     assert shown == f"magnetar {__version__}\n"
+
+
+def test_the_commands_of_the_readme_build_a_cluster_that_serves_the_host() -> None:
+    readme = (DEPLOY.parent / "README.md").read_text()
+    commands = readme.partition("### With Docker")[2].split("\n\n")[2]
+    project, port = Project(COMPOSE, MAGNETAR_TAG="readme"), str(free_port())
+    try:
+        shown = output_of(
+            "sh", "-ec", f"cd '{DEPLOY.parent}'\n{commands.replace('8080', port)}",
+            **project.variables | {
+                "COMPOSE_PROJECT_NAME": project.name, "MAGNETAR_HTTP_PORT": port})
+    finally:
+        project.remove()
+        output_of("docker", "rmi", "--force", "magnetar:readme", "magnetar-zookeeper:readme")
+
+    assert shown.endswith('hello\n["persistent://public/default/greetings"]')
+
+
+def test_a_replaced_container_continues_with_the_disk_of_the_removed_one(project: Project) -> None:
+    wait_until_healthy(project, 3 + 3 + 2)
+    [first] = output_of("docker", "ps", "-q", f"--filter=name={project.name}.bookie.1").split()
+    output_of("docker", "rm", "--force", first)
+
+    project.compose("up", "--detach")
+
+    wait_until_healthy(project, 3 + 3 + 2)
+    with connect(project.url(), project.token()) as client:
+        assert [one.bookie_id for one in client.admin.bookies.list()] == [
+            "bookie-1", "bookie-2", "bookie-3"]
 
 
 def test_nothing_is_lost_when_a_bookie_and_a_zookeeper_are_killed(project: Project) -> None:
@@ -112,16 +143,35 @@ def test_prometheus_scrapes_every_replica(project: Project) -> None:
     wait_until(lambda: "=> 5 " in project.compose("exec", "-T", "prometheus", *query))
 
 
-def released_compose_file(folder: Path) -> Path:
+def released_compose_file(folder: Path, release: str = RELEASE) -> Path:
     """Builds the images of the release under a tag of their own."""
-    output_of("git", "-C", DEPLOY.parent, "archive", f"--output={folder}/tree.tar", RELEASE)
+    output_of("git", "-C", DEPLOY.parent, "archive", f"--output={folder}/tree.tar", release)
     output_of("tar", "--extract", f"--file={folder}/tree.tar", f"--directory={folder}")
     (folder / ".venv").symlink_to(DEPLOY.parent / ".venv")
+    (folder / "deploy/ensure-docker.sh").write_text("#!/bin/sh\n")  # it would install Docker
     script, compose = folder / "deploy/build-images.sh", folder / "deploy/docker-compose.yml"
     for file in (script, compose):
-        file.write_text(file.read_text().replace(":latest", f":{RELEASE}"))
+        text = file.read_text().replace("${MAGNETAR_TAG:-latest}", "latest")
+        file.write_text(text.replace(":latest", f":{release}"))
     build_images(script)
     return compose
+
+
+def test_up_upgrades_a_running_cluster_of_the_last_release(tmp_path: Path) -> None:
+    with Project(released_compose_file(tmp_path, LAST_RELEASE)).up() as project:
+        token = project.token()
+        with connect(project.url(), token) as client, client.subscribe("orders", "s") as old:
+            publish(client, "orders", numbered(0, 1_000))
+            consume(old, 400)
+
+        project.files = (COMPOSE,)
+        project.compose("up", "--detach")
+
+        wait_until_healthy(project, 3 + 3 + 2)
+        with connect(project.url(), token) as client:
+            publish(client, "orders", numbered(1_000, 1_100))
+            assert consume(client.subscribe("orders", "s"), 700) == numbered(400, 1_100)
+        tool(project, "fsck", LOGIN)
 
 
 def test_the_data_of_the_released_file_opens_and_is_then_protected(tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 import pytest
+import yaml
 
 from tests.deploy.compose_file import DEPLOY, FILE, SERVICES
 
@@ -29,6 +30,16 @@ def test_a_service_has_nothing_that_only_one_container_of_a_machine_can_have(nam
 
     assert service.keys() & {"container_name", "networks", "network_mode", "hostname"} == set()
     assert [port for port in service.get("ports", []) if "127.0.0.1:${MAGNETAR_" not in port] == []
+
+
+@pytest.mark.parametrize("file", ["docker-compose.yml", "two-sites.yml"])
+def test_each_image_is_built_by_one_service_and_never_pulled(file: str) -> None:
+    services = yaml.safe_load((DEPLOY / file).read_text())["services"].values()
+    own = [one for one in services if one["image"].startswith("magnetar")]
+
+    assert sorted(one["image"] for one in own if "build" in one) == sorted(
+        {one["image"] for one in own})
+    assert {one["pull_policy"] for one in own} == {"never"}
 
 
 def test_every_broker_has_a_port() -> None:

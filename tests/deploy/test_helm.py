@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from base64 import b64decode
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from tests.deploy.clients import connect, consume, numbered, publish, wait_until
 from tests.deploy.compose_file import DEPLOY
 from tests.deploy.pods import Object, as_compose_file, of_kind
 from tests.deploy.project import Project, output_of
+from tests.programs import needs
 
 CHART = DEPLOY / "helm"
 EVERYTHING = (
@@ -24,7 +24,7 @@ EVERYTHING = (
     "bookie.storage.className=fast,broker.options={--log-format=json},zookeeper.replicas=5,"
     "bookie.nodeSelector.disk=ssd,bookie.tolerations[0].operator=Exists")
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("helm"), reason="needs helm")]
+pytestmark = [pytest.mark.slow, needs("helm")]
 
 
 def render(values: str) -> list[Object]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import shutil
 from pathlib import Path
 from typing import Any
 
@@ -18,10 +17,11 @@ from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client, MessageId
 from tests.deploy.dashboards import DEPLOY, dashboard_queries
+from tests.programs import needs
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(not shutil.which("prometheus"), reason="needs prometheus"),
+    needs("prometheus"),
 ]
 
 ROUNDS = 60

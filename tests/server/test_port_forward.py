@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ FORWARDED = "10.99.0.1:17000"
 LIMIT_S = 120
 FORWARD = """
 import asyncio
+from tests.programs import find, skip_for
 
 async def pipe(reader, writer):
     while data := await reader.read(65536):
@@ -56,8 +56,10 @@ asyncio.run(main())
 @pytest.fixture
 def machines() -> Iterator[tuple[str, str]]:
     """Two network namespaces with a cable between them."""
-    if os.geteuid() != 0 or shutil.which("ip") is None:
-        pytest.skip("needs root and `ip`, to make two network namespaces")
+    if os.geteuid() != 0:
+        pytest.skip("needs root, to make two network namespaces")
+    if not find("ip"):
+        skip_for("ip")
     names = f"mags{os.getpid()}", f"magc{os.getpid()}"
     with ExitStack() as stack:
         for name in names:

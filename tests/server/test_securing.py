@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import shutil
 import subprocess
 import threading
 import time
@@ -26,6 +25,7 @@ from magnetar.tokens import Key
 from metadata.credentials import Login
 from tests.certificates import Authority, options
 from tests.chaos.traffic import Traffic, read_log
+from tests.programs import needs
 from tests.server.commands import run
 from tests.server.standalone import Standalone
 from tests.zookeeper_server import running_zookeeper
@@ -196,13 +196,12 @@ async def test_the_http_ports_of_bookies_and_metadata_are_guarded(
         assert re.search(r"POST /v1/bookie/accept-loss by .*root.*: done", log)
 
 
+@needs("unshare", "nsenter", "ip", "curl")
 @pytest.mark.parametrize("guarded", [False, True])
 def test_processes_warn_when_they_listen_beyond_loopback_unguarded(
     tmp_path: Path, secrets: Secrets, guarded: bool
 ) -> None:
-    if not all(map(shutil.which, ("unshare", "nsenter", "ip", "curl"))) or subprocess.run(
-        ["unshare", "--net", "true"], capture_output=True
-    ).returncode:
+    if subprocess.run(["unshare", "--net", "true"], capture_output=True).returncode:
         pytest.skip("needs a network namespace, so that no other machine reaches the ports")
     metadata = f"--metadata=served://{LOOPBACK}:2180"
     common = ["--host=0.0.0.0", *secrets.accept_both, *(secrets.enforce if guarded else [])]

@@ -33,10 +33,10 @@ from tests.broker.access.guarded import (
 )
 from tests.broker.machine import Machine
 from tests.certificates import Authority
+from tests.programs import needs
 
 SLAPD = shutil.which("slapd", path=f"{os.environ['PATH']}:/usr/sbin")
-pytestmark = [
-    pytest.mark.slow, pytest.mark.skipif(not SLAPD, reason="needs scripts/system-packages all")]
+pytestmark = [pytest.mark.slow, needs("slapd")]
 
 PASSWORD = "sésame²"
 USERS = {"alice": "cn=Jörg\\, Alice (ops),o=shop", "root": "cn=root,o=shop"}

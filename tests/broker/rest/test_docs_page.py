@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -15,10 +14,11 @@ import pytest
 from broker.http.rest.routes import ROUTES
 from demo.ports import free_port
 from tests.broker.rest.world import enforced, rest, token_of
+from tests.programs import needs
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(not shutil.which("chromedriver"), reason="needs Chromium and its driver"),
+    needs("chromedriver"),
 ]
 FLAGS = [
     "--headless", "--disable-gpu", "--disable-quic", "--disable-dev-shm-usage",

@@ -7,6 +7,7 @@ import re
 import subprocess
 from pathlib import Path
 
+from tests.programs import needs
 from tests.server.standalone import Standalone, standalone
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "rest.md"
@@ -16,6 +17,7 @@ SETTINGS = "\n".join(re.findall(r"^    ((?:api|json)=.*)$", PAGE.read_text(), re
 __all__ = ["standalone"]
 
 
+@needs("curl")
 def test_the_documented_calls_keep_a_backlog_and_drain_it(standalone: Standalone) -> None:
     settings = SETTINGS.replace("8080", str(standalone.admin_port))
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -13,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import REPOSITORY
+from tests.programs import needs
 
 MODULE, VERSION = "github.com/apache/pulsar-client-go", "v0.21.0"
 PACKAGES = "./pulsaradmin/..."
@@ -28,7 +28,7 @@ def output_of(*command: object, **options) -> str:
 
 @pytest.mark.slow
 @pytest.mark.timeout(1_200)
-@pytest.mark.skipif(not all(map(shutil.which, ("go", "unshare", "ip"))), reason="needs Go, Linux")
+@needs("go", "unshare", "ip")
 def test_the_documented_tests_pass(tmp_path: Path) -> None:
     if subprocess.run([*ISOLATED, "true"]).returncode:
         pytest.skip("this user may not make network namespaces")

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 from pathlib import Path
 
 import pytest
 
 from magnetar import Client
 from tests.broker.rest.world import rest
+from tests.programs import needs
 
 JAVA = Path(__file__).parent / "java"
 EXPECTED = (
@@ -34,7 +34,7 @@ async def _run(*command: str) -> str:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.skipif(not (shutil.which("mvn") and shutil.which("java")), reason="needs Maven")
+@needs("mvn", "java")
 async def test_its_calls_are_answered(tmp_path: Path) -> None:
     libraries = tmp_path / "libraries"
     await _run(

@@ -63,6 +63,7 @@ def _override(layout: Layout, subnet: IPv4Network, options: Path) -> dict[str, A
                for name in ZOOKEEPERS},
             "bookie": node(Role.BOOKIE, layout.bookies, BOOKIE_SETTINGS, disks),
             "broker": node(Role.BROKER, layout.brokers, {}, []),
+            "http": {"scale": 0},
             # Also keeps the disks mounted while all bookies are down.
             "tools": {
                 "image": SERVICES["initialize"]["image"], "entrypoint": ["sleep", "infinity"],

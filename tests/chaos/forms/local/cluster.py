@@ -18,12 +18,13 @@ from tests.chaos.cluster import SESSION_TIMEOUT_S, Layout, Role
 from tests.chaos.forms.local.node import LocalNode, execute, importing
 from tests.chaos.probes import until_ready
 from tests.chaos.waiting import require
-from tests.zookeeper_server import JARS, TICK_MS, missing_for_zookeeper
+from tests.zookeeper_server import CLASS_PATH, TICK_MS, missing_for_zookeeper
 
 
 def prepare_environment() -> None:
     if missing := missing_for_zookeeper():
-        raise SystemExit(f"missing: {', '.join(missing)}; run scripts/system-packages")
+        raise SystemExit(
+            f"missing: {', '.join(missing)}; run scripts/system-packages and `make zookeeper`")
     for name in list(os.environ):  # the developer's settings are for other clusters
         if name.startswith("MAGNETAR_") or name.lower().endswith("_proxy"):
             del os.environ[name]
@@ -70,7 +71,7 @@ class LocalCluster:
                 f"preAllocSize=1024\n{peers}")
             node.arguments = [
                 "-Xmx96m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData",
-                "-cp", str(JARS / "zookeeper.jar"),
+                "-cp", CLASS_PATH,
                 "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(node.folder / "zoo.cfg")]
             await node.start()
         hosts = ",".join(f"{node.host}:{node.port}" for node in servers.values())
