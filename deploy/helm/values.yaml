@@ -1,11 +1,20 @@
 # The images of `make images`, pushed to a registry that the cluster reaches.
 image:
   registry: ""
-  tag: latest
+  tag: "" # if empty, the chart's appVersion, so that an upgrade of the chart replaces the pods
   pullPolicy: IfNotPresent
   pullSecrets: []
 
 clusterDomain: cluster.local
+
+# The address that brokers and bookies listen on. "::" is for IPv6 and dual-stack clusters.
+listenHost: 0.0.0.0
+
+# The id of the pods' user and of their volumes' group. `auto` leaves both to the platform, as OpenShift requires.
+runAsUser: 1000
+
+# The superuser's role. Choose another name if your identity provider gives people a role `admin`.
+superuser: admin
 
 # A Secret with token.key and metadata.login (USER:PASSWORD). If empty, the first install creates one.
 # Set it when you deploy the output of `helm template` (Argo CD does): that has new secrets each time.
@@ -30,6 +39,13 @@ podMonitor:
   tokenSecret: ""
   labels: {}
 
+# In zookeeper, bookie and broker, these values have the form of Kubernetes and are added to the chart's own:
+#   env: [{ name: SSL_CERT_FILE, value: /authority/ca.crt }]
+#   volumes: [{ name: authority, configMap: { name: company-authority } }]
+#   volumeMounts: [{ name: authority, mountPath: /authority }]
+#   topologySpreadConstraints: # labelSelector defaults to the pods of the same kind
+#     - { topologyKey: topology.kubernetes.io/zone, maxSkew: 1, whenUnsatisfiable: DoNotSchedule }
+# To change `storage` later, see ../README.md.
 zookeeper:
   replicas: 3 # cannot be changed later
   storage: { size: 10Gi, className: "" }
@@ -38,6 +54,11 @@ zookeeper:
     limits: { memory: 1Gi }
   nodeSelector: {}
   tolerations: []
+  topologySpreadConstraints: []
+  podAnnotations: {}
+  env: []
+  volumes: []
+  volumeMounts: []
 
 bookie:
   replicas: 3 # decommission the highest bookies before you lower it
@@ -48,6 +69,11 @@ bookie:
     limits: { memory: 2Gi }
   nodeSelector: {}
   tolerations: []
+  topologySpreadConstraints: []
+  podAnnotations: {}
+  env: []
+  volumes: []
+  volumeMounts: []
 
 broker:
   replicas: 2
@@ -57,3 +83,8 @@ broker:
     limits: { memory: 2Gi }
   nodeSelector: {}
   tolerations: []
+  topologySpreadConstraints: []
+  podAnnotations: {}
+  env: []
+  volumes: []
+  volumeMounts: []

@@ -11,6 +11,7 @@ import yaml
 
 from demo.ports import LOOPBACK, free_port
 from magnetar import __version__
+from tests.deploy.api_server import api_server
 from tests.deploy.clients import connect, consume, numbered, publish, wait_until
 from tests.deploy.compose_file import DEPLOY
 from tests.deploy.pods import Object, as_compose_file, of_kind
@@ -22,7 +23,13 @@ EVERYTHING = (
     "tlsSecret=tls,existingSecret=own,antiAffinity=preferred,externalAccess.host=gate,"
     "podMonitor.tokenSecret=scrape,image.registry=registry.example.com/,image.pullSecrets={a,b},"
     "bookie.storage.className=fast,broker.options={--log-format=json},zookeeper.replicas=5,"
-    "bookie.nodeSelector.disk=ssd,bookie.tolerations[0].operator=Exists")
+    "bookie.nodeSelector.disk=ssd,bookie.tolerations[0].operator=Exists,"
+    "listenHost=::,runAsUser=auto,superuser=root,zookeeper.podAnnotations.team=data,"
+    "broker.env[0].name=A,broker.env[0].value=b,broker.volumes[0].name=ca,"
+    "broker.volumes[0].configMap.name=ca,broker.volumeMounts[0].name=ca,"
+    "broker.volumeMounts[0].mountPath=/ca,bookie.topologySpreadConstraints[0].maxSkew=1,"
+    "bookie.topologySpreadConstraints[0].topologyKey=zone,"
+    "bookie.topologySpreadConstraints[0].whenUnsatisfiable=DoNotSchedule")
 
 pytestmark = [pytest.mark.slow, needs("helm")]
 
@@ -46,7 +53,8 @@ def test_the_objects_match_the_schemas_of_kubernetes(values: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "value", ["zookeeper.replicas=2", "bookie.replicas=2", "broker.replica=3", "brokers=3"])
+    "value", ["zookeeper.replicas=2", "bookie.replicas=2", "broker.replica=3", "brokers=3",
+              "runAsUser=0", "broker.env[0].value=nameless"])
 def test_a_wrong_value_is_refused(value: str) -> None:
     with pytest.raises(AssertionError, match="specifications of the schema"):
         render(value)
@@ -54,6 +62,100 @@ def test_a_wrong_value_is_refused(value: str) -> None:
 
 def test_the_chart_has_the_version_of_the_package() -> None:
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == __version__
+
+
+def pods_of(values: str) -> dict[str, Object]:
+    return {
+        one["metadata"]["name"].removeprefix("demo-"): one["spec"]["template"]
+        for one in of_kind(render(values), "StatefulSet")}
+
+
+@pytest.mark.parametrize(("values", "tag"), [("", __version__), ("image.tag=latest", "latest")])
+def test_images_have_the_version_of_the_chart_by_default(values: str, tag: str) -> None:
+    assert {
+        one["image"] for pod in pods_of(values).values()
+        for one in pod["spec"]["containers"] + pod["spec"].get("initContainers", [])
+    } == {f"magnetar:{tag}", f"magnetar-zookeeper:{tag}"}
+
+
+def test_the_pod_monitor_keeps_the_namespace_label_of_the_metrics() -> None:
+    [monitor] = of_kind(render(EVERYTHING), "PodMonitor")
+
+    assert [one["honorLabels"] for one in monitor["spec"]["podMetricsEndpoints"]] == [True]
+
+
+def test_readiness_waits_for_dns_caches() -> None:
+    for pod in pods_of("").values():
+        assert pod["spec"]["containers"][0]["readinessProbe"]["initialDelaySeconds"] == 30
+
+
+def test_values_reach_the_pods_of_their_role_only() -> None:
+    pods = pods_of(EVERYTHING)
+    [broker], [bookie] = (pods[role]["spec"]["containers"] for role in ("broker", "bookie"))
+    [spread] = pods["bookie"]["spec"]["topologySpreadConstraints"]
+
+    assert {"name": "A", "value": "b"} in broker["env"]
+    assert "A" not in [one["name"] for one in bookie["env"]]
+    assert {"name": "ca", "mountPath": "/ca"} in broker["volumeMounts"]
+    assert {"name": "ca", "configMap": {"name": "ca"}} in pods["broker"]["spec"]["volumes"]
+    assert pods["zookeeper"]["metadata"]["annotations"] == {"team": "data"}
+    assert spread["labelSelector"] == {"matchLabels": pods["bookie"]["metadata"]["labels"]}
+    for container in (broker, bookie):
+        assert {"--host=::", "--superuser=root"} <= {*container["args"]}
+        assert "--superuser=admin" not in container["args"]
+
+
+@pytest.mark.parametrize(("values", "user"), [
+    ("", 1000), ("runAsUser=1000660000", 1000660000), ("runAsUser=auto", None)])
+def test_the_user_can_be_chosen_or_left_to_the_platform(values: str, user: int | None) -> None:
+    for pod in pods_of(values).values():
+        context = pod["spec"]["securityContext"]
+        assert (context.get("runAsUser"), context.get("fsGroup")) == (user, user)
+        assert context["runAsNonRoot"]
+
+
+def test_values_that_an_older_release_lacks_have_their_defaults() -> None:
+    lists = ("env", "volumes", "volumeMounts", "podAnnotations", "topologySpreadConstraints")
+    missing = ["listenHost", "runAsUser", "superuser", *(f"bookie.{name}" for name in lists)]
+
+    assert pods_of(",".join(f"{name}=null" for name in missing)) == pods_of("")
+
+
+def upgrade(running: list[Object], values: str, folder: Path) -> None:
+    with api_server(of_kind(running, "StatefulSet"), folder) as kubeconfig:
+        output_of(
+            "helm", "template", "demo", CHART, "--namespace=space", f"--set={values}",
+            "--dry-run=server", "--is-upgrade", "--disable-openapi-validation",
+            f"--kubeconfig={kubeconfig}")
+
+
+@pytest.mark.parametrize(("before", "after", "error"), [
+    ("", "bookie.storage.size=200Gi", "bookie.storage.size cannot change from 100Gi to 200Gi"),
+    ("", "zookeeper.storage.size=10G", "zookeeper.storage.size cannot change from 10Gi to 10G"),
+    ("", "bookie.storage.className=fast", 'className cannot change from "" to "fast"'),
+    ("", "zookeeper.replicas=1", "zookeeper.replicas cannot change from 3 to 1"),
+    ("", "tlsSecret=tls", "cannot turn TLS on"),
+    ("tlsSecret=tls", "", "cannot turn TLS off"),
+])
+def test_a_harmful_upgrade_is_refused(before: str, after: str, error: str, tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match=error):
+        upgrade(render(before), after, tmp_path)
+
+
+@pytest.mark.parametrize(("before", "after"), [
+    (EVERYTHING, f"{EVERYTHING},bookie.replicas=4,tlsSecret=renewed,image.tag=next"),
+    ("bookie.storage.size=1Ti", "bookie.storage.size=1024Gi"),
+    ("", "tlsSecret=tls,bookie.options={--tls-mode=permissive},"
+         "broker.options={--tls-mode,permissive,--tls-port=6651}"),
+], ids=["other values", "the same size", "permissive TLS"])
+def test_a_harmless_upgrade_is_accepted(before: str, after: str, tmp_path: Path) -> None:
+    upgrade(render(before), after, tmp_path)
+
+
+def test_disks_and_tls_can_change_once_the_stateful_sets_are_deleted(tmp_path: Path) -> None:
+    left = [one for one in render("") if one["metadata"]["name"] == "demo-zookeeper"]
+
+    upgrade(left, "tlsSecret=tls,bookie.storage.size=200Gi", tmp_path)
 
 
 def write_secrets(folder: Path, generated: Object) -> None:
@@ -78,7 +180,7 @@ def test_the_pods_serve_an_external_client_with_tls(
     port, sent = free_port(), numbered(0, 10)
     objects = render(
         f"tlsSecret=tls,externalAccess.host={LOOPBACK},externalAccess.firstNodePort={port},"
-        "broker.options={--set=relays=1}")
+        "broker.options={--set=relays=1},image.tag=latest")
     write_secrets(tmp_path, *of_kind(objects, "Secret"))
     (tmp_path / "pods.yml").write_text(yaml.safe_dump(as_compose_file(objects, "space", tmp_path)))
     monkeypatch.setenv("MAGNETAR_TLS_TRUST_CERTS", str(tmp_path / "tls/ca.crt"))

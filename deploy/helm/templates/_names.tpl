@@ -1,4 +1,7 @@
-{{/* Templates of this chart take the root context, with `role` added where they need one. */}}
+{{/*
+Templates of this chart take the root context, with `role` added where they need one.
+They repeat the defaults of values added after 0.2.0, which `helm upgrade --reuse-values` leaves out.
+*/}}
 
 {{- define "magnetar.name" -}}
 {{- if gt (len .Release.Name) 42 }}{{ fail "use a release name of at most 42 characters" }}{{ end -}}
@@ -16,6 +19,10 @@
 
 {{- define "magnetar.secret" -}}
 {{ .Values.existingSecret | default (printf "%s-secrets" .Release.Name) }}
+{{- end }}
+
+{{- define "magnetar.superuser" -}}
+{{ .Values.superuser | default "admin" }}
 {{- end }}
 
 {{- define "magnetar.zookeepers" -}}

@@ -2,7 +2,8 @@
 {{- define "magnetar.statefulSet" -}}
 {{- $own := index .Values .role }}
 {{- $name := include "magnetar.name" . }}
-{{- $labels := include "magnetar.labels" . -}}
+{{- $labels := include "magnetar.labels" . }}
+{{- include "magnetar.checkUpgrade" . -}}
 apiVersion: v1
 kind: Service
 metadata: { name: {{ $name }}, labels: {{ $labels }} }
@@ -25,7 +26,6 @@ spec:
   serviceName: {{ $name }}
   replicas: {{ $own.replicas }}
   podManagementPolicy: Parallel
-  minReadySeconds: 30 # DNS caches must learn a pod's new address before the next pod restarts
   selector: { matchLabels: {{ $labels }} }
   {{- with $own.storage }}
   volumeClaimTemplates:
@@ -38,20 +38,34 @@ spec:
         {{- end }}
   {{- end }}
   template:
-    metadata: { labels: {{ $labels }} }
+    metadata:
+      labels: {{ $labels }}
+      {{- with $own.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
       enableServiceLinks: false # their variables, such as MAGNETAR_BROKER_PORT, would set options
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
-        runAsUser: 1000
-        fsGroup: 1000
+        {{- $user := .Values.runAsUser | default 1000 }}
+        {{- if ne (toString $user) "auto" }}
+        runAsUser: {{ int64 $user }}
+        fsGroup: {{ int64 $user }}
+        {{- end }}
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
       imagePullSecrets: [{{ range .Values.image.pullSecrets }}{ name: {{ quote . }} }, {{ end }}]
       nodeSelector: {{ toJson $own.nodeSelector }}
       tolerations: {{ toJson $own.tolerations }}
+      {{- with $own.topologySpreadConstraints }}
+      topologySpreadConstraints:
+        {{- range . }}
+        {{- $selector := .labelSelector | default (dict "matchLabels" (fromYaml $labels)) }}
+        - {{ toJson (set (deepCopy .) "labelSelector" $selector) }}
+        {{- end }}
+      {{- end }}
       affinity:
         podAntiAffinity:
           {{- $term := printf "{ topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: %s } }" $labels }}
@@ -66,13 +80,16 @@ spec:
         {{- if and .Values.tlsSecret (ne .role "zookeeper") }}
         - { name: tls, secret: { secretName: {{ quote .Values.tlsSecret }} } }
         {{- end }}
+        {{- range $own.volumes }}
+        - {{ toJson . }}
+        {{- end }}
 {{- end }}
 
 {{/* What every container has. The caller may continue `env`. */}}
 {{- define "magnetar.container" -}}
 {{- $own := index .Values .role }}
 {{- $image := ternary "magnetar-zookeeper" "magnetar" (eq .role "zookeeper") -}}
-image: "{{ with .Values.image.registry }}{{ trimSuffix "/" . }}/{{ end }}{{ $image }}:{{ .Values.image.tag }}"
+image: "{{ with .Values.image.registry }}{{ trimSuffix "/" . }}/{{ end }}{{ $image }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 resources: {{ toJson $own.resources }}
 securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
@@ -85,9 +102,23 @@ volumeMounts:
   {{- if $own.storage }}
   - { name: data, mountPath: /data }
   {{- end }}
+  {{- range $own.volumeMounts }}
+  - {{ toJson . }}
+  {{- end }}
 env:
   - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
   - { name: MAGNETAR_METADATA, value: "zk://{{ include "magnetar.zookeepers" . | replace " " ":2181," }}:2181/magnetar" }
+  {{- range $own.env }}
+  - {{ toJson . }}
+  {{- end }}
+{{- end }}
+
+{{/*
+DNS caches must learn a pod's new address before the next pod restarts. Upgrades and node drains
+both wait for readiness, whereas only upgrades wait for minReadySeconds.
+*/}}
+{{- define "magnetar.readiness" -}}
+initialDelaySeconds: 30, periodSeconds: 5
 {{- end }}
 
 {{/* Waits for ZooKeeper. It changes nothing in a cluster that exists. */}}
@@ -102,11 +133,11 @@ env:
 args:
   - {{ .role }}
   - --id=$(POD)
-  - --host=0.0.0.0
+  - {{ printf "--host=%s" (.Values.listenHost | default "0.0.0.0") | quote }}
   - --http-port=8000
   - --advertised=$(POD).{{ include "magnetar.domain" . }}
   - --access-control=enforce
-  - --superuser=admin
+  - {{ printf "--superuser=%s" (include "magnetar.superuser" .) | quote }}
   - --token-key=/secrets/token.key
   - --metadata-credentials=/secrets/metadata.login
   {{- if .Values.tlsSecret }}
@@ -118,6 +149,6 @@ args:
   - {{ quote . }}
   {{- end }}
 livenessProbe: { httpGet: { path: /healthz, port: 8000 }, timeoutSeconds: 5, failureThreshold: 12 }
-readinessProbe: { httpGet: { path: /readyz, port: 8000 }, timeoutSeconds: 5, periodSeconds: 5 }
+readinessProbe: { httpGet: { path: /readyz, port: 8000 }, timeoutSeconds: 5, {{ include "magnetar.readiness" . }} }
 {{ include "magnetar.container" . }}
 {{- end }}

@@ -1,4 +1,4 @@
-{{- with dict "role" "broker" "Release" .Release "Values" .Values }}
+{{- with dict "role" "broker" "Release" .Release "Values" .Values "Chart" .Chart }}
 {{ include "magnetar.statefulSet" . }}
       initContainers: {{- include "magnetar.initialize" . | nindent 8 }}
       containers:

@@ -6,6 +6,7 @@ spec:
   selector: { matchLabels: {{ include "magnetar.labels" . }} }
   podMetricsEndpoints:
     - port: http
+      honorLabels: true # or the pod's namespace replaces Magnetar's in the label `namespace`
       authorization: { credentials: { name: {{ quote .Values.podMonitor.tokenSecret }}, key: token } }
       {{- with .Values.tlsSecret }}
       scheme: https
