@@ -134,7 +134,8 @@ class BrokerMetrics(Collector):
         }
         snapshot = TopicSnapshot(topics, broker.settings.metrics.subscriptions)
         yield from BROKER_METRICS.families(values)
-        yield from TOPIC_METRICS.families(snapshot.values)
+        yield from TOPIC_METRICS.families(
+            snapshot.values | snapshot.discarded(broker.site.discarded))
         named = replace(PULSAR_METRICS, labels={"cluster": broker.peers.own_name})
         yield from named.families(pulsar_values(snapshot, broker.clock.monotonic_s()))
         for other in self._others:

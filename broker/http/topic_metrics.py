@@ -123,6 +123,7 @@ _PEER: Final[Mapping[str, _Line[list[ReplicationStats]]]] = {
         "Messages that a quota or a truncation removed before the peer confirmed them.",
         lambda links: sum(one.dropped_messages for one in links)),
 }
+_DISCARDED: Final = "replication_discarded_messages_total"
 _ORIGIN: Final[Mapping[str, _Line[list[int]]]] = {
     "replication_complete_until_seconds": _Line(
         "Unix time, by the peer's clock, up to which its messages have arrived here; 0 if unknown.",
@@ -145,6 +146,8 @@ TOPIC_METRICS: Final = MetricTable("magnetar_", {
     "By subscription": {name + BY_SUBSCRIPTION: one.text for name, one in _SUBSCRIPTION.items()},
     "By peer": {
         **{name + BY_PEER: one.text for name, one in _PEER.items()},
+        _DISCARDED + "{namespace,peer}": "Messages that this broker has dropped before the peer"
+        " confirmed them. Unlike the gauge above, it does not change when a topic moves.",
         **{name + BY_PEER: one.text for name, one in _ORIGIN.items()},
         **{name + BY_SUBSCRIPTION_AND_PEER: one.text for name, one in _LAG.items()},
     },
@@ -169,7 +172,14 @@ class TopicSnapshot:
             for one in heapq.nlargest(most_subscriptions, named, lambda one: one.backlog_messages)
         }
         self.values = _read(_TOPIC, self.series) | _read(_SUBSCRIPTION, self.subscriptions)
+        self._linked: list[Labels] = []
         self.values |= self._replication()
+
+    def discarded(self, counts: Mapping[tuple[str, str], int]) -> dict[str, Value]:
+        """Return the counter of discarded messages, with a 0 for each link that has none."""
+        series: dict[Labels, float | Histogram] = dict.fromkeys(self._linked, 0)
+        series.update(counts.items())
+        return {_DISCARDED: series}
 
     def _replication(self) -> dict[str, Value]:
         shown = {(one.topic_name, one.name): labels for labels, one in self.subscriptions.items()}
@@ -185,6 +195,7 @@ class TopicSnapshot:
                     lags |= {
                         (*shown[topic.name, lag.name], link.cluster): lag
                         for lag in link.subscriptions if (topic.name, lag.name) in shown}
+        self._linked = [(namespace, peer) for namespace, _, peer in links]
         return _read(_PEER, links) | _read(_ORIGIN, origins) | _read(_LAG, lags)
 
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
-from typing import Protocol
+from typing import Final, Protocol
 
 from broker.conversation import SubscriptionKind
 from broker.log.topic_log import TopicLog
@@ -33,6 +34,8 @@ from metadata.deletion_marks import DeletionMark
 from metadata.partitioned_topics import AnyTopicRecord
 from tenants.policies import TopicPolicies
 
+MAX_DISCARD_SERIES: Final = 1_000
+
 
 @dataclass(slots=True)
 class Site:
@@ -46,6 +49,16 @@ class Site:
     topic_record: Callable[[TopicName], Awaitable[AnyTopicRecord]]
     deletion_mark: Callable[[str], Awaitable[DeletionMark]]
     dialer: Dialer = field(default_factory=NoDialer)
+    discarded: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """Messages that this broker gave up sending, by namespace label and peer. The counts outlive
+    their topics, so that a drop just before an unload or a move is still scraped."""
+
+    def count_discarded(self, namespace: str, peer: str, messages: int) -> None:
+        if messages <= 0:
+            return
+        if (namespace, peer) not in self.discarded and len(self.discarded) >= MAX_DISCARD_SERIES:
+            namespace = ""
+        self.discarded[namespace, peer] += messages
 
 
 class ReplicatedTopic(Protocol):

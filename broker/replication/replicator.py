@@ -136,6 +136,7 @@ class Replicator:
             self.changes = CursorChanges(self._replica)
         if cursor != before:
             self._scanned = NOTHING
+            self._count_discarded(cursor.dropped_messages - before.dropped_messages)
             await self._replica.record_durably(cursor)
             await self.look_for_missed()
 
@@ -176,6 +177,11 @@ class Replicator:
             self._replica.record(replace(
                 cursor, dropped_messages=cursor.dropped_messages + dropped,
                 check=check and replace(check, start=max(check.start, ordinal))))
+            self._count_discarded(dropped)
+
+    def _count_discarded(self, messages: int) -> None:
+        replica = self._replica
+        replica.site.count_discarded(replica.topic.meters.namespace, self._peer, messages)
 
     # --- the backlog
 

@@ -10,6 +10,44 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           page: docs/operating/troubleshooting.md#a-process-is-down
 
+      # With discovery by DNS or by pod, a process that is gone has no target, and so no `up`.
+      - alert: MagnetarNoBrokers
+        expr: absent(up{job="magnetar-brokers"} == 1)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: No broker answers
+          page: docs/operating/troubleshooting.md#a-process-is-down
+
+      # Not by job, because `magnetar standalone` reports its bookie in the brokers' job.
+      - alert: MagnetarNoBookies
+        expr: absent(magnetar_bookie_read_only)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: No bookie serves
+          page: docs/operating/troubleshooting.md#a-process-is-down
+
+      # 3 is the default number of copies.
+      - alert: MagnetarTooFewBookies
+        expr: sum(up{job="magnetar-bookies"}) < 3
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Too few bookies for three copies of each message (answering: {{ $value }})"
+          page: docs/operating/troubleshooting.md#a-process-is-down
+
+      # The median ignores the moments in which a process has both an old and a new address.
+      - alert: MagnetarProcessMissing
+        expr: >-
+          count by (job) (up{job=~"magnetar-.*"})
+          < quantile_over_time(0.5, count by (job) (up{job=~"magnetar-.*"})[2h:1m])
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} has fewer targets than before (now: {{ $value }})"
+          page: docs/operating/troubleshooting.md#a-process-is-down
+
       - alert: MagnetarBrokerNotServing
         expr: magnetar_broker_serving == 0
         for: 1m
@@ -120,8 +158,12 @@ groups:
           summary: "{{ $labels.peer }} lacks the last {{ $value }} s of {{ $labels.namespace }}"
           page: docs/operating/troubleshooting.md#replication-lags
 
+      # `increase` misses a series whose first sample already has drops.
       - alert: MagnetarReplicationDropsMessages
-        expr: delta(magnetar_replication_dropped_messages[10m]) > 0
+        expr: >-
+          increase(magnetar_replication_discarded_messages_total[10m]) > 0
+          or (magnetar_replication_discarded_messages_total > 0
+          unless last_over_time(magnetar_replication_discarded_messages_total[1d] offset 10m) > 0)
         labels: { severity: critical }
         annotations:
           summary: "Messages of {{ $labels.namespace }} were removed before {{ $labels.peer }} got them"

@@ -6,7 +6,9 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from types import SimpleNamespace
 
+from broker.http.metrics import BrokerMetrics
 from broker.node import BrokerNode
 from broker.settings import BrokerLimits, ReplicationLimits
 from broker.topic.topic import Topic
@@ -55,6 +57,14 @@ class Cluster:
 
     async def links(self) -> tuple[ReplicationStats, ...]:
         return (await self.client.admin.topics.stats(TOPIC)).replication
+
+    def discarded(self) -> dict[tuple[str, ...], float]:
+        """Return the samples of the broker's counter of discarded messages."""
+        served = SimpleNamespace(broker=self.node.broker, doors=[])
+        return {
+            tuple(sample.labels.values()): sample.value
+            for family in BrokerMetrics(lambda: served, []).collect() for sample in family.samples
+            if sample.name == "magnetar_replication_discarded_messages_total"}
 
     async def until_link(self, holds: Callable[[ReplicationStats], object]) -> None:
         async def found() -> bool:

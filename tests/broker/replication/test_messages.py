@@ -170,6 +170,25 @@ async def test_a_quota_drops_what_a_peer_has_not_got_and_counts_it() -> None:
         assert await west.texts() == ["c" * 1_000]
 
 
+async def test_the_counter_of_discarded_messages_does_not_follow_its_topic() -> None:
+    async with clusters("east", "west") as (east, west):
+        await _created(east)
+        await east.cut_off(west)
+        for text in "abc":
+            await east.publish(text * 1_000)
+        assert east.discarded() == {("public/default", "west"): 0}
+
+        await east.client.admin.policies.set(
+            {"backlog_quota_bytes": 1_500, "backlog_quota_policy": "evict_oldest"}, topic=TOPIC)
+        await east.until_link(lambda link: link.dropped_messages == 2)
+        await east.client.admin.topics.unload(TOPIC)
+        assert east.discarded() == {("public/default", "west"): 2}
+
+        await east.topic()
+        await east.until_link(lambda link: link.dropped_messages == 2)
+        assert east.discarded() == {("public/default", "west"): 2}
+
+
 async def test_a_rate_holds_the_backlog_back_and_says_so() -> None:
     async with clusters("east", "west", replication_rate_bytes=1) as (east, west):
         await east.publish("a" * 1_000)

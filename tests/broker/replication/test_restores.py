@@ -85,6 +85,7 @@ async def test_what_cannot_be_refilled_is_counted_once(tmp_path):
         for _ in range(2):
             await settle(east, west)
             assert [link.dropped_messages for link in await east.links()] == [2]
+            assert east.node.broker.site.discarded == {("public/default", "west"): 2}
             await east.admin.topics.unload(TOPIC)
 
         assert await west.backlog() == ["c"]
