@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Final
 
 from prometheus_client.core import Metric
@@ -104,4 +104,5 @@ class BookieMetrics(Collector):
         if (server := self._node.server) is not None:
             yield from BOOKIE_METRICS.families(
                 {"add_seconds": server.add_seconds, "read_seconds": server.read_seconds})
-            yield from BOOKKEEPER_METRICS.families(bookkeeper_values(server))
+            named = replace(BOOKKEEPER_METRICS, labels={"cluster": self._node.cluster_name()})
+            yield from named.families(bookkeeper_values(server))

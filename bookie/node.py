@@ -27,6 +27,7 @@ from bookie.settings import BookieSettings
 from bookie.storage import BookieStorage
 from ledger.bookie_client import FramedBookieClient
 from ledger.repair.assembly import RepairParts
+from magnetar.cluster_names import DEFAULT_CLUSTER
 from magnetar.errors import MetadataError
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
@@ -99,6 +100,8 @@ class BookieNode:
         self._index_watch: asyncio.Task[None] | None = None
         self._closing = asyncio.Lock()
         self.registered = False
+        self.cluster_name: Callable[[], str] = lambda: DEFAULT_CLUSTER
+        """For the metrics."""
 
     def _assemble(self, index: Index) -> None:
         """Create the parts that depend on the index."""

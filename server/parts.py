@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 import secrets
 import socket
@@ -21,6 +22,7 @@ from bookie.node import BookieNode
 from bookie.rocks_index import RocksIndex
 from bookie.settings import BookieSettings
 from broker.node import BrokerNode
+from broker.peers.directory import PeerDirectory
 from broker.settings import BrokerSettings
 from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument
@@ -154,10 +156,14 @@ async def _running_bookie(
             own, store, network, disk, index, clock, random.SystemRandom(),
             on_fatal=end_process, admin=lambda node: BookieHttp(node, guard),
         )
+        peers = PeerDirectory(store, clock)
+        node.cluster_name = lambda: peers.own_name
+        watch = asyncio.create_task(peers.run(), name="cluster name")
         try:
             await node.start()
             yield node
         finally:
+            watch.cancel()
             await node.stop()
             node.storage.index.close()
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import aiohttp
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.broker.peers.sites import eventually
 from tests.server.observed import standalone
 
 
@@ -66,3 +67,14 @@ async def test_series_are_bounded_and_still_add_up(tmp_path: Path) -> None:
     assert before["pulsar_subscription_back_log"] == {"behind": 1}
     assert after["magnetar_topic_loaded"] == {
         "persistent://public/default/next": 1, "public/default": 2, "": 1}
+
+
+async def test_the_bookie_follows_a_rename_of_its_cluster(tmp_path: Path) -> None:
+    async with standalone(tmp_path) as (client, http, _):
+        await client.admin.clusters.rename("east")
+
+        async def renamed() -> bool:
+            async with http.get("/metrics") as answer:
+                return 'bookie_SERVER_STATUS{cluster="east"}' in await answer.text()
+
+        await eventually(renamed)
