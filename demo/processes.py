@@ -15,12 +15,9 @@ from typing import Final
 READY_LIMIT_S: Final = 30.0
 POLL_S: Final = 0.02
 STOP_LIMIT_S: Final = 10.0
-_DIE_WITH_PARENT: Final = (
-    "import ctypes, os, sys; ctypes.CDLL(None).prctl(1, 9); os.execvp(sys.argv[1], sys.argv[1:])"
-)
-"""Becomes the command after asking the kernel for SIGKILL when the parent ends. A `preexec_fn`
-would do so without another interpreter, but it makes Python fork, and a fork of a process in
-which gRPC runs can hang in gRPC's handlers; without one Python uses vfork, which calls none."""
+_DIE_WITH_PARENT: Final = str(Path(__file__).with_name("die_with_parent.py"))
+"""A `preexec_fn` would need no other interpreter, but it makes Python fork, and a fork of a process
+in which gRPC runs can hang in gRPC's handlers; without one Python uses vfork, which calls none."""
 
 
 class ProcessFailed(Exception):
@@ -74,11 +71,11 @@ def start(
 ) -> Child:
     """Start a command in a session of its own, so that a Ctrl-C reaches only us.
 
-    Call it from the main thread: the child is killed when the calling thread ends.
+    Call it from the main thread: on Linux, the child is killed when the calling thread ends.
     """
     with log.open("ab") as output:
         process = subprocess.Popen(
-            [sys.executable, "-I", "-S", "-c", _DIE_WITH_PARENT, *command],
+            [sys.executable, "-I", "-S", _DIE_WITH_PARENT, *command],
             stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True,
             env={**os.environ, **(environment or {})},
         )  # fmt: skip

@@ -3,6 +3,9 @@
 It reports errors that the library hides: an iterator that ends because a block cannot be read
 raises, and errors are distinguished by what helps. The library is opened in raw mode only, because
 its other mode unpickles the stored data.
+
+The library's build for macOS syncs without `F_FULLFSYNC`, so the drive's cache is flushed here
+wherever a caller relies on durability.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from rocksdict import AccessType, Options, Rdict, RdictIter, ReadOptions, WriteB
 
 from magnetar.errors import CorruptRecord, DiskFailure, StorageError
 from magnetar.runtime.disk import DiskFull, HostShort
+from magnetar.runtime.file_sync import flush_drive_cache
 
 MAX_OPEN_FILES: Final = 256
 MAX_INFORMATION_LOG_BYTES: Final = 4 << 20
@@ -148,10 +152,22 @@ class RocksFolder:
         except Exception as error:
             raise self._told("cannot be written", error) from error
 
+    def write_durably(self, changes: WriteBatch) -> None:
+        """Write all changes together, or none, and sync them."""
+        options = WriteOptions()
+        options.sync = True
+        self.write(changes, options)
+        try:
+            flush_drive_cache(self._folder)
+        except OSError as error:
+            raise self._told("cannot be synced", error) from error
+
     def flush(self, *, wait: bool = True) -> None:
         """Make everything durable that was written without `sync`."""
         try:
             self._opened().flush(wait)
+            if wait:
+                flush_drive_cache(self._folder)
         except Exception as error:
             raise self._told("cannot be flushed", error) from error
 

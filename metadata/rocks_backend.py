@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
-from rocksdict import WriteBatch, WriteOptions
+from rocksdict import WriteBatch
 
 from magnetar.errors import CorruptRecord, NotSupported
 from magnetar.runtime.disk import DiskFull, HostShort
@@ -32,8 +32,6 @@ class RocksBackend:
 
     def __init__(self, directory: Path) -> None:
         self._files = RocksFolder(directory, write_buffer_bytes=16 << 20)
-        self._durably = WriteOptions()
-        self._durably.sync = True
         # One thread keeps batches in order, and the loop is free while the disk syncs.
         self._thread = ThreadPoolExecutor(1, "metadata-disk")
 
@@ -72,12 +70,12 @@ class RocksBackend:
         writes.put(b"c", _COUNTER.pack(FORMAT, batch.next_session_id))
         writes.put(b"f", bytes([FORMAT]))
         try:
-            self._files.write(writes, self._durably)
+            self._files.write_durably(writes)
         except (DiskFull, HostShort):
             # The library refuses writes after an error. All earlier batches were synced, and one
             # that was written in part or completely may be written again.
             self._files.reopen()
-            self._files.write(writes, self._durably)
+            self._files.write_durably(writes)
 
     async def close(self) -> None:
         loop = asyncio.get_running_loop()

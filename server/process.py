@@ -27,6 +27,8 @@ CLEAN_UP_S: Final = 1.5
 """How long a start that is cancelled may take to clean up."""
 FEW_FILES: Final = 16_384
 """A lower limit of open files is worth a warning."""
+_LOWER_FILE_LIMITS: Final = (61_440, 24_576, 10_240)
+"""macOS starts with 256 and reports no hard limit, but may refuse more than its kernel allows."""
 
 _log = logging.getLogger(__name__)
 
@@ -98,11 +100,16 @@ def raise_file_limit() -> None:
     of 1,024 is soon reached. Says so when there are few."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
-        try:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-            soft = hard
-        except (OSError, ValueError) as error:
-            _log.warning("the limit of open files stays at %d: %s", soft, error)
+        for wanted in (hard, *(one for one in _LOWER_FILE_LIMITS if soft < one < hard)):
+            try:
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            except (OSError, ValueError) as error:
+                refusal = error
+            else:
+                soft = wanted
+                break
+        else:
+            _log.warning("the limit of open files stays at %d: %s", soft, refusal)
     if 0 <= soft < FEW_FILES:
         _log.warning(
             "this process may open %d files only, and each client needs one; raise the limit to"

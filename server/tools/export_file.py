@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from magnetar.errors import InvalidArgument, NotSupported
+from magnetar.runtime.file_sync import sync_file
 
 Nodes = dict[str, bytes]
 _FORMAT_KEY: Final = "magnetar_metadata"
@@ -26,7 +27,7 @@ def write_export(file: Path, nodes: Nodes) -> None:
     try:
         with open(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as opened:
             print(json.dumps(document, indent=1), file=opened, flush=True)
-            os.fsync(opened.fileno())
+            sync_file(opened.fileno())
     except OSError as error:
         raise InvalidArgument(f"cannot create {file}: {error.strerror}") from error
 

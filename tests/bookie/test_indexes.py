@@ -205,7 +205,7 @@ async def test_a_file_that_cannot_be_opened_again_is_not_damaged(tmp_path: Path)
 def _descriptors_left(count: int) -> Iterator[None]:
     """Until the end of the block this process can open so many files more."""
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    opened = len(os.listdir("/proc/self/fd"))
+    opened = len(os.listdir("/dev/fd"))
     resource.setrlimit(resource.RLIMIT_NOFILE, (opened + count, limits[1]))
     held: list[int] = []
     try:

@@ -128,17 +128,17 @@ def test_a_folder_belongs_to_one_process_at_a_time(tmp_path: Path) -> None:
 
 async def test_a_disk_of_many_files_keeps_few_open(tmp_path: Path) -> None:
     disk = FileDisk(tmp_path, open_files=4)
-    before = len(os.listdir("/proc/self/fd"))
+    before = len(os.listdir("/dev/fd"))
     files = [await disk.create(f"log-{number}") for number in range(20)]
     for number, file in enumerate(files):
         await file.append_and_sync([b"%d" % number])
-    assert len(os.listdir("/proc/self/fd")) <= before + 4
+    assert len(os.listdir("/dev/fd")) <= before + 4
     assert [file.read_at(0, 10) for file in files] == [b"%d" % number for number in range(20)]
     await files[0].append_and_sync([b" again"])
     assert files[0].read_at(0, 10) == b"0 again"
     for file in files:
         file.close()
-    assert len(os.listdir("/proc/self/fd")) <= before
+    assert len(os.listdir("/dev/fd")) <= before
     disk.close()
 
 
@@ -147,7 +147,7 @@ async def test_a_file_that_cannot_be_made_leaves_nothing(
 ) -> None:
     disk = FileDisk(tmp_path)
     (await disk.create("log-0")).close()
-    opened = len(os.listdir("/proc/self/fd"))
+    opened = len(os.listdir("/dev/fd"))
 
     def full(_descriptor: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -157,7 +157,7 @@ async def test_a_file_that_cannot_be_made_leaves_nothing(
         for _ in range(3):
             with pytest.raises(DiskFull):
                 await disk.create("log-1")
-    assert len(os.listdir("/proc/self/fd")) == opened
+    assert len(os.listdir("/dev/fd")) == opened
     assert disk.names("log-") == ["log-0"]
     disk.close()
 

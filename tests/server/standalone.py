@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
@@ -31,9 +31,9 @@ class Standalone:
     def url(self) -> str:
         return f"magnetar://127.0.0.1:{self.port}"
 
-    def start(self, *options: str) -> None:
+    def start(self, *options: str, module: Sequence[str] = ("magnetar",)) -> None:
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "magnetar", "standalone", "--data", str(self.data),
+            [sys.executable, "-m", *module, "standalone", "--data", str(self.data),
              "--port", str(self.port), "--admin-port", str(self.admin_port), *options],
             stderr=subprocess.PIPE, text=True, env=ENVIRONMENT,
         )

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import ipaddress
 import logging
+from pathlib import Path
 
+import ifaddr
 import pytest
 
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.network import Address
+from server import interfaces
 from server.advertised import advertised_address, listening_host, named_listeners, say_if_hidden
 from server.interfaces import own_host
 
@@ -66,6 +69,32 @@ def test_a_server_that_others_cannot_reach_says_so_where_there_are_others(
 @pytest.mark.parametrize("ipv6", [False, True])
 def test_this_machine_has_an_address_that_can_be_connected_to(ipv6: bool) -> None:
     assert not ipaddress.ip_address(own_host(ipv6=ipv6)).is_unspecified
+
+
+@pytest.mark.parametrize(("ipv4", "has_proc", "expected"), [
+    (True, True, "192.0.2.2"), (True, False, "192.0.2.1"),
+    (False, True, "2001:db8::2"), (False, False, "2001:db8::1"),
+])
+def test_the_default_route_and_stable_addresses_are_preferred_where_they_are_known(
+    ipv4: bool, has_proc: bool, expected: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    addresses = {
+        "lo": ["127.0.0.1", ("::1", 0, 0)],
+        "en0": ["192.0.2.1", ("fe80::1", 0, 4), ("2001:db8::1", 0, 0), ("2001:db8::2", 0, 0)],
+        "en1": ["192.0.2.2"]}
+    monkeypatch.setattr(ifaddr, "get_adapters", lambda: [
+        ifaddr.Adapter(name, name, [
+            ifaddr.IP(one, 0, name) for one in own if ipv4 or isinstance(one, tuple)])
+        for name, own in addresses.items()])
+    for name, text in {
+        "_ROUTES": "heading\nen1 00000000 FE0200C0 0003 0 0 100 00000000 0 0 0",
+        "_IPV6_ADDRESSES": "20010db8000000000000000000000001 04 40 00 01 en0",
+    }.items():
+        monkeypatch.setattr(interfaces, name, tmp_path / name)
+        if has_proc:
+            (tmp_path / name).write_text(text)
+
+    assert own_host(ipv6=True) == expected
 
 
 def test_listeners_are_repeated_or_listed() -> None:

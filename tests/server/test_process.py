@@ -27,6 +27,21 @@ def test_all_descriptors_are_taken_and_few_are_told_of(caplog: pytest.LogCapture
     assert resource.getrlimit(resource.RLIMIT_NOFILE) == (soft, hard)
 
 
+def test_a_refused_limit_of_open_files_is_tried_lower(monkeypatch: pytest.MonkeyPatch) -> None:
+    unlimited, taken = 2**63 - 1, []
+
+    def set_limit(_what: int, limits: tuple[int, int]) -> None:
+        if limits[0] > 30_000:
+            raise ValueError("current limit exceeds maximum limit")
+        taken.append(limits)
+
+    monkeypatch.setattr(resource, "getrlimit", lambda _what: (256, unlimited))
+    monkeypatch.setattr(resource, "setrlimit", set_limit)
+    raise_file_limit()
+
+    assert taken == [(24_576, unlimited)]
+
+
 async def test_a_name_lost_in_a_power_cut_is_found_on_the_disk(tmp_path: Path) -> None:
     disk, store = MemoryDisk(), EmbeddedStore.open(None).open_session()
     drawn = await _bookie_id(tmp_path, disk, store)

@@ -1,7 +1,7 @@
 """Files of a real folder, as a `Disk`.
 
-One thread does everything that may wait for the device: `pwritev`, `fdatasync`, folder sync.
-Its result returns to the loop in one `call_soon_threadsafe`. `os.fdatasync` and `os.pwritev`
+One thread does everything that may wait for the device: writes, and syncs of files and folders.
+Its result returns to the loop in one `call_soon_threadsafe`. These system calls
 release the GIL, so the loop goes on meanwhile. A second thread removes files, so that appends do
 not wait for that.
 """
@@ -23,9 +23,10 @@ from typing import Final, TypeVar
 
 from magnetar.errors import CorruptRecord, DiskFailure
 from magnetar.runtime.disk import DiskFull, HostShort
+from magnetar.runtime.file_sync import sync_data, sync_file, sync_folder
 from magnetar.runtime.network import Buffer
 
-_MAX_VECTOR: Final = 1024  # IOV_MAX of Linux
+_MAX_VECTOR: Final = 1024  # IOV_MAX of Linux and macOS
 _LOCK_NAME: Final = ".lock"
 _NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 _SHORT: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
@@ -158,7 +159,7 @@ class FileAppendFile:
 
         def cut() -> None:
             os.ftruncate(self._descriptor, length)
-            os.fsync(self._descriptor)
+            sync_file(self._descriptor)
 
         with self._written():
             await self._thread.run(lambda: self._fatally("truncate", cut))
@@ -208,10 +209,10 @@ class FileAppendFile:
                 raise self._failure("write", error) from error
             # Cut and sync, so that no half of this write comes back after a crash.
             self._fatally("truncate", lambda: os.ftruncate(self._descriptor, start))
-            self._fatally("sync", lambda: os.fdatasync(self._descriptor))
+            self._fatally("sync", lambda: sync_data(self._descriptor))
             raise DiskFull(f"no room to write {self._name}") from error
         # A failed sync is never tried again: the kernel may have dropped the dirty pages.
-        self._fatally("sync", lambda: os.fdatasync(self._descriptor))
+        self._fatally("sync", lambda: sync_data(self._descriptor))
         return end
 
     def _write(self, parts: Sequence[Buffer], offset: int) -> int:
@@ -276,8 +277,8 @@ class FileDisk:
             path.parent.mkdir(parents=True, exist_ok=True)
             descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644)
             try:
-                os.fsync(descriptor)
-                _sync_folder(path.parent)
+                sync_file(descriptor)
+                sync_folder(path.parent)
             except OSError:
                 os.close(descriptor)
                 path.unlink(missing_ok=True)
@@ -342,9 +343,9 @@ def write_durably(path: Path, content: bytes) -> None:
     with draft.open("wb") as file:
         file.write(content)
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
     draft.replace(path)
-    _sync_folder(path.parent)
+    sync_folder(path.parent)
 
 
 def _remove(path: Path) -> None:
@@ -355,7 +356,7 @@ def _remove(path: Path) -> None:
         with contextlib.suppress(OSError):  # then the unlink frees it
             file = stack.enter_context(path.open("r+b", buffering=0))
         path.unlink(missing_ok=True)
-        _sync_folder(path.parent)
+        sync_folder(path.parent)
         if file is None or os.fstat(file.fileno()).st_nlink:  # a backup may have linked it
             return
         size_bytes = file.seek(0, os.SEEK_END)
@@ -374,14 +375,6 @@ def _locked(path: Path) -> int:
         os.close(descriptor)
         raise DiskFailure(f"{path.parent} is in use by another process") from error
     return descriptor
-
-
-def _sync_folder(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _translated(what: str, call: Callable[[], T]) -> T:

@@ -11,6 +11,7 @@ for the body, so a peer that speaks another protocol is dropped and costs nothin
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import socket
 import ssl
@@ -39,7 +40,10 @@ _JOIN_BYTES: Final = 64 << 10  # below this one copy is cheaper than a vector of
 _HIGH_WATER_BYTES: Final = 1 << 20
 _LOW_WATER_BYTES: Final = 256 << 10
 _CLOSE_PATIENCE_S: Final = 5.0
-_PROBES: Final = {"TCP_KEEPIDLE": 20, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
+_PROBES: Final = {
+    "TCP_KEEPIDLE": 20, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3,
+    "TCP_KEEPALIVE": 20,  # the name of TCP_KEEPIDLE on macOS
+}
 """Seconds of silence before the first probe, and between probes; how many may be lost."""
 
 _HTTP_BEGINNINGS: Final = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC", b"PRI ")
@@ -253,10 +257,11 @@ def _keep_alive(endpoint: socket.socket | None) -> None:
     """Let the kernel probe a silent link, so that no firewall on its way forgets it."""
     if endpoint is None or endpoint.family not in (socket.AF_INET, socket.AF_INET6):
         return
-    endpoint.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in _PROBES.items():
-        if (number := getattr(socket, option, None)) is not None:  # not every system has all
-            endpoint.setsockopt(socket.IPPROTO_TCP, number, value)
+    with contextlib.suppress(OSError):  # macOS refuses options once the peer has reset the link
+        endpoint.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option, value in _PROBES.items():
+            if (number := getattr(socket, option, None)) is not None:  # not every system has all
+                endpoint.setsockopt(socket.IPPROTO_TCP, number, value)
 
 
 class TcpListener:

@@ -12,6 +12,7 @@ import typer
 
 from magnetar.cli.rooms import require_libraries
 from magnetar.errors import InvalidArgument
+from magnetar.runtime.file_sync import sync_file
 from magnetar.runtime.small_files import decoded, text_of
 
 File = Annotated[Path, typer.Option("--file", metavar="FILE", help="The brokers' --users-file.")]
@@ -84,7 +85,7 @@ def _replace(file: Path, name: str, lines: list[str]) -> None:
             with new.open("w", encoding="utf-8") as output:
                 output.writelines(f"{line}\n" for line in lines)
                 output.flush()
-                os.fsync(output.fileno())
+                sync_file(output.fileno())
             new.replace(file)
         except BaseException:
             new.unlink()

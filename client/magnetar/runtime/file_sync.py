@@ -1,0 +1,71 @@
+"""Makes files and folders durable. All functions raise OSError.
+
+On macOS, `fsync` only hands the data to the drive, which may lose it in a power cut. `F_FULLFSYNC`
+also flushes the drive's cache, including everything that was handed to it before.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+from pathlib import Path
+from typing import Final
+
+_UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL})
+
+
+def sync_file(descriptor: int) -> None:
+    """Sync the content and all attributes."""
+    if not _sync_fully(descriptor):
+        os.fsync(descriptor)
+
+
+def sync_data(descriptor: int) -> None:
+    """Sync the content and the size."""
+    if hasattr(os, "fdatasync") and _full_sync_command() is None:
+        os.fdatasync(descriptor)
+    else:
+        sync_file(descriptor)
+
+
+def sync_folder(path: Path) -> None:
+    """Sync the names in the folder."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        sync_file(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def flush_drive_cache(folder: Path) -> None:
+    """Make durable what a library has synced in the folder with plain `fsync`."""
+    if _full_sync_command() is not None:
+        sync_folder(folder)
+
+
+if sys.platform == "win32":
+
+    def _full_sync_command() -> int | None:
+        return None
+
+    def _sync_fully(descriptor: int) -> bool:
+        return False
+
+else:
+    import fcntl
+
+    def _full_sync_command() -> int | None:
+        return getattr(fcntl, "F_FULLFSYNC", None)
+
+    def _sync_fully(descriptor: int) -> bool:
+        """Return False if the system or the file system, such as a network share, cannot."""
+        if (command := _full_sync_command()) is None:
+            return False
+        try:
+            fcntl.fcntl(descriptor, command)
+        except OSError as error:
+            if error.errno in _UNSUPPORTED:
+                return False
+            raise  # an fsync after a failed sync could report success for lost data
+        return True
