@@ -9,7 +9,7 @@ rooms := client/magnetar metadata ledger bookie tenants broker server
 installed := .venv/.set-up
 
 help: ## Show this list
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "%-15s %s\n", $$1, $$2 }'
 
 setup: $(installed) ## Create .venv with everything that this tree needs (Python 3.11 or newer)
 
