@@ -147,15 +147,16 @@ def test_a_harmful_upgrade_is_refused(before: str, after: str, error: str, tmp_p
     ("bookie.storage.size=1Ti", "bookie.storage.size=1024Gi"),
     ("", "tlsSecret=tls,bookie.options={--tls-mode=permissive},"
          "broker.options={--tls-mode,permissive,--tls-port=6651}"),
-], ids=["other values", "the same size", "permissive TLS"])
+    ("broker.replicas=0", "broker.replicas=0,tlsSecret=tls"),
+], ids=["other values", "the same size", "permissive TLS", "TLS without brokers"])
 def test_a_harmless_upgrade_is_accepted(before: str, after: str, tmp_path: Path) -> None:
     upgrade(render(before), after, tmp_path)
 
 
-def test_disks_and_tls_can_change_once_the_stateful_sets_are_deleted(tmp_path: Path) -> None:
-    left = [one for one in render("") if one["metadata"]["name"] == "demo-zookeeper"]
+def test_a_disk_can_grow_once_its_stateful_set_is_deleted(tmp_path: Path) -> None:
+    left = [one for one in render("") if one["metadata"]["name"] != "demo-bookie"]
 
-    upgrade(left, "tlsSecret=tls,bookie.storage.size=200Gi", tmp_path)
+    upgrade(left, "bookie.storage.size=200Gi", tmp_path)
 
 
 def write_secrets(folder: Path, generated: Object) -> None:

@@ -40,14 +40,15 @@ Refuses an upgrade that would fail halfway or break the cluster, before any obje
 
 {{/* Servers that require TLS and servers without it cannot reach each other while pods roll. */}}
 {{- define "magnetar.checkTls" -}}
-{{- if and (ne .role "zookeeper") .running.replicas }}
+{{- $brokers := lookup "apps/v1" "StatefulSet" .Release.Namespace (print .Release.Name "-broker") }}
+{{- if and (ne .role "zookeeper") (dig "spec" "replicas" 0 $brokers) }}
 {{- $options := (index .Values .role).options | default list }}
 {{- $certificate := "--tls-certificate=/tls/tls.crt" }}
 {{- $had := has $certificate .container.args }}
 {{- $wanted := or (not (empty .Values.tlsSecret)) (has $certificate $options) }}
 {{- $permissive := regexMatch "--tls-mode[= ]permissive" (join " " (ternary .container.args $options $had)) }}
 {{- if and (ne $had $wanted) (not $permissive) }}
-{{- fail (printf "tlsSecret cannot turn TLS %s while %s runs; follow 'Turn TLS on or off' in deploy/README.md" (ternary "on" "off" $wanted) (include "magnetar.name" .)) }}
+{{- fail (printf "tlsSecret cannot turn TLS %s while brokers run; follow 'Turn TLS on or off' in deploy/README.md" (ternary "on" "off" $wanted)) }}
 {{- end }}
 {{- end }}
 {{- end }}
