@@ -13,6 +13,7 @@ import re
 import resource
 import runpy
 import select
+import selectors
 import signal
 import socket
 import sys
@@ -62,6 +63,7 @@ def imitate(record_file: str) -> None:
     for module, pattern in LINUX_ONLY.items():
         for name in [name for name in vars(module) if re.fullmatch(pattern, name)]:
             delattr(module, name)
+    selectors.DefaultSelector = selectors.PollSelector  # it was chosen before epoll was removed
     fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, control
     os.fsync = lambda descriptor: note("fsync", descriptor)
     sys.addaudithook(audit)
