@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-import shutil
 
 import pytest
 import yaml
 
 from tests.deploy.dashboards import DEPLOY
 from tests.deploy.project import output_of
+from tests.programs import needs
 
 RULES = DEPLOY / "prometheus/alerts.yml"
 ALWAYS, GONE = "1x60", "1x40 stale"
@@ -44,7 +44,7 @@ SITUATIONS = {
 }
 
 
-@pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")
+@needs("promtool")
 @pytest.mark.parametrize(("series", "firing"), SITUATIONS.values(), ids=SITUATIONS)
 def test_exactly_the_right_alerts_fire(series, firing, tmp_path):
     (tmp_path / "test.yml").write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": [{
