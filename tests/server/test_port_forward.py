@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.programs import find, skip_for
 from tests.server.processes import magnetar, process, wait_until_ready
 
 FORWARDED = "10.99.0.1:17000"
 LIMIT_S = 120
 FORWARD = """
 import asyncio
-from tests.programs import find, skip_for
 
 async def pipe(reader, writer):
     while data := await reader.read(65536):
