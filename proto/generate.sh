@@ -5,8 +5,8 @@ set -eu
 cd "$(dirname "$0")/.."
 python="${PYTHON:-python3}"
 plugins="$("$python" -c 'import sysconfig; print(sysconfig.get_path("scripts"))')"
-# The virtual path makes the generated modules import each other as magnetar.wire.*.
+# The folders below proto/ make the generated modules import each other as magnetar.wire.*.
 PATH="$plugins:$PATH" "$python" -m grpc_tools.protoc \
-  --proto_path=magnetar/wire=proto \
+  --proto_path=proto \
   --python_out=client --grpc_python_out=client --mypy_out=client --mypy_grpc_out=client \
-  $(cd proto && printf 'magnetar/wire/%s ' *.proto)
+  proto/magnetar/wire/*.proto

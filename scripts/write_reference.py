@@ -104,10 +104,28 @@ def _doc(what: Any) -> str:
     return inspect.cleandoc(what.__doc__ or "")
 
 
+class _Source(str):
+    """Text that a signature shows without quotes."""
+
+    def __repr__(self) -> str:
+        return str(self)
+
+
+def _annotation(hint: Any) -> Any:
+    return _Source(hint) if isinstance(hint, str) else hint
+
+
+def _default(value: Any) -> Any:
+    return _Source(f"{type(value).__name__}.{value.name}") if isinstance(value, Enum) else value
+
+
 def _signature(name: str, method: Any) -> str:
     found = inspect.signature(method)
-    parameters = [one for one in found.parameters.values() if one.name != "self"]
-    text = str(found.replace(parameters=parameters)).replace("'", "")
+    parameters = [
+        one.replace(annotation=_annotation(one.annotation), default=_default(one.default))
+        for one in found.parameters.values() if one.name != "self"]
+    text = str(found.replace(
+        parameters=parameters, return_annotation=_annotation(found.return_annotation)))
     return f"{name}{MODULE.sub('', text)}"
 
 
@@ -181,6 +199,7 @@ Sizes and times are numbers in the unit that ends the key, or have a unit: `64 M
 `1h30m`. K, M, G and T are powers of 1024. In a file, values with a unit stand in quotes. Keys may
 have capital letters, and `-` for `_`.
 
+A file has at most 1 MiB.
 A server does not start with an unknown key or a value out of bounds; the error says where it was
 set. To see what holds and where it comes from, before or after a change:
 

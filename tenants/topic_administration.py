@@ -11,7 +11,7 @@ the gRPC service also match this port.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from magnetar.admin.schedule_values import ScheduleOutcome, SchedulePage
@@ -120,9 +120,11 @@ class SubscriptionOperations(Protocol):
         many."""
 
     async def peek(
-        self, topic: str, subscription: str, max_messages: int = 1, *, member: str = ""
+        self, topic: str, subscription: str, max_messages: int = 1, *, member: str = "",
+        after: Sequence[MessageId] = (),
     ) -> PeekedMessages:
-        """The next unacknowledged messages; none is consumed."""
+        """The next unacknowledged messages, in each partition those `after` the id given for it;
+        none is consumed."""
 
 
 class MessageOperations(Protocol):

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import subprocess
 import sys
 from pathlib import Path
+
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
 REPOSITORY = Path(__file__).resolve().parent.parent
 
@@ -35,3 +38,27 @@ def test_errors_that_troubleshooting_explains_are_those_of_the_code() -> None:
 
     assert len(quoted) > 15
     assert not gone, f"troubleshooting.md explains messages that no code has: {gone}"
+
+
+def test_signatures_in_the_reference_are_python() -> None:
+    page = (REPOSITORY / "docs/reference/admin_calls.md").read_text()
+    signatures = re.findall(r"^    (\w+\(.*)$", page, re.MULTILINE)
+
+    ast.parse("".join(f"def {one}: ...\n" for one in signatures))
+
+    assert any("member: str = ''" in one for one in signatures)
+    assert any("= InitialPosition.Latest" in one for one in signatures)
+
+
+def test_the_schema_compiles_with_its_folder_as_the_only_include_path(tmp_path: Path) -> None:
+    made = tmp_path / "schema.binpb"
+
+    subprocess.run(
+        [sys.executable, "-m", "grpc_tools.protoc", "-Iproto", f"--descriptor_set_out={made}",
+         *(str(one.relative_to(REPOSITORY)) for one in (REPOSITORY / "proto").rglob("*.proto"))],
+        cwd=REPOSITORY, check=True, timeout=60)
+
+    files = FileDescriptorSet.FromString(made.read_bytes()).file
+    assert {"magnetar/wire/admin.proto", "magnetar/wire/broker.proto"} <= {
+        one.name for one in files}
+    assert {one.options.go_package for one in files} == {"magnetar/wire"}

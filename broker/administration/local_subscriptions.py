@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
 from broker.administration.limits import PEEK_MESSAGES_MAX
-from broker.administration.places import place_of
+from broker.administration.places import place_of, position_of
 from broker.administration.stats import stats_of
 from broker.administration.stored_messages import peek, refuse_foreign
 from broker.broker import Broker
@@ -26,6 +26,7 @@ from magnetar.errors import (
     ResourceInUse,
     SubscriptionNotFound,
 )
+from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 
@@ -161,7 +162,8 @@ class LocalSubscriptions:
         return await _sum_over(chosen, lambda one: expire_messages(one, older_than_ms))
 
     async def peek(
-        self, topic: str, subscription: str, max_messages: int = 1, *, member: str = ""
+        self, topic: str, subscription: str, max_messages: int = 1, *, member: str = "",
+        after: Sequence[MessageId] = (),
     ) -> PeekedMessages:
         if not 1 <= max_messages <= PEEK_MESSAGES_MAX:
             raise InvalidArgument(f"peek at 1 to {PEEK_MESSAGES_MAX} messages")
@@ -171,7 +173,8 @@ class LocalSubscriptions:
                 f"{subscription!r} is a broadcast group: name one of its {len(chosen)} members,"
                 f" such as {chosen[0].member!r}"
             )
-        return await peek(chosen[0], owner, max_messages)
+        start = position_of(max(after), TopicName.parse(topic)) if after else None
+        return await peek(chosen[0], owner, max_messages, start)
 
     async def _choose(self, topic: str, subscription: str, member: str) -> Chosen:
         return choose(await self._broker.existing_topic(topic), subscription, member)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from broker.administration.local_subscriptions import has_consumers
 from broker.administration.merging import sum_of_partitions
 from broker.administration.operation_values import Proposal
@@ -133,12 +135,20 @@ class RoutedSubscriptions:
         ))
 
     async def peek(
-        self, topic: str, subscription: str, max_messages: int = 1, *, member: str = ""
+        self, topic: str, subscription: str, max_messages: int = 1, *, member: str = "",
+        after: Sequence[MessageId] = (),
     ) -> PeekedMessages:
+        starts: dict[str, list[MessageId]] = {}
+        if after:
+            names = {name.partition: name.full for name in await self._routing.names(topic)}
+            for one in after:
+                if one.partition not in names:
+                    raise InvalidArgument(f"message {one} is not of {topic}")
+                starts.setdefault(names[one.partition], []).append(one)
         found = await self._routing.where_subscribed(
             topic,
             lambda owner, name: owner.subscriptions.peek(
-                name, subscription, max_messages, member=member
+                name, subscription, max_messages, member=member, after=starts.get(name, ())
             ),
         )
         if len(found) == 1:

@@ -15,9 +15,11 @@ from broker.log.stored_entry import StoredEntry
 from broker.state.cursor import full_mask
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
+from ledger.position import Position
 from magnetar.admin.topic_values import PeekedMessages, StoredMessage
 from magnetar.entry import EntryView, indexes_of, parse_prefix
 from magnetar.errors import InvalidArgument, MessageNotFound
+from magnetar.ids import EntryId, LedgerId
 from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
 from magnetar.topic import TopicName
@@ -72,20 +74,26 @@ async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:
     return message_of(entry, _view_of(entry), index, name)
 
 
-async def peek(subscription: Subscription, topic: Topic, most: int) -> PeekedMessages:
-    """The next messages that are neither acknowledged nor passed over by the filter; says where
-    it stopped when it did before their end."""
+async def peek(
+    subscription: Subscription, topic: Topic, most: int, start: MessagePosition | None = None
+) -> PeekedMessages:
+    """The next messages after `start` that are neither acknowledged nor passed over by the filter;
+    says where it stopped when it did before their end."""
     found: list[StoredMessage] = []
     read: Sequence[StoredEntry] = ()
     size_bytes = entries = 0
     after = await topic.log.before_ordinal(subscription.cursor.floor)
+    if start is not None:
+        refuse_foreign(topic, start)
+        entry_id = start.entry_id if start.batch_index < 0 else start.entry_id - 1
+        after = max(after, Position(LedgerId(start.ledger_id), EntryId(max(entry_id, -1))))
     while len(found) < most and entries < PEEK_ENTRIES:
         read = await topic.log.read(after, min(most, PEEK_ENTRIES - entries), PEEK_READ_BYTES)
         if not read:
             break
         for entry in read:
             entries += 1
-            for message in _wanted_of(entry, subscription, topic):
+            for message in _wanted_of(entry, subscription, topic, start):
                 size_bytes += _size_of(message)
                 if found and size_bytes > PEEK_BYTES:
                     return PeekedMessages(found, [found[-1].message_id])
@@ -111,9 +119,11 @@ def _size_of(message: StoredMessage) -> int:
 
 
 def _wanted_of(
-    entry: StoredEntry, subscription: Subscription, topic: Topic
+    entry: StoredEntry, subscription: Subscription, topic: Topic, start: MessagePosition | None
 ) -> Iterator[StoredMessage]:
     mask = full_mask(entry.count)
+    if start is not None and (start.ledger_id, start.entry_id) == (entry.ledger_id, entry.entry_id):
+        mask &= ~full_mask(min(start.batch_index + 1, entry.count))
     mask &= ~subscription.cursor.mask(entry.first_ordinal, entry.count)
     if not mask:
         return

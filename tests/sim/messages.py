@@ -1,6 +1,6 @@
 """What a client and a broker of the simulator send each other: objects in place of protobuf.
 
-The conversation is that of `proto/broker.proto`; only its coding is left out.
+The conversation is that of `proto/magnetar/wire/broker.proto`; only its coding is left out.
 """
 
 from __future__ import annotations

@@ -204,7 +204,8 @@ class TopicCalls:
         self, request: pb.PeekMessagesRequest, reply: pb.PeekMessagesReply
     ) -> None:
         found = await self._for(request).subscriptions.peek(
-            request.topic, request.subscription, request.max_messages, member=request.member
+            request.topic, request.subscription, request.max_messages, member=request.member,
+            after=[id_of(one) for one in request.after],
         )
         for message in found:
             fill(reply.messages.add(), message)

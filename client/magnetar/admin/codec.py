@@ -1,4 +1,4 @@
-"""Between the values of administration and the messages of `proto/admin.proto`.
+"""Between the values of administration and the messages of `admin.proto`.
 
 A value and its message have the same field names, so one rule reads and writes them all; a test
 holds the two lists together.

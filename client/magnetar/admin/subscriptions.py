@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from magnetar.admin.codec import id_of, read, where_message
+from collections.abc import Sequence
+
+from magnetar.admin.codec import id_message, id_of, read, where_message
 from magnetar.admin.topic_values import (
     PeekedMessages,
     StoredMessage,
@@ -12,6 +14,8 @@ from magnetar.admin.topic_values import (
 from magnetar.admin.topics import MAX_UINT64, count, full
 from magnetar.admin.transport import Transport, ask
 from magnetar.enums import InitialPosition
+from magnetar.errors import NotSupported
+from magnetar.message_id import MessageId
 from magnetar.wire import admin_pb2 as pb
 
 
@@ -108,18 +112,28 @@ class Subscriptions:
         return (await ask(self._transport, "ExpireMessages", request, pb.CountReply)).count
 
     async def peek(
-        self, topic: str, subscription: str, max_messages: int = 1, *, member: str = ""
+        self, topic: str, subscription: str, max_messages: int = 1, *, member: str = "",
+        after: Sequence[MessageId] = (),
     ) -> PeekedMessages:
         """The next messages it has not acknowledged, which stay where they are. Fewer than asked
         for when there are no more, or when looking ended early, over long stretches of what is
         acknowledged or not wanted by the filter, or since the answer would grow too large:
         `stopped_at` of the answer then says where. Of a broadcast group one `member` is to be
-        named, if it has several; else InvalidArgument."""
+        named, if it has several; else InvalidArgument.
+
+        For the next page, give the last id of each partition so far as `after`. Raises
+        NotSupported if the broker is too old for that."""
         request = pb.PeekMessagesRequest(
             topic=full(topic), subscription=subscription,
             max_messages=count(max_messages, "max_messages"), member=member,
+            after=map(id_message, after),
         )
         reply = await ask(self._transport, "PeekMessages", request, pb.PeekMessagesReply)
-        return PeekedMessages(
+        found = PeekedMessages(
             (read(StoredMessage, one) for one in reply.messages), map(id_of, reply.stopped_at)
         )
+        starts = {one.partition: one for one in after}
+        for one in (*(message.message_id for message in found), *found.stopped_at):
+            if one.partition in starts and one <= starts[one.partition]:
+                raise NotSupported("this broker cannot peek after a message; upgrade the brokers")
+        return found

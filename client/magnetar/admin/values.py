@@ -1,6 +1,6 @@
 """What administration answers with: tenants, namespaces, policies and the cluster's processes.
 
-Field names are those of the messages in `proto/admin.proto`, which `codec` relies on.
+Field names are those of the messages in `admin.proto`, which `codec` relies on.
 """
 
 from __future__ import annotations

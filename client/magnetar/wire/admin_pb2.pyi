@@ -2877,12 +2877,17 @@ class PeekMessagesRequest(_message.Message):
     SUBSCRIPTION_FIELD_NUMBER: _builtins.int
     MAX_MESSAGES_FIELD_NUMBER: _builtins.int
     MEMBER_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     forwarded: _builtins.bool
     subscription: _builtins.str
     max_messages: _builtins.int
     member: _builtins.str
     """of a broadcast group: needed, unless it has but one"""
+    @_builtins.property
+    def after(self) -> _containers.RepeatedCompositeFieldContainer[Global___MessageIdData]:
+        """Start after these messages, one per partition. Brokers up to 0.2 ignore this."""
+
     def __init__(
         self,
         *,
@@ -2891,10 +2896,11 @@ class PeekMessagesRequest(_message.Message):
         subscription: _builtins.str = ...,
         max_messages: _builtins.int = ...,
         member: _builtins.str = ...,
+        after: _abc.Iterable[Global___MessageIdData] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "max_messages", b"max_messages", "member", b"member", "subscription", b"subscription", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "forwarded", b"forwarded", "max_messages", b"max_messages", "member", b"member", "subscription", b"subscription", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
