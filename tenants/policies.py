@@ -30,6 +30,7 @@ UNLIMITED: Final = -1
 """No limit, for settings whose meaning says so."""
 
 INT64_MAX: Final = 2**63 - 1
+MAX_MESSAGE_SIZE_BYTES: Final = 8 << 20
 MINUTE_MS: Final = 60_000
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
@@ -195,8 +196,8 @@ class TopicPolicies:
         minimum=UNLIMITED, maximum=INT64_MAX,
     )
     max_message_size_bytes: int = _setting(
-        5 * MIB, "Maximum size of a batch that a producer sends, as transmitted.",
-        minimum=KIB, maximum=8 * MIB,
+        5 * MIB, "Maximum size of a batch as transmitted, and of a message before compression.",
+        minimum=KIB, maximum=MAX_MESSAGE_SIZE_BYTES,
     )
     max_ledger_bytes: int = _setting(
         256 * MIB, "Size at which a ledger is closed and the next one created; space is freed by"

@@ -8,6 +8,7 @@ from typing import Protocol, TypeVar
 
 from broker.log.stored_entry import StoredEntry
 from magnetar.entry import (
+    Codec,
     Columns,
     EntryView,
     Provenance,
@@ -15,6 +16,8 @@ from magnetar.entry import (
     encode_provenance,
     parse_prefix,
 )
+from magnetar.entry.layout import MAX_PROPERTIES, Flag
+from magnetar.errors import NotSupported
 
 OVERHEAD_BYTES = 64
 Value = TypeVar("Value")
@@ -33,6 +36,8 @@ class Copy:
     properties: dict[str, str]
     origin: Provenance
     """The original producer, which consumers of the copy see."""
+    codec: Codec
+    """How the original is stored."""
 
     @property
     def key(self) -> str | None:
@@ -58,13 +63,26 @@ class Labels(Protocol):
 
 
 def copy_of(view: EntryView, entry: StoredEntry, index: int, labels: Labels) -> Copy:
-    """Copy one message. Raises InvalidFrame or NotSupported if it cannot be decoded."""
+    """Copy one message. Raises InvalidFrame or NotSupported if it cannot be decoded, or if its
+    copy cannot be encoded."""
     name, sequence_id, time_ms, _ = view.origin(index)
+    properties = labels.properties(view, entry, index)
+    if len(properties) > MAX_PROPERTIES:
+        raise NotSupported(
+            f"its copy would have {len(properties):,} properties, more than the limit of"
+            f" {MAX_PROPERTIES:,}; skip the message")
     return Copy(
         view.payload(index), view.checksum(index), view.partition_key(index),
         view.ordering_key(index), view.tag(index), view.event_time_ms(index),
-        labels.properties(view, entry, index), Provenance(name, sequence_id, time_ms),
+        properties, Provenance(name, sequence_id, time_ms), view.header.codec,
     )
+
+
+def payload_bytes(view: EntryView, index: int) -> int:
+    """Return the size of a payload without decompressing it."""
+    if view.header.flags & Flag.LENGTHS:
+        return view.numbers(Flag.LENGTHS)[index]
+    return view.header.uncompressed_bytes // view.count
 
 
 def opened(entry: StoredEntry) -> EntryView:
@@ -76,12 +94,13 @@ def opened(entry: StoredEntry) -> EntryView:
 def encode_copies(
     producer_name: str, first_sequence_id: int, copies: Sequence[Copy], now_ms: int
 ) -> bytes:
-    """Encode copies as one batch. The original checksums are kept if all copies have one."""
+    """Encode copies as one batch, compressed if any original was. The original checksums are kept
+    if all copies have one."""
     checksums = [copy.checksum for copy in copies]
     known = [checksum for checksum in checksums if checksum is not None]
     return encode_batch(
         producer_name, first_sequence_id, [copy.payload for copy in copies],
-        publish_time_ms=now_ms,
+        publish_time_ms=now_ms, codec=max(copy.codec for copy in copies),
         columns=Columns(
             event_times_ms=_unless_all(0, [copy.event_time_ms for copy in copies]),
             partition_keys=_unless_all(None, [copy.partition_key for copy in copies]),

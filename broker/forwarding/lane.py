@@ -21,7 +21,7 @@ from typing import Protocol
 
 from broker.conversation import MessagePosition
 from broker.forwarding.byte_budget import ByteBudget
-from broker.forwarding.copies import Labels, copy_of, encode_copies, opened
+from broker.forwarding.copies import Labels, copy_of, encode_copies, opened, payload_bytes
 from broker.forwarding.parcel import Given, OnSettled, Parcel, Piece, Waiting
 from broker.forwarding.partitions import PartitionRoutes
 from broker.forwarding.port import Forwarder, Outlet
@@ -46,6 +46,7 @@ from magnetar.errors import (
 from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
 from magnetar.sending.producer_core import paced_size
+from tenants.policies import MAX_MESSAGE_SIZE_BYTES
 
 MAX_PRODUCER_NAME_BYTES = 512
 
@@ -357,10 +358,7 @@ class ForwardLane:
             if len(parcel.copies) == 1:
                 [piece] = parcel.pieces
                 parcel.pieces = []
-                self._set_aside(piece, parcel.copies[0].key, MessageTooLarge(
-                    f"{len(batch)} bytes; {self.target} allows {outlet.max_batch_bytes}:"
-                    " raise its max_message_size_bytes"
-                ))
+                self._set_aside(piece, parcel.copies[0].key, self._too_large(len(batch), outlet))
                 return
             self._waiting.put_back(parcel.cut())
             batch = encode_copies(name, first, parcel.copies, self._clock.wall_ms())
@@ -381,6 +379,12 @@ class ForwardLane:
         sent, parcel.pieces = parcel.pieces, []
         for piece in sent:
             self._settle(piece.given, piece.mask)
+
+    def _too_large(self, size_bytes: int, outlet: Outlet) -> MessageTooLarge:
+        remedy = "raise its max_message_size_bytes" if size_bytes <= MAX_MESSAGE_SIZE_BYTES else (
+            "no topic can take that much, so skip the message")
+        return MessageTooLarge(
+            f"{size_bytes} bytes; {self.target} allows {outlet.max_batch_bytes}: {remedy}")
 
     async def _acknowledge(self, plan: ForwardPlanned) -> None:
         positions = [
@@ -443,7 +447,8 @@ class ForwardLane:
         except BaseException:
             self._waiting.put_back([piece])
             raise
-        rest = piece.mask
+        outlet, rest = self._outlet, piece.mask
+        assert outlet is not None
         for index in indexes_of(piece.mask):
             if self._full(parcel):
                 self._waiting.put_back([Piece(given, rest)])
@@ -454,6 +459,8 @@ class ForwardLane:
                 key = view.key(index)
                 if self._waiting.holds(key):
                     self._waiting.set_aside(one, key)
+                elif (size_bytes := payload_bytes(view, index)) > outlet.max_batch_bytes:
+                    self._set_aside(one, key, self._too_large(size_bytes, outlet))
                 else:
                     parcel.add(one, copy_of(view, entry, index, given.labels))
             except UNREADABLE as error:

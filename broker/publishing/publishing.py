@@ -42,6 +42,7 @@ from broker.traffic import TrafficCounter
 from ledger.position import Position
 from magnetar.concurrency.waiters import Waiters
 from magnetar.entry import EntryHeader, check, parse_header
+from magnetar.entry.header import max_payload_bytes
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
@@ -314,10 +315,11 @@ class Publishing:
         header = parse_header(batch)
         receipt = Receipt(header.first_sequence_id, header.count)
         session.expect(receipt, batch)
-        if len(batch) > self._host.policies.max_message_size_bytes:
+        max_bytes = self._host.policies.max_message_size_bytes
+        if len(batch) > max_bytes:
             self._refuse(session, receipt, MessageTooLarge(
                 f"the batch has {len(batch)} bytes; this topic accepts"
-                f" {self._host.policies.max_message_size_bytes} (policy max_message_size_bytes)"
+                f" {max_bytes} (policy max_message_size_bytes)"
             ))
             return
         try:
@@ -326,6 +328,14 @@ class Publishing:
             if crc32c(memoryview(batch)[4:]) != int.from_bytes(batch[:4], "little"):
                 raise ChecksumMismatch("a batch was damaged on its way; send it again") from None
             raise
+        if header.uncompressed_bytes > max_bytes and (
+            largest := max_payload_bytes(batch, header)
+        ) > max_bytes:
+            self._refuse(session, receipt, MessageTooLarge(
+                f"a message has {largest} bytes before compression; this topic accepts"
+                f" {max_bytes} (policy max_message_size_bytes)"
+            ))
+            return
         if header.producer_name != session.producer_name:
             self._refuse(session, receipt, InvalidArgument(
                 f"the batch names producer {header.producer_name!r}, the stream"

@@ -43,12 +43,17 @@
 
 from __future__ import annotations
 
+from magnetar.abridge import abridged
+
 
 class MagnetarError(Exception):
     """Base class of all errors of Magnetar."""
 
     from_broker = False
     """Whether a broker answered with this error."""
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*[abridged(one) if isinstance(one, str) else one for one in args])
 
 
 class InvalidArgument(MagnetarError):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
+from magnetar.abridge import quoted
 from magnetar.errors import InvalidTopicName
 
 REPLY_PREFIX = "replies-"
@@ -32,12 +33,13 @@ class TopicName:
         if not separator:
             scheme, rest = "persistent", text
         if scheme not in ("persistent", "non-persistent"):
-            raise InvalidTopicName(f"{text!r}: unknown domain {scheme!r}; write {_FORM}")
+            raise InvalidTopicName(
+                f"{quoted(text)}: unknown domain {quoted(scheme)}; write {_FORM}")
         parts = rest.split("/")
         if len(parts) == 1 and not separator:
             parts = [DEFAULT_TENANT, DEFAULT_NAMESPACE, rest]
         if len(parts) != 3:
-            raise InvalidTopicName(f"{text!r}: write {_FORM}")
+            raise InvalidTopicName(f"{quoted(text)}: write {_FORM}")
         tenant, namespace, local = parts
         check_name(tenant, "tenant")
         check_name(namespace, "namespace")
@@ -78,7 +80,7 @@ def check_name(name: str, what: str) -> None:
     """Raise InvalidTopicName unless `name` can name a tenant or namespace."""
     if not _PART.fullmatch(name) or name in (".", "..") or len(name) > MAX_NAME_BYTES:
         raise InvalidTopicName(
-            f"{name!r} is no {what} name: letters, digits and any of -_=:. up to "
+            f"{quoted(name)} is no {what} name: letters, digits and any of -_=:. up to "
             f"{MAX_NAME_BYTES} characters"
         )
 
@@ -87,11 +89,11 @@ def _check_local(local: str, text: str) -> None:
     try:
         size = len(local.encode())
     except UnicodeEncodeError as error:
-        raise InvalidTopicName(f"{text!r}: the topic is not valid Unicode") from error
+        raise InvalidTopicName(f"{quoted(text)}: the topic is not valid Unicode") from error
     printable = local.isprintable() and not any(map(str.isspace, local))
     if not local or not printable or local in (".", "..") or size > MAX_NAME_BYTES:
         raise InvalidTopicName(
-            f"{text!r}: a topic has 1 to {MAX_NAME_BYTES} bytes without spaces or slashes"
+            f"{quoted(text)}: a topic has 1 to {MAX_NAME_BYTES} bytes without spaces or slashes"
         )
 
 

@@ -155,6 +155,13 @@ def check_columns(view: memoryview, header: EntryHeader) -> dict[int, int]:
     return starts
 
 
+def max_payload_bytes(buffer: Buffer, header: EntryHeader) -> int:
+    """Return the largest payload's size before compression; raises InvalidFrame."""
+    if not header.flags & Flag.LENGTHS:
+        return header.uncompressed_bytes // header.count
+    return max(read_column(memoryview(buffer), header.columns_start, "I", header.count))
+
+
 def text_bytes(lengths: array[int]) -> int:
     """Bytes of a text column after its lengths."""
     return sum(lengths) - lengths.count(NO_TEXT) * NO_TEXT

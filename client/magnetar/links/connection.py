@@ -45,6 +45,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.listener_name import LISTENER_HEADER
+from magnetar.wire.options import MAX_FRAME_BYTES
 from magnetar.wire.renewal import RENEW_CREDENTIALS
 
 PROTOCOL_VERSION = 1
@@ -133,6 +134,14 @@ def _translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
             "; name the authority that signed it with tls_trust_certs_file_path,"
             f" {TRUST_VARIABLE}, or `magnetar --tls-trust-certs FILE COMMAND`")
     return LinkLost(text)
+
+
+def _check_size(request: bytes) -> None:
+    """gRPC reports an oversized request like a lost connection, so it would be retried."""
+    if len(request) > MAX_FRAME_BYTES:
+        raise InvalidArgument(
+            f"the request has {len(request):,} bytes, more than the limit of {MAX_FRAME_BYTES:,};"
+            " shorten its filter, names or properties")
 
 
 def _cancelled(error: asyncio.CancelledError, address: str) -> BaseException:
@@ -533,6 +542,7 @@ class Connections:
         timeout_s: float, header: str | None = None,
     ) -> bytes:
         """Make one call. After LinkLost or OperationTimeout its outcome is unknown."""
+        _check_size(request)
         try:
             call: Any = channel.unary_unary(method)
             with self._channels.call(channel):
@@ -552,6 +562,7 @@ class Connections:
         self, channel: grpc.aio.Channel, address: str, method: str, frame: bytes
     ) -> Stream:
         """Send this frame and return the stream of answers; raises LinkLost."""
+        _check_size(frame)
 
         def begin(**more: Any) -> Any:
             call: Any = channel.unary_stream(method)
@@ -573,6 +584,7 @@ class Connections:
             raise LinkLost(f"{address}: the channel was closed") from error
 
     async def _open_at(self, address: str, method: str, frame: bytes) -> Stream:
+        _check_size(frame)
         channel = await self.reach(address)
         stream = await self._begin(
             channel, address, method, lambda **more: channel.stream_stream(method)(**more))

@@ -337,7 +337,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             if self._end is None:
                 await self._acknowledged()
         finally:
-            if self._end is None:
+            if self._end is None and self._task is not None:  # without a task it never opened
                 self._give_back_queued()
                 self._tell_active(False)
                 await self._say_goodbye()

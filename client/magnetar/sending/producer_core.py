@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 
 from magnetar.entry import Codec, parse_header
+from magnetar.entry.header import max_payload_bytes
 from magnetar.entry.layout import HEADER
 from magnetar.errors import (
     ConnectionFailed,
@@ -255,6 +256,12 @@ class ProducerCore:
             )
         if size > self.max_message_bytes:
             raise MessageTooLarge(f"{size} bytes; the topic allows {self.max_message_bytes}")
+        if header.uncompressed_bytes > self.max_message_bytes and (
+            largest := max_payload_bytes(encoded, header)
+        ) > self.max_message_bytes:
+            raise MessageTooLarge(
+                f"a message of {largest} bytes before compression; the topic allows"
+                f" {self.max_message_bytes}")
         if self.pending_bytes + size > self.limits.queue_bytes and self.pending_bytes:
             self._refused_bytes = size
             raise ProducerQueueFull(

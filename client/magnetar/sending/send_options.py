@@ -7,9 +7,13 @@ from collections.abc import Mapping
 from datetime import timedelta
 from math import ceil
 
+from magnetar.abridge import quoted
+from magnetar.entry.layout import MAX_PROPERTIES
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import Clock
 from magnetar.sending.batch import Options
+
+MAX_TIME_MS = 2**63 - 1
 
 
 def options_of(
@@ -20,13 +24,18 @@ def options_of(
 ) -> Options:
     """As `Producer.send` takes them; raises InvalidArgument."""
     if tag is not None and not _is_tag(tag):
-        raise InvalidArgument(f"{tag!r} is not a valid tag: use text without spaces, | and *")
+        raise InvalidArgument(
+            f"{quoted(tag)} is not a valid tag: use text without spaces, | and *")
     copied = dict(properties) if properties else None
     size_bytes = 0
     for text in (partition_key, ordering_key, tag):
         if text is not None:
             size_bytes += _text_bytes(text)
     if copied:
+        if len(copied) > MAX_PROPERTIES:
+            raise InvalidArgument(
+                f"a message has at most {MAX_PROPERTIES} properties, not {len(copied)}; move some"
+                " into its content")
         for key, value in copied.items():
             size_bytes += _text_bytes(key) + _text_bytes(value) + 8
     return Options(
@@ -54,6 +63,10 @@ def due_ms(
         if deliver_at is not None:
             raise InvalidArgument("give deliver_at or deliver_after, not both")
         deliver_at = clock.wall_ms() + milliseconds(deliver_after)
+        if not 0 <= deliver_at <= MAX_TIME_MS:
+            raise InvalidArgument(
+                f"deliver_after is too {'long' if deliver_at > 0 else 'far in the past'}:"
+                f" {quoted(deliver_after)}; give a timedelta or seconds from now")
     # In an entry 0 stands for "at once".
     return None if deliver_at is None else max(_time_ms(deliver_at), 1)
 
@@ -65,24 +78,30 @@ def _is_tag(text: object) -> bool:
 
 
 def _time_ms(time_ms: int) -> int:
-    if not isinstance(time_ms, int) or not 0 <= time_ms < 2**63:
+    if not isinstance(time_ms, int) or not 0 <= time_ms <= MAX_TIME_MS:
         raise InvalidArgument(
-            f"{time_ms!r} is not a time: give whole milliseconds since the epoch")
+            f"{quoted(time_ms)} is not a time: give whole milliseconds since the epoch")
     return time_ms
 
 
 def milliseconds(span: timedelta | float) -> int:
     """Raises InvalidArgument."""
     seconds = span.total_seconds() if isinstance(span, timedelta) else span
-    if not isinstance(seconds, int | float) or not math.isfinite(seconds):
-        raise InvalidArgument(f"{span!r} is not a duration: give a timedelta or seconds")
+    if not (isinstance(seconds, int) or (
+        isinstance(seconds, float) and math.isfinite(seconds * 1000)
+    )):
+        raise InvalidArgument(f"{quoted(span)} is not a duration: give a timedelta or seconds")
     return round(seconds * 1000)
 
 
 def _time_to_live_ms(span: timedelta | float) -> int:
     found = milliseconds(span)
-    if not 0 < found < 2**63:
-        raise InvalidArgument(f"time_to_live must be at least 1 ms, not {span!r}")
+    if found < 1:
+        raise InvalidArgument(f"time_to_live must be at least 1 ms, not {quoted(span)}")
+    if found > MAX_TIME_MS:
+        raise InvalidArgument(
+            f"time_to_live must be at most {MAX_TIME_MS // 1000:,} seconds, not {quoted(span)};"
+            " for no limit, leave it out")
     return found
 
 
@@ -92,4 +111,4 @@ def _text_bytes(text: object) -> int:
     try:
         return len(text.encode())
     except UnicodeEncodeError as error:
-        raise InvalidArgument(f"{text!r} is not valid Unicode") from error
+        raise InvalidArgument(f"{quoted(text)} is not valid Unicode") from error
