@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, TypeVar
 
@@ -10,6 +11,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.handlers.listener import Handler
 from magnetar.handlers.listeners import Listeners, Subscribe, is_asynchronous
 from magnetar.handlers.requests import Replier, Requests
+from magnetar.handlers.sigterm import sigterm_event
 from magnetar.links.connection import Connections
 from magnetar.many_topics.topic_choice import Topics
 from magnetar.message import Message
@@ -66,12 +68,14 @@ class Handling:
 
     async def run(self) -> None:
         """Run all handlers until `stop_listeners` is called, their topics end, or this is
-        cancelled.
+        cancelled. In the main thread SIGTERM stops them too, and this returns, unless the program
+        has its own handler for that signal.
 
         Raises InvalidArgument if there is no handler, and the error that ended one of them. When it
         returns or raises, all handlers are stopped, and the messages they handled are acknowledged.
         """
-        await self._all_listeners().run()
+        with sigterm_event(asyncio.get_running_loop()) as stop:
+            await self._all_listeners().run(stop)
 
     async def start_listeners(self) -> None:
         """Run the handlers bound so far in the background; raises what `subscribe` raises."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 from magnetar.enums import ConsumerType
@@ -103,24 +103,32 @@ class Listeners:
             assert listener.consumer is not None
             listener.consumer.resume()
 
-    async def run(self) -> None:
-        """Start all listeners and wait until they have ended; raises the first error.
+    async def run(self, stop: asyncio.Event) -> None:
+        """Start all listeners and wait until they have ended or `stop` is set; raises the first
+        error.
 
         Stops them all before it returns or raises, also when it is cancelled.
         """
         if not self._bound:
             raise InvalidArgument("there is no handler; bind one with `@client.on(...)` first")
+        serving, stopped = asyncio.ensure_future(self._serve()), asyncio.ensure_future(stop.wait())
         try:
-            await self.start()
-            ends = [asyncio.ensure_future(listener.finished()) for listener in self._bound]
             try:
-                await asyncio.gather(*ends)
+                await asyncio.wait((serving, stopped), return_when=asyncio.FIRST_COMPLETED)
             finally:
-                for end in ends:
-                    end.cancel()
-                await asyncio.gather(*ends, return_exceptions=True)
+                await _cancel_all((serving, stopped))
+            if not serving.cancelled():
+                serving.result()
         finally:
             await self.stop()
+
+    async def _serve(self) -> None:
+        await self.start()
+        ends = [asyncio.ensure_future(listener.finished()) for listener in self._bound]
+        try:
+            await asyncio.gather(*ends)
+        finally:
+            await _cancel_all(ends)
 
     async def stop(self) -> None:
         """Stop all listeners, then raise the first error. In a handler this only begins the stop,
@@ -133,6 +141,12 @@ class Listeners:
             return
         async with self._changing:
             await _stop_all(self._bound)
+
+
+async def _cancel_all(tasks: Sequence[asyncio.Task[Any]]) -> None:
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
 
 
 async def _stop_all(listeners: list[Listener]) -> None:

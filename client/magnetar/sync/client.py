@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -24,6 +25,7 @@ from magnetar.enums import (
 from magnetar.errors import InvalidArgument
 from magnetar.handlers.handling import REQUEST_TIMEOUT_S, STOP_TIMEOUT_S
 from magnetar.handlers.listener import YIELDS
+from magnetar.handlers.sigterm import sigterm_event
 from magnetar.interceptors import Interceptor
 from magnetar.many_topics.multi_topic_reader import Start
 from magnetar.many_topics.topic_choice import Topics
@@ -37,6 +39,7 @@ from magnetar.sending.routing import MessageRouter
 from magnetar.sync.closable import Closable
 from magnetar.sync.consumer import Consumer
 from magnetar.sync.handlers import HandlerThreads, in_loop, in_thread
+from magnetar.sync.loop_thread import THREAD
 from magnetar.sync.producer import Producer
 from magnetar.sync.pull import PullConsumer
 from magnetar.sync.reader import Reader
@@ -291,8 +294,13 @@ class Client(Closable):
         self._run(self._client.reply_to(request, content, properties))
 
     def run(self) -> None:
-        """Serve all handlers until `stop_listeners` or an interrupt."""
-        self._run(self._client.run())
+        """Serve all handlers until `stop_listeners`, an interrupt or SIGTERM; see the asynchronous
+        `run`."""
+        async def run(stop: asyncio.Event) -> None:
+            await self._client._all_listeners().run(stop)
+
+        with sigterm_event(THREAD.loop()) as stop:
+            self._run(run(stop))
 
     def start_listeners(self) -> None:
         """Serve the handlers bound so far in the background."""

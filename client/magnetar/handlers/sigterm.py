@@ -1,0 +1,56 @@
+"""Turns SIGTERM into a graceful stop while `Client.run` runs."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+_waiting: dict[asyncio.Event, asyncio.AbstractEventLoop] = {}
+"""Several clients may run in the main thread, but a process has one handler."""
+
+
+@contextmanager
+def sigterm_event(loop: asyncio.AbstractEventLoop) -> Iterator[asyncio.Event]:
+    """Yield an event that SIGTERM sets in `loop`. It is never set if this is not the main thread,
+    or if the program handles or ignores SIGTERM itself."""
+    event = asyncio.Event()
+    if not _install():
+        yield event
+        return
+    _waiting[event] = loop
+    try:
+        yield event
+    finally:
+        _waiting.pop(event, None)
+        if not _waiting:
+            _uninstall()
+
+
+def _handle(_number: int, _frame: object) -> None:
+    for event, loop in list(_waiting.items()):
+        with suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(event.set)
+
+
+def _install() -> bool:
+    if signal.getsignal(signal.SIGTERM) not in (signal.SIG_DFL, _handle):
+        return False
+    try:
+        signal.signal(signal.SIGTERM, _handle)
+    except ValueError:  # not the main thread
+        return False
+    return True
+
+
+def _uninstall() -> None:
+    """Also in a forked child, which SIGTERM must be able to end."""
+    _waiting.clear()
+    if signal.getsignal(signal.SIGTERM) is _handle:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_uninstall)
