@@ -13,6 +13,7 @@ import typer
 from typer.core import TyperGroup
 
 from magnetar import __version__, errors
+from magnetar.abridge import abridged
 from magnetar.cli import completion, contexts, credentials
 from magnetar.cli.admin import group as admin
 from magnetar.cli.messaging import consume, dlq, perf, produce, pull, read, request
@@ -24,6 +25,7 @@ from magnetar.cli.parsing.bash_words import whole_words
 from magnetar.cli.parsing.settings_file import use_file
 from magnetar.cli.parsing.words import spelt_here
 from magnetar.cli.plugins import add_plugins
+from magnetar.cli.terminal import guarded_output
 from magnetar.errors import ConnectionFailed, MagnetarError, NotSupported
 from magnetar.links.trust import TRUST_VARIABLE
 
@@ -37,6 +39,18 @@ _OF_KUBERNETES: Final = re.compile(
 
 class Commands(TyperGroup):
     """Says where the commands for administration are, which in other systems come first."""
+
+    def main(self, *args: Any, **options: Any) -> Any:
+        """Take arguments as typed: on Windows, typer would expand `*`, `~` and `$` in them."""
+        return super().main(*args, **(options | {"windows_expand_args": False}))
+
+    def invoke(self, ctx: Any) -> Any:
+        """Keep usage errors from repeating an oversized value whole."""
+        try:
+            return super().invoke(ctx)
+        except typer.BadParameter as error:
+            error.message = abridged(error.message)
+            raise
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """As any group does, also for a name of two words."""
@@ -155,17 +169,23 @@ def _told(error: MagnetarError) -> str:
     return f"{name}: {error}{'' if reached else HINT_NOBODY_THERE}"
 
 
-def main() -> None:
-    """Run the command; an error is one line on stderr and exit status 1."""
-    _tell_of_attempts()
-    _forget_service_links()
-    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # else a line for each handshake that fails
+def _run() -> None:
     try:
         with whole_words():
             app()
     except MagnetarError as error:
         typer.echo(f"magnetar: {_told(error)}", err=True)
         sys.exit(1)
+
+
+def main() -> None:
+    """Run the command; an error is one line on stderr and exit status 1."""
+    _tell_of_attempts()
+    _forget_service_links()
+    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # else a line for each handshake that fails
+    try:
+        with guarded_output():
+            _run()
     except BrokenPipeError:
         sys.stderr.close()
         sys.exit(1)

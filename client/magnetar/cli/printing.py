@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from magnetar.cli.formats import Format
+from magnetar.cli.terminal import escaped, escaped_text
 
 if TYPE_CHECKING:
     from magnetar.admin.topic_values import PeekedMessages
@@ -68,21 +69,32 @@ def table(rows: Iterable[Mapping[str, Any]], none: str) -> None:
     widths = [max(len(head), *(len(row[head]) for row in found)) for head in heads]
     lines = [[head.replace("_", " ").upper() for head in heads]]
     lines += [[row[head] for head in heads] for row in found]
-    for line in lines:
+    for texts in lines:
         cells = [
             text.rjust(width) if right else text.ljust(width)
-            for text, width, right in zip(line, widths, numeric, strict=True)
+            for text, width, right in zip(texts, widths, numeric, strict=True)
         ]
         typer.echo(GAP.join(cells).rstrip())
 
 
 def record(values: Mapping[str, Any]) -> None:
     """Print names and values, one a line; what is empty is left out."""
-    shown = {key.replace("_", " "): cell(value) for key, value in values.items()}
+    shown = {cell(key).replace("_", " "): cell(value) for key, value in values.items()}
     width = max(map(len, shown), default=0)
     for key, text in shown.items():
         if text:
             typer.echo(f"{key.ljust(width)}{GAP}{text}")
+
+
+def line(text: str) -> None:
+    """Print one line that contains names or reasons."""
+    typer.echo(escaped(text))
+
+
+def indented(content: str, indent: str) -> None:
+    """Print the content of a message, so that none of its lines looks like one of the command's."""
+    for one in content.splitlines():
+        typer.echo(indent + escaped_text(one))
 
 
 def counted(count: int, noun: str) -> str:
@@ -91,16 +103,16 @@ def counted(count: int, noun: str) -> str:
 
 
 def cell(value: Any) -> str:
-    """One value as people read it."""
+    """One value as people read it, on one line."""
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, float):
         return f"{value:,.1f}"
     if isinstance(value, Mapping):
-        return ", ".join(f"{key}={cell(part)}" for key, part in value.items())
+        return ", ".join(f"{cell(key)}={cell(part)}" for key, part in value.items())
     if isinstance(value, tuple | list):
         return ", ".join(cell(part) for part in value)
-    return str(plain(value))
+    return escaped(str(plain(value)))
 
 
 def _is_number(text: str) -> bool:
@@ -144,7 +156,7 @@ def names(found: Sequence[str], output: Format, none: str) -> None:
     elif not found:
         typer.echo(none, err=True)
     else:
-        typer.echo("\n".join(found))
+        typer.echo("\n".join(map(cell, found)))
 
 
 def tell_where_stopped(found: PeekedMessages) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated
 
@@ -13,7 +12,8 @@ from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, ServiceUrl, Topic
 from magnetar.cli.parsing.places import message_id
-from magnetar.cli.printing import dump, names, record, size, when
+from magnetar.cli.printing import dump, indented, names, record, size, when
+from magnetar.cli.terminal import write_exactly
 from magnetar.errors import MessageNotFound
 
 if TYPE_CHECKING:
@@ -44,8 +44,7 @@ def show(message: StoredMessage) -> None:
         text = message.data.hex(" ", 4)
     if message.data_bytes > len(message.data):
         text += "..."
-    for line in text.splitlines():
-        typer.echo(f"    {line}")
+    indented(text, "    ")
 
 
 @app.command()
@@ -73,7 +72,7 @@ def get(
         if raw or output.structured:
             found = _whole(client, found)
     if raw:
-        sys.stdout.buffer.write(found.data)
+        write_exactly(found.data)
     elif output.structured:
         dump(output, found)
     else:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from magnetar.cli.printing import counted, rate, record, size, table, when
+from magnetar.cli.printing import counted, line, rate, record, size, table, when
 
 if TYPE_CHECKING:
     from magnetar.admin.topic_values import (
@@ -32,7 +32,7 @@ def report(stats: TopicStats) -> None:
         "dropped": stats.dropped_messages or "", "backlog": _quota(stats),
     })
     for reason in stats.blocked:
-        typer.echo(f"blocked: {reason.text}")
+        line(f"blocked: {reason.text}")
     if stats.producers:
         _title("producers")
         table(({
@@ -44,7 +44,7 @@ def report(stats: TopicStats) -> None:
         table((_subscription(one) for one in stats.subscriptions), "")
         for one in stats.subscriptions:
             for reason in one.blocked:
-                typer.echo(f"{one.name} is blocked: {reason.text}")
+                line(f"{one.name} is blocked: {reason.text}")
     _report_replication(stats)
     if stats.partitions:
         _title("partitions")
@@ -68,7 +68,7 @@ def _report_replication(stats: TopicStats) -> None:
         } for one in stats.replication), "")
         for one in stats.replication:
             if one.waiting:
-                typer.echo(f"replication to {one.cluster} waits: {one.waiting}")
+                line(f"replication to {one.cluster} waits: {one.waiting}")
     if stats.origins:
         _title("origins")
         table(({
@@ -91,7 +91,7 @@ def report_subscription(stats: SubscriptionStats) -> None:
         "dead letters to": stats.dead_letter_topic if stats.max_deliveries else "",
     })
     for reason in stats.blocked:
-        typer.echo(f"blocked: {reason.text}")
+        line(f"blocked: {reason.text}")
     if stats.consumers:
         _title("consumers")
         table(({

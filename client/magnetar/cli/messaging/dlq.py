@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import sys
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -11,14 +11,17 @@ from magnetar.cli import completion
 from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.messaging.filters import checked_filter
+from magnetar.cli.messaging.peeking import peeked
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Tags
+from magnetar.cli.parsing.places import message_id
 from magnetar.cli.parsing.units import in_unit
-from magnetar.cli.printing import dump, iso_time, table, tell_where_stopped
+from magnetar.cli.printing import dump, indented, iso_time, line, table
+from magnetar.cli.terminal import escaped, show_progress
 from magnetar.dead_letter import REDRIVE, DeadLetter
 from magnetar.errors import SubscriptionNotFound
 
 if TYPE_CHECKING:
-    from magnetar.admin.topic_values import PeekedMessages
+    from magnetar.admin.topic_values import StoredMessage
     from magnetar.redrive import RedriveReport
 
 app = typer.Typer(
@@ -35,6 +38,10 @@ Subscription = Annotated[
         autocompletion=completion.subscriptions)
 ]
 Count = Annotated[int, typer.Option("-n", "--count", min=1, help="Maximum number.")]
+After = Annotated[
+    list[str] | None,
+    typer.Option(metavar="ID", help="Start after this message; repeat it for each partition."),
+]
 
 
 @app.command("list")
@@ -43,12 +50,13 @@ def list_(
     topic: Topic,
     subscription: Subscription = REDRIVE,
     count: Count = 100,
+    after: After = None,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """List dead letters that are not redriven yet. Consumes nothing."""
     rows = []
-    for message in _waiting(url, topic, subscription, count):
+    for message in _waiting(url, topic, subscription, count, after):
         letter = DeadLetter.of(message.properties)
         rows.append({
             "message_id": str(message.message_id),
@@ -66,22 +74,23 @@ def peek(
     topic: Topic,
     subscription: Subscription = REDRIVE,
     count: Count = 10,
+    after: After = None,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Show whole dead letters that are not redriven yet. Consumes nothing."""
-    found = _waiting(url, topic, subscription, count)
-    if not found:
-        typer.echo(NONE, err=True)
-    for message in found:
-        print(f"{message.message_id}  from {message.producer_name}, sequence id"
-              f" {message.sequence_id}, published {iso_time(message.publish_timestamp)}")
+    message = None
+    for message in _waiting(url, topic, subscription, count, after):
+        line(f"{message.message_id}  from {message.producer_name}, sequence id"
+             f" {message.sequence_id}, published {iso_time(message.publish_timestamp)}")
         for name, value in (("key", message.partition_key), ("tag", message.tag)):
             if value is not None:
-                print(f"  {name}: {value}")
+                line(f"  {name}: {value}")
         for name, value in sorted(message.properties.items()):
-            print(f"  {name}: {value}")
+            line(f"  {name}: {value}")
         cut = "" if len(message.data) == message.data_bytes else f" of {message.data_bytes} bytes"
-        print(f"  {message.data.decode(errors='replace')}{cut}")
+        indented(message.data.decode(errors="replace") + cut, "  ")
+    if message is None:
+        typer.echo(NONE, err=True)
 
 
 @app.command()
@@ -127,24 +136,24 @@ def redrive(
         (report.refused, f"cannot go there: {report.problem}"),
     ):
         if number:
-            typer.echo(f"{number} stay: {text}", err=True)
+            typer.echo(f"{number} stay: {escaped(text)}", err=True)
     typer.echo(f"{report.moved} moved", err=True)
     if report.refused:
         raise typer.Exit(1)
 
 
 def _tell(report: RedriveReport) -> None:
-    if sys.stderr.isatty():
-        typer.echo(f"\r{report.moved} moved {report.problem}\033[K", err=True, nl=False)
+    show_progress(f"{report.moved} moved {report.problem}")
 
 
-def _waiting(url: str, topic: str, subscription: str, count: int) -> PeekedMessages:
+def _waiting(
+    url: str, topic: str, subscription: str, count: int, after: list[str] | None
+) -> Iterator[StoredMessage]:
+    start = [message_id(one) for one in after or ()]
     with connected(url) as client:
         try:
-            found = client.admin.subscriptions.peek(topic, subscription, count)
+            yield from peeked(client.admin, topic, subscription, count, start)
         except SubscriptionNotFound as error:
             raise SubscriptionNotFound(
                 f"{error}: it has had no dead letters, or they are kept by another (-s)"
             ) from error
-    tell_where_stopped(found)
-    return found

@@ -22,6 +22,7 @@ from magnetar.runtime.small_files import MARKS, decoded, mark_of
 
 BLOCK_BYTES: Final = 1 << 16
 LONGEST_MARK_BYTES: Final = 4
+MAX_TEXT_FILE_BYTES: Final = 1 << 20
 
 _UNMARKED: Final = (
     (re.compile(rb"(?:[\t\r\n -~\xa0-\xff]\0){2,}"), "utf-16-le"),
@@ -33,7 +34,13 @@ _UNMARKED: Final = (
 def read_text(file: Path) -> str:
     """A whole small file such as settings, in UTF-8 or as its mark says. Raises OSError and
     ValueError."""
-    return decoded(file.read_bytes())
+    with file.open("rb") as source:
+        content = source.read(MAX_TEXT_FILE_BYTES + 1)
+    if len(content) > MAX_TEXT_FILE_BYTES:
+        raise ValueError(
+            f"it is larger than the limit of {MAX_TEXT_FILE_BYTES >> 20} MiB; is it the right"
+            " file?")
+    return decoded(content)
 
 
 def check_encoding(name: str) -> None:
@@ -72,6 +79,23 @@ def lines_of(file: str, encoding: str, raw: bool, limit_bytes: int) -> Iterator[
                 yield [_typed(rest, raw)]
     except OSError as error:
         raise InvalidArgument(f"cannot read {file}: {error.strerror}") from error
+
+
+def whole_of(file: str, encoding: str, limit_bytes: int) -> Iterator[list[bytes]]:
+    """Like `lines_of`, but yield the file as one message, unchanged unless an `encoding` is given.
+    An empty stdin yields nothing."""
+    content = bytearray()
+    try:
+        with _opened(file) as source:
+            blocks = _blocks(source)
+            for block in _in_utf8(blocks, shown(file), encoding) if encoding else blocks:
+                content += block
+                if len(content) > limit_bytes:
+                    break
+    except OSError as error:
+        raise InvalidArgument(f"cannot read {file}: {error.strerror}") from error
+    if content or file != "-":
+        yield [bytes(content)]
 
 
 def shown(file: str) -> str:

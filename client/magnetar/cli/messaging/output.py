@@ -16,6 +16,8 @@ from collections.abc import Sequence
 from itertools import accumulate
 from typing import Final
 
+from magnetar.cli.terminal import escaped_text, write_exactly
+
 PAGE_BYTES: Final = 4096
 LINES_ALONE: Final = 10_000
 """So many lines are written one by one, which costs two context switches each. Later ones are
@@ -30,6 +32,7 @@ class Output:
     def __init__(self) -> None:
         sys.stdout.flush()
         self._pipe = _small_pipe()
+        self._is_terminal = sys.stdout.isatty()
         self.lines = 0
         """How many were written; of a pipe, how many were read."""
 
@@ -48,8 +51,10 @@ class Output:
         """Add newlines, and count in `lines`: all of them, unless it took long or nobody reads any
         more."""
         if self._pipe is None:
-            sys.stdout.buffer.write(b"".join([line + b"\n" for line in lines]))
-            sys.stdout.buffer.flush()
+            text = b"".join([line + b"\n" for line in lines])
+            if self._is_terminal:
+                text = escaped_text(text.decode(errors="backslashreplace")).encode()
+            write_exactly(text)
             self.lines += len(lines)
             return
         at, until_s = 0, time.monotonic() + AT_A_TIME_S

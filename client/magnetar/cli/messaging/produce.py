@@ -9,12 +9,13 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from itertools import chain
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 import typer
 
 from magnetar.cli.connected import connected, now_ms, tell_of_new
-from magnetar.cli.messaging.lines import check_encoding, lines_of, shown
+from magnetar.cli.messaging.line_checks import LineChecks
+from magnetar.cli.messaging.lines import check_encoding, lines_of, shown, whole_of
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic, pairs
 from magnetar.cli.parsing.times import POINT, WHEN, point_ms, time_ms
 from magnetar.cli.parsing.units import in_unit
@@ -45,8 +46,30 @@ Raw = Annotated[
     bool,
     typer.Option("--raw", help="Send the bytes between newlines unchanged."),
 ]
-Source = tuple[str, Iterator[list[bytes]]]
-"""What errors call it, and its lines, as many at once as there are."""
+Name = Annotated[
+    str, typer.Option(help="Producer name; messages stored under it are not stored again.")
+]
+WholeFile = Annotated[
+    bool,
+    typer.Option(
+        "--whole-file", help="Send each file as one message, unchanged unless --encoding is given."
+    ),
+]
+SkipBlankLines = Annotated[
+    bool,
+    typer.Option("--skip-blank-lines", help="Leave out lines that are empty or only white space."),
+]
+
+
+class Source(NamedTuple):
+    """Where messages come from."""
+
+    name: str
+    """For errors."""
+    chunks: Iterator[list[bytes]]
+    """Its lines, as many at once as there are."""
+    checks: LineChecks | None = None
+    """None if the messages are not lines of a file."""
 
 
 class AccessMode(StrEnum):
@@ -89,9 +112,9 @@ def produce(
     file: Files = None,
     encoding: Encoding = "",
     raw: Raw = False,
-    name: Annotated[
-        str, typer.Option(help="Producer name; messages stored under it are not stored again.")
-    ] = "",
+    whole_file: WholeFile = False,
+    skip_blank_lines: SkipBlankLines = False,
+    name: Name = "",
     tag: Annotated[str, typer.Option(help="Tag, which consumers select with --tags.")] = "",
     property: Annotated[
         list[str] | None,
@@ -114,9 +137,8 @@ def produce(
             parser=in_unit("ttl_ms", 0), metavar="SPAN",
             help="Time to live of each message; 0 means no limit.")
     ] = 0,
-    access_mode: Annotated[
-        AccessMode, typer.Option(
-            help="Whether other producers may publish; all modes but shared may wait or fail.")
+    access_mode: Annotated[AccessMode, typer.Option(
+        help="Whether other producers may publish; all modes but shared may wait or fail.")
     ] = AccessMode.SHARED,
     compression: Annotated[
         Compression, typer.Option(help="Compression of batches, up to the consumer.")
@@ -134,7 +156,7 @@ def produce(
         "ordering_key": ordering_key or None,
         "event_timestamp": time_ms(event_time) if event_time else None, **_delivery(deliver),
     }
-    sources = _sources(message or [], file or [], encoding, raw)
+    sources = _sources(message or [], file or [], encoding, raw, whole_file, skip_blank_lines)
     # A named run numbers its lines from 0, so that a repeated one is recognised line by line.
     first = -1 if name else None
     began_ms = now_ms()
@@ -158,23 +180,34 @@ def _refuse_loose(context: typer.Context, topic: str) -> None:
 
 
 def _sources(
-    messages: list[str], files: list[str], encoding: str, raw: bool
+    messages: list[str], files: list[str], encoding: str, raw: bool, whole: bool, skip_blank: bool
 ) -> list[Source]:
     """Raises InvalidArgument for an encoding that is unknown, and when there is nothing."""
     if encoding:
         check_encoding(encoding)
+    if whole and skip_blank:
+        raise InvalidArgument("--whole-file keeps all lines; leave out --skip-blank-lines")
+
+    def source(file: str) -> Source:
+        if whole:
+            return Source(shown(file), whole_of(file, "" if raw else encoding, LONGEST_LINE_BYTES))
+        return Source(
+            shown(file), lines_of(file, encoding, raw, LONGEST_LINE_BYTES),
+            LineChecks(shown(file), raw=raw, skip_blank=skip_blank))
+
     if not messages and not files:
-        return [("stdin", _piped(lines_of("-", encoding, raw, LONGEST_LINE_BYTES)))]
+        stdin = source("-")
+        return [stdin._replace(chunks=_piped(stdin.chunks, whole))]
     given = iter([[os.fsencode(message) for message in messages]] if messages else [])
-    return [("-m", given), *(
-        (shown(file), lines_of(file, encoding, raw, LONGEST_LINE_BYTES)) for file in files)]
+    return [Source("-m", given), *map(source, files)]
 
 
-def _piped(lines: Iterator[list[bytes]]) -> Iterator[list[bytes]]:
+def _piped(lines: Iterator[list[bytes]], whole: bool) -> Iterator[list[bytes]]:
     """Lines of stdin that nobody named; raises InvalidArgument, before anything is done, when
     there are none."""
     if sys.stdin is not None and sys.stdin.isatty():
-        typer.echo("Type a message a line; Ctrl-D ends.", err=True)
+        what = "the message" if whole else "a message a line"
+        typer.echo(f"Type {what}; Ctrl-D ends.", err=True)
         return lines
     first = None if sys.stdin is None else next(lines, None)
     if first is None:
@@ -188,25 +221,47 @@ def _send(producer: Producer, sources: Iterable[Source], options: dict[str, Any]
     delivered."""
     pending: deque[Tickets] = deque()
     try:
-        for source, chunks in sources:
-            line = 1
-            for chunk in chunks:
-                if not chunk or _any_failed(pending):
-                    producer.flush()
-                try:
-                    pending.append(producer.send_many(chunk, **options))
-                except MessageTooLarge as error:
-                    producer.flush()
-                    line += chunk.index(max(chunk, key=len))
-                    raise MessageTooLarge(
-                        f"{source}, line {line} is too long: a message of this topic has at most"
-                        f" {producer.max_message_size_bytes} bytes, with its properties") from error
-                line += len(chunk)
-            producer.flush()
+        for source in sources:
+            _send_source(producer, source, options, pending)
     finally:
         count = producer.acknowledged_messages
         are = "is" if count == 1 else "are"
         typer.echo(f"{counted(count, 'message')} {are} durable", err=True)
+
+
+def _send_source(
+    producer: Producer, source: Source, options: dict[str, Any], pending: deque[Tickets]
+) -> None:
+    line = 1
+    for chunk in source.chunks:
+        for lines in _split_before_oversized(chunk, producer.max_message_size_bytes):
+            if not lines or _any_failed(pending):
+                producer.flush()
+            messages = source.checks.messages(lines) if source.checks else lines
+            try:
+                pending.append(producer.send_many(messages, **options))
+            except MessageTooLarge as error:
+                producer.flush()
+                line += lines.index(max(messages, key=len))
+                place = f", line {line}" if source.checks or source.name == "-m" else ""
+                raise MessageTooLarge(
+                    f"{source.name}{place} is too long: a message of this topic has at most"
+                    f" {producer.max_message_size_bytes} bytes, with its properties") from error
+            line += len(lines)
+    producer.flush()
+    if source.checks:
+        source.checks.finish()
+
+
+def _split_before_oversized(lines: list[bytes], max_bytes: int) -> Iterator[list[bytes]]:
+    """Yield oversized lines alone: `send_many` would refuse the lines before them too."""
+    start = 0
+    if max(map(len, lines), default=0) > max_bytes:
+        for at, line in enumerate(lines):
+            if len(line) > max_bytes:
+                yield from (lines[start:at], [line])
+                start = at + 1
+    yield lines[start:]
 
 
 def _any_failed(pending: deque[Tickets]) -> bool:

@@ -12,6 +12,7 @@ import typer
 from magnetar.cli.formats import Format
 from magnetar.cli.messaging.output import Output
 from magnetar.cli.printing import plain, readable
+from magnetar.cli.terminal import escaped
 from magnetar.errors import OperationTimeout
 
 if TYPE_CHECKING:
@@ -108,7 +109,7 @@ def _detailed_line(message: Message) -> bytes:
         ("key", message.partition_key), ("ordering key", message.ordering_key),
         ("tag", message.tag), *sorted(message.properties.items()),
     ]
-    shown = [f"{name}={_word(value)}" for name, value in said if value is not None]
+    shown = [f"{escaped(name)}={_word(value)}" for name, value in said if value is not None]
     return " ".join([*shown, "| "]).encode() + message.data if shown else message.data
 
 

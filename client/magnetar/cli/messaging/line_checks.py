@@ -1,0 +1,48 @@
+"""Warns of files whose lines are probably not the messages that were meant."""
+
+from __future__ import annotations
+
+import typer
+
+from magnetar.cli.printing import counted
+
+
+class LineChecks:
+    """Looks at the lines of one file on their way to a producer."""
+
+    def __init__(self, source: str, *, raw: bool, skip_blank: bool) -> None:
+        self._source = source
+        self._raw = raw
+        self._skip_blank = skip_blank
+        self._began = False
+        self._blank_lines = 0
+
+    def messages(self, lines: list[bytes]) -> list[bytes]:
+        """Return the lines to send."""
+        if lines and not self._began:
+            self._began = True
+            self._check_first(lines[0])
+        if self._skip_blank:
+            return list(filter(bytes.strip, lines))
+        self._blank_lines += lines.count(b"") + sum(map(bytes.isspace, lines))
+        return lines
+
+    def finish(self) -> None:
+        """Report the blank lines that became messages."""
+        if self._blank_lines:
+            self._warn(
+                f"{counted(self._blank_lines, 'message')} from blank lines; to leave them out,"
+                " use --skip-blank-lines")
+
+    def _check_first(self, line: bytes) -> None:
+        if line.strip() in (b"{", b"[", b"[{"):
+            self._warn(
+                "this looks like one JSON document, but each line becomes a message; to send it as"
+                " one, use --whole-file")
+        elif b"\r" in line and not self._raw:
+            self._warn(
+                "a CR alone does not end a line, so it stays in the message; to split there, pipe"
+                r" the file through tr '\r' '\n'")
+
+    def _warn(self, text: str) -> None:
+        typer.echo(f"warning: {self._source}: {text}", err=True)

@@ -1,0 +1,52 @@
+"""Peeks at any number of messages, a page at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+import typer
+
+from magnetar.errors import NotSupported
+
+if TYPE_CHECKING:
+    from magnetar.admin.sync import Admin
+    from magnetar.admin.topic_values import StoredMessage
+    from magnetar.message_id import MessageId
+
+PAGE_MESSAGES: Final = 1_000
+"""The most that a broker returns per call."""
+
+
+def peeked(
+    admin: Admin, topic: str, subscription: str, count: int, after: Sequence[MessageId]
+) -> Iterator[StoredMessage]:
+    """Yield up to `count` messages; if there are more, say on stderr how to continue."""
+    last = {one.partition: one for one in sorted(after)}
+    while True:
+        wanted = min(count + 1, PAGE_MESSAGES)
+        try:
+            page = admin.subscriptions.peek(topic, subscription, wanted, after=[*last.values()])
+        except NotSupported as error:
+            if after or not last:
+                raise
+            typer.echo(f"there may be more, but {error}", err=True)
+            return
+        for message in page[:count]:
+            _advance(last, message.message_id)
+            yield message
+        if len(page) > count:
+            options = " ".join(f"--after {one}" for one in sorted(last.values()))
+            typer.echo(f"there are more: raise -n, or continue with {options}", err=True)
+            return
+        count -= len(page)
+        # A full page may lack messages that come before the places where partitions stopped.
+        if len(page) < wanted:
+            if not page.stopped_at:
+                return
+            for one in page.stopped_at:
+                _advance(last, one)
+
+
+def _advance(last: dict[int, MessageId], message_id: MessageId) -> None:
+    last[message_id.partition] = max(message_id, last.get(message_id.partition, message_id))

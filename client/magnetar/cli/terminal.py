@@ -1,0 +1,89 @@
+"""Guards stdout and stderr: text from applications must not control an operator's terminal."""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final, TextIO, cast
+
+_CONTROLS: Final = r"\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069"
+"""Control characters but tab and newline, line separators, and overrides of the text direction."""
+_IN_TEXT: Final = re.compile(f"[{_CONTROLS}]")
+_IN_VALUE: Final = re.compile(rf"[\t\n{_CONTROLS}]")
+_NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+
+
+def escaped(value: str) -> str:
+    """Return a name or value as one line, with control characters written as in Python."""
+    return _IN_VALUE.sub(_escape, value)
+
+
+def escaped_text(text: str) -> str:
+    """Like `escaped`, but keep newlines and tabs."""
+    return _IN_TEXT.sub(_escape, text)
+
+
+def _escape(found: re.Match[str]) -> str:
+    return found[0].encode("unicode_escape").decode()
+
+
+class _EscapingStream:
+    """A text stream that escapes what is written to it. Its `buffer` does not."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+
+    def write(self, text: str) -> int:
+        self._stream.write(escaped_text(text))
+        return len(text)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+
+@contextmanager
+def guarded_output() -> Iterator[None]:
+    """Escape all text that is printed or logged to a terminal, and turn a full disk into one line
+    and exit status 1."""
+    streams = sys.stdout, sys.stderr
+    sys.stdout, sys.stderr = map(_guarded, streams)
+    try:
+        try:
+            yield
+        finally:
+            if sys.stdout is not None:
+                sys.stdout.flush()
+    except OSError as error:
+        if error.errno not in _NO_SPACE:
+            raise
+        # Otherwise Python tries again at its exit, and prints the error a second time.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+        sys.exit(
+            f"magnetar: cannot write {error.filename or 'the output'}: {error.strerror}; free some"
+            " space, or write to another place")
+    finally:
+        sys.stdout, sys.stderr = streams
+
+
+def _guarded(stream: TextIO) -> TextIO:
+    is_terminal = stream is not None and stream.isatty()
+    return cast(TextIO, _EscapingStream(stream)) if is_terminal else stream
+
+
+def write_exactly(content: bytes) -> None:
+    """Write all of these bytes to stdout, unchanged, or raise OSError."""
+    left = memoryview(content)
+    while left:  # with PYTHONUNBUFFERED, a write may take only a part
+        left = left[sys.stdout.buffer.write(left):]
+    sys.stdout.buffer.flush()
+
+
+def show_progress(text: str) -> None:
+    """Replace the last line of stderr, if that is a terminal."""
+    if sys.stderr.isatty():
+        sys.stderr.buffer.write(f"\r{escaped(text)}\033[K".encode(errors="backslashreplace"))
+        sys.stderr.buffer.flush()
