@@ -72,6 +72,28 @@ def test_yaml_and_json_have_the_same_values(shell: Shell, url: str, line: str) -
     assert shell.text(f"{line} --json -o table") == shell.text(line)
 
 
+@pytest.mark.parametrize("place", ["--namespace public/default", "--topic orders"])
+def test_grant_and_revoke_say_what_they_take_away(shell: Shell, place: str) -> None:
+    def note(line: str) -> str:
+        done = shell.run(f"permissions {line} {place} --json")
+        assert isinstance(json.loads(done.stdout), list)
+        return done.stderr
+
+    assert note("grant app produce") == ""
+    assert "'app' lost produce there" in note("grant app consume")
+    assert note("grant app produce,consume") == ""
+    assert "do not begin with 'a-'" in note("grant app produce,consume --subscription-prefix a-")
+    assert note("grant app produce,consume") == ""
+    assert note("revoke app") == ""
+    assert "had no grant" in note("revoke app")
+
+
+def test_revoke_says_that_a_role_keeps_its_grant_on_the_namespace(shell: Shell) -> None:
+    shell.text("permissions grant app produce --namespace public/default")
+
+    assert "keeps its grant" in shell.run("permissions revoke app --topic orders").stderr
+
+
 def test_tenants_namespaces_and_policies(shell: Shell) -> None:
     made = shell.json("tenants create shop --admin-role ops -p team=a")
     shell.text("namespaces create shop/orders --policy retention_minutes=60")

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated
 
 import typer
 
+from magnetar.admin.values import Permission
 from magnetar.cli import completion
 from magnetar.cli.admin.arguments import OfNamespace, OfTopic, administration
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, plain, table
+from magnetar.topic import TopicName
 
 app = typer.Typer(
     help="Permissions: who may produce, consume and administer.", no_args_is_help=True,
@@ -36,15 +39,21 @@ def grant(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Let a role do this, in the place of what it might do there before.
+    """Replace what a role may do there, and say what that takes away.
 
     \b
     magnetar admin permissions grant billing produce,consume --namespace shop/orders
     """
     with administration(url) as admin:
-        _print(admin.permissions.grant(
+        listed = _listing(tenant, namespace, topic)
+        before = _held(admin.permissions.list(**listed), role, topic) if listed else None
+        found = admin.permissions.grant(
             role, actions.split(","), tenant=tenant, namespace=namespace, topic=topic,
-            subscription_prefix=subscription_prefix), output)
+            subscription_prefix=subscription_prefix)
+    _print(found, output)
+    after = _held(found, role, topic)
+    if before and after and (lost := _taken_away(before, after)):
+        typer.echo(f"this replaced the earlier grant: role {role!r} lost {lost} there", err=True)
 
 
 @app.command()
@@ -55,8 +64,14 @@ def revoke(
 ) -> None:
     """Take back what a role was granted right there. Its clients are cut off within 2 s."""
     with administration(url) as admin:
-        _print(
-            admin.permissions.revoke(role, tenant=tenant, namespace=namespace, topic=topic), output)
+        listed = _listing(tenant, namespace, topic)
+        before = _held(admin.permissions.list(**listed), role, topic) if listed else None
+        found = admin.permissions.revoke(role, tenant=tenant, namespace=namespace, topic=topic)
+    _print(found, output)
+    if before is None:
+        typer.echo(f"role {role!r} had no grant there, so nothing changed", err=True)
+    if topic and _held(found, role, ""):
+        typer.echo(f"role {role!r} keeps its grant on the whole namespace", err=True)
 
 
 @app.command("list")
@@ -68,6 +83,30 @@ def list_permissions(
     """List who may do what with a namespace, or administer a tenant."""
     with administration(url) as admin:
         _print(admin.permissions.list(tenant=tenant, namespace=namespace), output)
+
+
+def _listing(tenant: str, namespace: str, topic: str) -> dict[str, str]:
+    """Return the arguments that list the grants of a place; none unless one place is named."""
+    if sum(map(bool, (tenant, namespace, topic))) != 1:
+        return {}
+    if topic:
+        name = TopicName.parse(topic)
+        namespace = f"{name.tenant}/{name.namespace}"
+    return {"tenant": tenant, "namespace": namespace}
+
+
+def _held(found: Iterable[Permission], role: str, topic: str) -> Permission | None:
+    topic = topic and TopicName.parse(topic).base.full
+    return next((one for one in found if (one.role, one.topic) == (role, topic)), None)
+
+
+def _taken_away(before: Permission, after: Permission) -> str:
+    lost = [action for action in before.actions if action not in after.actions]
+    if "consume" in {*before.actions} & {*after.actions} and not (
+        before.subscription_prefix.startswith(after.subscription_prefix)
+    ):
+        lost.append(f"the subscriptions that do not begin with {after.subscription_prefix!r}")
+    return " and ".join(lost)
 
 
 def _print(found: object, output: Format) -> None:
