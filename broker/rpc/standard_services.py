@@ -3,6 +3,7 @@ such as grpcurl. Like `/readyz` and `/openapi.json`, they need no credentials.""
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any, Final
 
 import grpc
@@ -11,9 +12,12 @@ from grpc_reflection.v1alpha import reflection
 
 from broker.broker import Broker
 from broker.rpc.stream_writer import Context
+from magnetar.concurrency.waiters import Waiters
 from magnetar.wire import admin_pb2, broker_pb2
 
 WATCH_PAUSE_S: Final = 0.25
+MAX_WATCHES: Final = 1_000
+MAX_SERVICE_CHARACTERS: Final = 1_024
 SERVICES: Final = tuple(
     service.full_name for module in (broker_pb2, admin_pb2, health_pb2)
     for service in module.DESCRIPTOR.services_by_name.values()
@@ -32,23 +36,59 @@ class _Health(health_pb2_grpc.HealthServicer):  # type: ignore[misc]
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
+        self._watches = 0
+        self._changed = Waiters()
+        self._polling: asyncio.Task[None] | None = None
+        self._ready = False
+        """What the watches report."""
 
     async def Check(self, request: Any, context: Context) -> Any:
-        status = self._status(request.service)
+        status = _status(request.service, self._broker.ready)
         if status == _Response.SERVICE_UNKNOWN:
             await context.abort(
                 grpc.StatusCode.NOT_FOUND, f"unknown service; there are {', '.join(SERVICES)}")
         return _Response(status=status)
 
     async def Watch(self, request: Any, context: Context) -> None:
-        told = None
-        while True:
-            if (status := self._status(request.service)) != told:
-                told = status
-                await context.write(_Response(status=status))
-            await self._broker.clock.sleep(WATCH_PAUSE_S)
+        if len(request.service) > MAX_SERVICE_CHARACTERS:
+            await context.abort(
+                grpc.StatusCode.INVALID_ARGUMENT,
+                f"the name of a service has at most {MAX_SERVICE_CHARACTERS:,} characters")
+        if self._watches >= MAX_WATCHES:
+            await context.abort(
+                grpc.StatusCode.RESOURCE_EXHAUSTED,
+                f"limit of health watches reached ({MAX_WATCHES:,} per broker); use Check")
+        self._watches += 1
+        self._refresh()
+        polling = self._polling = self._polling or asyncio.create_task(
+            self._poll(), name="health watches")
+        try:
+            told = None
+            while True:
+                if (status := _status(request.service, self._ready)) == told:
+                    await self._changed.wait()
+                else:
+                    told = status
+                    await context.write(_Response(status=status))
+        finally:
+            self._watches -= 1
+            if not self._watches:
+                polling.cancel()
+                self._polling = None
 
-    def _status(self, service: str) -> object:
-        if service and service not in SERVICES:
-            return _Response.SERVICE_UNKNOWN
-        return _Response.SERVING if self._broker.ready else _Response.NOT_SERVING
+    async def _poll(self) -> None:
+        """One timer for all watches."""
+        while True:
+            await self._broker.clock.sleep(WATCH_PAUSE_S)
+            self._refresh()
+
+    def _refresh(self) -> None:
+        if self._broker.ready != self._ready:
+            self._ready = not self._ready
+            self._changed.wake()
+
+
+def _status(service: str, ready: bool) -> object:
+    if service and service not in SERVICES:
+        return _Response.SERVICE_UNKNOWN
+    return _Response.SERVING if ready else _Response.NOT_SERVING

@@ -16,6 +16,7 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
 
 from broker.rpc.standard_services import add_standard_services
 from magnetar.wire.options import CLIENT_OPTIONS
+from tests.broker.peers.sites import eventually
 from tests.broker.world import world
 from tests.server.observed import standalone
 
@@ -39,6 +40,32 @@ async def test_health_follows_the_broker() -> None:
     await server.stop(None)
     assert [HealthCheckResponse.ServingStatus.Name(one.status) for one in seen] == [
         "SERVING", "SERVING", "NOT_SERVING", "NOT_SERVING"]
+
+
+async def test_health_watches_are_bounded_and_share_one_timer(monkeypatch) -> None:
+    def timers() -> int:
+        return sum(task.get_name() == "health watches" for task in asyncio.all_tasks())
+
+    monkeypatch.setattr("broker.rpc.standard_services.MAX_WATCHES", 3)
+    server = grpc.aio.server()
+    address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    async with world() as made, grpc.aio.insecure_channel(address, CLIENT_OPTIONS) as channel:
+        add_standard_services(server, (await made.broker()).broker)
+        await server.start()
+        health = HealthStub(channel)
+        with pytest.raises(grpc.aio.AioRpcError, match="INVALID_ARGUMENT"):
+            await health.Watch(HealthCheckRequest(service="s" * 2_000)).read()
+        for _ in range(2):
+            watches = [health.Watch(HealthCheckRequest()) for _ in range(3)]
+            for watch in watches:
+                assert (await watch.read()).status == HealthCheckResponse.SERVING
+            with pytest.raises(grpc.aio.AioRpcError, match="RESOURCE_EXHAUSTED"):
+                await health.Watch(HealthCheckRequest()).read()
+            assert timers() == 1
+            for watch in watches:
+                watch.cancel()
+            await eventually(timers, 0)
+    await server.stop(None)
 
 
 async def test_reflection_describes_every_service(tmp_path: Path) -> None:
