@@ -79,6 +79,7 @@ from broker.publishing.publishing import TopicCounters
 from broker.pulling.pull_sessions import Answer
 from broker.replication.link import Link
 from broker.replication.replica import Site
+from broker.request_limits import check_consumer_name
 from broker.schedule.memory import ScheduleMemory
 from broker.settings import BrokerSettings, LaneLimits
 from broker.subscriptions.subscription_options import dead_letter_name
@@ -400,6 +401,7 @@ class Broker:
     ) -> tuple[TopicName, OpenConsumer]:
         """Who names a dead-letter topic has the broker publish there, under their roles."""
         name = await self._admitted(principal, CONSUME, request.topic, request.subscription)
+        check_consumer_name(request.consumer_name)
         if request.dead_letter_topic:
             await self._admitted(
                 principal, PRODUCE, dead_letter_name(request.dead_letter_topic).full)
@@ -461,7 +463,9 @@ class Broker:
         do all requests that follow."""
         name = await self._admitted(principal, PRODUCE, topic)
         opened = await self._open(name)
-        if opened.standby and not is_forwarding(producer_name):  # dead letters stay at their site
+        # Without access control only the name tells a broker's producer from an application's.
+        forwards = is_forwarding(producer_name) and (principal.is_broker or not self.access.on)
+        if opened.standby and not forwards:  # dead letters stay at their site
             raise NotOwner(f"{name.full}: {opened.standby}")
         session = await opened.publishing.open_producer(
             producer_name, producer_epoch, reply, ended, access

@@ -437,6 +437,9 @@ class AccessSettings:
     oidc: OidcSettings = OidcSettings()
     ldap: LdapSettings = LdapSettings()
     limits: AuthenticationLimits = group(AuthenticationLimits, "authentication")
+    metrics_roles: tuple[str, ...] = ()
+    replication_roles: tuple[str, ...] = ()
+    protect_limits: bool = False
 
 
 @dataclass(frozen=True, slots=True)

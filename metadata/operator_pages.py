@@ -63,7 +63,12 @@ def add_operator_pages(
         lines = [f"{method:<6} {path:<{width}}  {text}" for method, path, text in routes]
         return web.Response(text="\n".join([heading, "", *lines, ""]))
 
-    application.add_routes([web.get("/metrics", metrics), web.get("/", start)])
+    async def metrics_with_slash(request: web.Request) -> web.Response:
+        return await metrics(request)  # where Pulsar has them; not listed, for lack of a docstring
+
+    application.add_routes([
+        web.get("/metrics", metrics), web.get("/metrics/", metrics_with_slash),
+        web.get("/", start)])
 
 
 def _routes(application: web.Application) -> Iterator[tuple[str, str, str]]:
@@ -77,5 +82,5 @@ def _routes(application: web.Application) -> Iterator[tuple[str, str, str]]:
 def _row(method: str, path: str, text: str) -> str:
     shown = escape(path)
     if method == "GET" and "{" not in path:
-        shown = f'<a href="{shown}">{shown}</a>'
+        shown = f'<a href=".{shown}">{shown}</a>'  # relative, for a proxy that adds a prefix
     return f"<tr><td>{method}</td><td>{shown}</td><td>{escape(text)}</td></tr>"

@@ -102,7 +102,9 @@ def access_settings(options: Mapping[str, Any]) -> AccessSettings:
         LdapSettings(
             repeated("ldap_url"), options["ldap_base"], options["ldap_user_attribute"],
             options["ldap_bind_dn"], options["ldap_bind_password_file"],
-            repeated("ldap_group_role"), options["ldap_trust_certs"]))
+            repeated("ldap_group_role"), options["ldap_trust_certs"]),
+        metrics_roles=repeated("metrics_role"), replication_roles=repeated("replication_role"),
+        protect_limits=options["protect_limits"])
 
 
 def _tls_settings(options: Mapping[str, Any]) -> TlsSettings:

@@ -3,10 +3,12 @@ compare-and-set."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, TypeVar
+from weakref import WeakValueDictionary
 
 from magnetar.admin.values import NamespaceInfo, TenantInfo
 from magnetar.cluster_names import cluster_names
@@ -44,15 +46,19 @@ from tenants.policies import (
     checked_from_store,
     checked_to_store,
 )
+from tenants.roles import check_roles
 
 MAX_SHOWN: Final = 3
 """Maximum number of names in an error text."""
-MAX_CONFLICTS: Final = 10
+MAX_CONFLICTS: Final = 50
 """How often a change is repeated because another process was faster."""
 
 Result = TypeVar("Result")
 Check = Callable[[Mapping[str, Any]], None]
 """Is given the policies that a change is about to replace, and may refuse it."""
+
+_locks: WeakValueDictionary[tuple[MetadataStore, str], asyncio.Lock] = WeakValueDictionary()
+"""By session and record, for as long as a change holds or awaits the lock."""
 
 
 async def _permit_all(_names: Iterable[str]) -> None:
@@ -75,6 +81,7 @@ class TenantAdministration:
     ) -> None:
         self._clock = clock or SystemClock()
         self._permit = permit
+        self._store = store
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
@@ -93,6 +100,7 @@ class TenantAdministration:
     ) -> TenantInfo:
         """Raises ResourceExists."""
         check_name(name, "tenant")
+        check_roles(admin_roles)
         record = TenantRecord(
             name, tuple(admin_roles), tuple(allowed_clusters),
             tuple(sorted((properties or {}).items())),
@@ -125,6 +133,7 @@ class TenantAdministration:
         check_name(name, "tenant")
         try:
             record, version = await self._tenants.get(name)
+            check_roles(admin_roles or (), record.admin_roles)
             changed = replace(
                 record,
                 admin_roles=record.admin_roles if admin_roles is None else tuple(admin_roles),
@@ -284,7 +293,7 @@ class TenantAdministration:
             self._defaults.overlay(checked_from_store(stored, Level.CLUSTER))
             await self._policies.put_cluster(replace(record, policies=stored), version)
 
-        await until_unopposed(attempt, "these policies")
+        await change_in_order(self._store, attempt, "the policies of the cluster")
 
     async def change_namespace_policies(
         self, tenant: str, name: str, changes: Mapping[str, object], check: Check | None = None
@@ -302,7 +311,7 @@ class TenantAdministration:
             self._defaults.overlay({**await self._cluster(), **known})
             await self._namespaces.update(replace(record, policies=stored), version)
 
-        await until_unopposed(attempt, "these policies")
+        await change_in_order(self._store, attempt, f"namespace {tenant}/{name}")
 
     async def change_topic_policies(
         self, topic: TopicName, changes: Mapping[str, object], check: Check | None = None
@@ -327,7 +336,7 @@ class TenantAdministration:
                 check_partitions_keep_order(topic.base, policies, await self._partitions(name))
             await self._policies.put_topic(name, replace(record, policies=stored), version)
 
-        await until_unopposed(attempt, "these policies")
+        await change_in_order(self._store, attempt, f"the policies of {name}")
 
     async def _check_clusters(self, tenant: str, changes: Mapping[str, object]) -> None:
         """Policies may name only clusters that are registered, and that the tenant may use."""
@@ -410,6 +419,15 @@ def _changed(
     set_anew = {name: value for name, value in changes.items() if value is not None}
     merged = {**stored, **checked_to_store(set_anew, level)}
     return {name: value for name, value in merged.items() if name not in taken_back}
+
+
+async def change_in_order(
+    store: MetadataStore, attempt: Callable[[], Awaitable[Result]], record: str
+) -> Result:
+    """As `until_unopposed`, after this session's earlier changes to the same `record`, so that only
+    other processes cause conflicts."""
+    async with _locks.setdefault((store, record), asyncio.Lock()):
+        return await until_unopposed(attempt, record)
 
 
 async def until_unopposed(attempt: Callable[[], Awaitable[Result]], what: str) -> Result:

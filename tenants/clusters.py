@@ -14,7 +14,7 @@ from magnetar.errors import InvalidArgument, ResourceExists, ResourceInUse, Reso
 from magnetar.links.service_url import ServiceUrl
 from metadata.peers import PEER_FIELDS, Peer, PeerRepository, PeersRecord
 from metadata.store import MetadataStore
-from tenants.administration import until_unopposed
+from tenants.administration import change_in_order
 
 MAX_PEERS: Final = 16
 MAX_FIELD_BYTES: Final = 8_192
@@ -26,6 +26,7 @@ class ClusterAdministration:
     """See `magnetar.admin.clusters.Clusters`. `fields` are those of a `Peer`."""
 
     def __init__(self, store: MetadataStore) -> None:
+        self._store = store
         self._peers = PeerRepository(store)
 
     async def list(self) -> tuple[ClusterInfo, ...]:
@@ -79,7 +80,7 @@ class ClusterAdministration:
             record, version = await self._peers.get()
             await self._peers.put(changed(record), version)
 
-        await until_unopposed(attempt, "the list of clusters")
+        await change_in_order(self._store, attempt, "the list of clusters")
 
 
 def peer_of(record: PeersRecord, name: str) -> Peer:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Final
 
 from magnetar.errors import NotFound
 from metadata.revoked_tokens import RevokedTokenRepository
 from metadata.store import MetadataStore
-from metadata.tenants import Grant, NamespaceRepository, TenantRepository
+from metadata.tenants import Grant, NamespaceRepository, PolicyRepository, TenantRepository
 from tenants.kept_records import KeptRecords
 
 MAX_KEPT: Final = 50_000
@@ -21,6 +22,7 @@ class GrantBook:
     def __init__(self, store: MetadataStore) -> None:
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
+        self._policies = PolicyRepository(store)
         self._tokens = RevokedTokenRepository(store)
         self._revoked: KeptRecords[Mapping[str, int]] = KeptRecords(1)
         self._administrators: KeptRecords[tuple[str, ...]] = KeptRecords(MAX_KEPT)
@@ -55,6 +57,20 @@ class GrantBook:
         return await self._grants.get(
             f"{tenant}/{name}", read,
             lambda callback: self._namespaces.watch(tenant, name, callback))
+
+    async def policy_names(self, tenant: str, namespace: str, topic: str = "") -> set[str]:
+        """Return the policies that are set for the topic itself or, without one, for the namespace
+        and its topics. Reads the metadata each time; raises as `administrators`."""
+        names: set[str] = set()
+        if not topic:
+            try:
+                names.update((await self._namespaces.get(tenant, namespace))[0].policies)
+            except NotFound:
+                return names
+        for one in [topic] if topic else await self._policies.topics(tenant, namespace):
+            with suppress(NotFound):
+                names.update((await self._policies.get_topic(one))[0].policies)
+        return names
 
     def on_change(self, callback: Callable[[], None]) -> None:
         """Call back after something that was answered changed, or may have."""

@@ -11,18 +11,23 @@ from magnetar.errors import InvalidArgument, NotFound
 from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 from metadata.tenants import Grant, NamespaceRepository, TenantRepository
-from tenants.administration import no_namespace, no_tenant, until_unopposed
+from tenants.administration import change_in_order, no_namespace, no_tenant
+from tenants.roles import check_roles
 
 ADMIN: Final = "admin"
 ACTIONS: Final = ("produce", "consume")
 MAX_GRANTS: Final = 1_000
 """Per namespace, since its record holds them all."""
+MAX_PREFIX_BYTES: Final = 1_024
+"""As long as the name of a subscription can be."""
+MAX_SHOWN: Final = 3
 
 
 class PermissionAdministration:
     """Names a tenant, or a namespace as tenant/namespace, or a topic of it."""
 
     def __init__(self, store: MetadataStore) -> None:
+        self._store = store
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
 
@@ -37,9 +42,11 @@ class PermissionAdministration:
         wanted = {one.strip().lower() for one in actions}
         possible = (ADMIN,) if tenant else ACTIONS
         if not wanted or not wanted.issubset(possible):
+            shown = [one[:80] for one in sorted(wanted.difference(possible))[:MAX_SHOWN]]
             raise InvalidArgument(
                 f"what can be granted there is {' and '.join(possible)}, not"
-                f" {', '.join(sorted(wanted)) or 'nothing'}")
+                f" {', '.join(shown) or 'nothing'}")
+        check_prefix(subscription_prefix)
         if subscription_prefix and "consume" not in wanted:
             raise InvalidArgument("a prefix of subscriptions goes with consume")
         if tenant:
@@ -62,8 +69,15 @@ class PermissionAdministration:
     async def list(self, *, tenant: str = "", namespace: str = "") -> tuple[Permission, ...]:
         """Raises ResourceNotFound."""
         if tenant:
-            return await self._change_tenant(tenant, lambda roles: roles)
-        return await self._change_namespace(_place(namespace, "")[0], "", "", ())
+            try:
+                return _administrators((await self._tenants.get(tenant))[0].admin_roles)
+            except NotFound:
+                raise no_tenant(tenant) from None
+        tenant, _, name = _place(namespace, "")[0].partition("/")
+        try:
+            return _permissions((await self._namespaces.get(tenant, name))[0].grants)
+        except NotFound:
+            raise no_namespace(tenant, name) from None
 
     async def _change_tenant(
         self, name: str, change: Callable[[tuple[str, ...]], tuple[str, ...]]
@@ -72,13 +86,14 @@ class PermissionAdministration:
             try:
                 record, version = await self._tenants.get(name)
                 roles = tuple(dict.fromkeys(change(record.admin_roles)))
+                check_roles(roles, record.admin_roles)
                 if roles != record.admin_roles:
                     await self._tenants.update(replace(record, admin_roles=roles), version)
             except NotFound:
                 raise no_tenant(name) from None
-            return tuple(Permission(role, (ADMIN,)) for role in roles)
+            return _administrators(roles)
 
-        return await until_unopposed(attempt, f"tenant {name}")
+        return await change_in_order(self._store, attempt, f"tenant {name}")
 
     async def _change_namespace(
         self, namespace: str, role: str, topic: str, instead: tuple[Grant, ...]
@@ -88,6 +103,7 @@ class PermissionAdministration:
         async def attempt() -> tuple[Permission, ...]:
             try:
                 record, version = await self._namespaces.get(tenant, name)
+                check_roles((one.role for one in instead), {one.role for one in record.grants})
                 kept = [one for one in record.grants if (one.role, one.topic) != (role, topic)]
                 grants = (*kept, *instead)
                 if len(grants) > max(MAX_GRANTS, len(record.grants)):
@@ -98,11 +114,26 @@ class PermissionAdministration:
                     await self._namespaces.update(replace(record, grants=grants), version)
             except NotFound:
                 raise no_namespace(tenant, name) from None
-            return tuple(
-                Permission(one.role, one.actions, one.topic, one.subscription_prefix)
-                for one in sorted(grants, key=lambda one: (one.topic, one.role)))
+            return _permissions(grants)
 
-        return await until_unopposed(attempt, f"namespace {namespace}")
+        return await change_in_order(self._store, attempt, f"namespace {namespace}")
+
+
+def check_prefix(prefix: str) -> None:
+    """Raise InvalidArgument for a prefix that no subscription can have."""
+    if (size := len(prefix.encode())) > MAX_PREFIX_BYTES:
+        raise InvalidArgument(
+            f"the prefix of subscriptions has {size:,} bytes; use at most {MAX_PREFIX_BYTES:,}")
+
+
+def _administrators(roles: Sequence[str]) -> tuple[Permission, ...]:
+    return tuple(Permission(role, (ADMIN,)) for role in dict.fromkeys(roles))
+
+
+def _permissions(grants: Sequence[Grant]) -> tuple[Permission, ...]:
+    return tuple(
+        Permission(one.role, one.actions, one.topic, one.subscription_prefix)
+        for one in sorted(grants, key=lambda one: (one.topic, one.role)))
 
 
 def _place(namespace: str, topic: str) -> tuple[str, str]:

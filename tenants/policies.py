@@ -35,6 +35,7 @@ MINUTE_MS: Final = 60_000
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
 TEXT_CHARACTERS: Final = 4_096
+SHOWN_CHARACTERS: Final = 80
 
 PolicyValue = int | bool | str
 
@@ -445,6 +446,7 @@ def check_names(names: Iterable[str]) -> None:
     """Raise PolicyError for a name that is no policy."""
     for name in names:
         if name not in _BY_NAME:
+            name = name[:SHOWN_CHARACTERS]
             near = get_close_matches(name, _BY_NAME, 1)
             meant = f"; did you mean {near[0]}?" if near else "."
             raise PolicyError(name, f"unknown{meant} Known are {', '.join(_BY_NAME)}")

@@ -9,7 +9,7 @@ from magnetar.errors import NotFound
 from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
-from tenants.administration import until_unopposed
+from tenants.administration import change_in_order, until_unopposed
 from tenants.shared_settings import without_grants_of
 
 
@@ -34,6 +34,10 @@ async def delete_topic_settings(
         if changed.grants != record.grants and await still_deleting():
             await namespaces.update(changed, version)
 
-    for attempt in (delete_policies, delete_grants):
-        with suppress(NotFound):
-            await until_unopposed(attempt, f"the policies or grants of {topic.full}")
+    with suppress(NotFound):
+        await until_unopposed(delete_policies, f"the policies of {topic.full}")
+    with suppress(NotFound):
+        record, _ = await namespaces.get(topic.tenant, topic.namespace)
+        if any(one.topic == topic.full for one in record.grants):  # else it need not wait
+            await change_in_order(
+                store, delete_grants, f"namespace {topic.tenant}/{topic.namespace}")

@@ -22,8 +22,9 @@ def printable(value: object) -> str:
 
 
 @contextmanager
-def audited(principal: Principal, what: str) -> Iterator[None]:
-    """While the change is made. The broker that a client asked logs it, not those that help."""
+def audited(principal: Principal, what: str, body: str = "") -> Iterator[None]:
+    """While the change is made. The broker that a client asked logs it, not those that help.
+    `body` is cut on its own, so that a long URL cannot push it out of the line."""
     result = "cut off, whether it was done is unknown"
     try:
         yield
@@ -33,4 +34,5 @@ def audited(principal: Principal, what: str) -> Iterator[None]:
         raise
     finally:
         if not principal.via:
-            _log.info("%s by %s: %s", printable(what), printable(principal), printable(result))
+            what = printable(what) + (body and f": {printable(body)}")
+            _log.info("%s by %s: %s", what, printable(principal), printable(result))

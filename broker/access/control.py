@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
+from shlex import quote
+from typing import TYPE_CHECKING, Final
 
 from broker.access.authenticator import Authenticator, credentials_of
 from broker.access.refusals import Refusals
-from broker.access.rules import RULES, Need, Resource
+from broker.access.rules import (
+    DELETES_POLICIES,
+    METRICS,
+    PEER_OPERATIONS,
+    PROTECTED_POLICIES,
+    RULES,
+    Need,
+    Resource,
+)
 from broker.conversation import ITSELF, NotPermitted, Principal
 from magnetar.enums import AccessControlMode
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
@@ -19,15 +28,23 @@ from tenants.grants import GrantBook
 if TYPE_CHECKING:  # without access control, PyJWT is not imported
     from broker.access.broker_tokens import BrokerTokens
 
+ALL_TENANTS: Final = "*"
+
 
 class AccessControl:
-    """Without a mode everybody may do everything."""
+    """Without a mode everybody may do everything. `replication_roles` are pairs of a role and
+    a tenant."""
 
     def __init__(
         self, mode: AccessControlMode = AccessControlMode.OFF, superusers: Collection[str] = (),
         authenticator: Authenticator | None = None, book: GrantBook | None = None,
-        clock: Clock | None = None, brokers: BrokerTokens | None = None,
+        clock: Clock | None = None, brokers: BrokerTokens | None = None, *,
+        metrics_roles: Collection[str] = (), replication_roles: Collection[tuple[str, str]] = (),
+        protect_limits: bool = False,
     ) -> None:
+        self._metrics_roles = frozenset(metrics_roles)
+        self._replication_roles = frozenset(replication_roles)
+        self._protect_limits = protect_limits
         self._mode = mode
         self._enforced = mode is AccessControlMode.ENFORCE
         self._superusers = frozenset(superusers)
@@ -117,23 +134,50 @@ class AccessControl:
         if principal.token_id and await self._book.is_revoked(principal.token_id):
             return Unauthorized("the token was revoked; get a new one")
         role, roles = principal.role, {*principal.roles}
-        if need is Need.ROLE or roles & self._superusers:
+        if roles & self._superusers:
+            return None
+        if operation == METRICS and self._metrics_roles and not roles & self._metrics_roles:
+            return NotPermitted(
+                f"role {role!r} may not read the metrics, which are for superusers and the roles"
+                " that --metrics-role names")
+        is_for_peers = operation in PEER_OPERATIONS and bool(resource.tenant)
+        if need is Need.ROLE or (is_for_peers and self._replicates(roles, resource.tenant)):
             return None
         if need is Need.CLUSTER or not resource.tenant:
+            for_peer = f", and --replication-role {quote(f'{role}={resource.tenant}')} allows it"
             return NotPermitted(
                 f"role {role!r} may not do {operation} on {resource}, which is for superusers;"
-                " --superuser names them at the brokers")
+                f" --superuser names them at the brokers{for_peer if is_for_peers else ''}")
         if roles.intersection(await self._book.administrators(resource.tenant)):
-            return None
+            return await self._refusal_to_delete(role, operation, resource)
         if need is Need.TENANT:
             return NotPermitted(
                 f"role {role!r} may not do {operation} on {resource}, which is for administrators"
                 f" of the tenant; one of them, or a superuser, makes it one: magnetar admin"
-                f" permissions grant {role} admin --tenant {resource.tenant}")
+                f" permissions grant {quote(role)} admin --tenant {quote(resource.tenant)}")
         grants = await self._book.of_namespace(resource.tenant, resource.namespace)
         if any(one.role in roles and _allows(one, need, resource) for one in grants):
             return None
         return NotPermitted(_missing(role, need, resource, grants))
+
+    def _replicates(self, roles: Collection[str], tenant: str) -> bool:
+        return any(
+            role in roles and allowed in (tenant, ALL_TENANTS)
+            for role, allowed in self._replication_roles)
+
+    async def _refusal_to_delete(
+        self, role: str, operation: str, resource: Resource
+    ) -> NotPermitted | None:
+        """Policies end with their topic or namespace, so deleting it would remove its limits."""
+        if not self._protect_limits or operation not in DELETES_POLICIES:
+            return None
+        assert self._book is not None
+        names = await self._book.policy_names(resource.tenant, resource.namespace, resource.topic)
+        if protected := sorted(names & PROTECTED_POLICIES):
+            return NotPermitted(
+                f"role {role!r} may not delete {resource}, since that would remove"
+                f" {', '.join(protected)}; with --protect-limits, a superuser has to delete it")
+        return None
 
 
 def _allows(grant: Grant, need: Need, resource: Resource) -> bool:
@@ -152,11 +196,11 @@ def _missing(role: str, need: Need, resource: Resource, grants: Collection[Grant
     if held is not None:
         action = ",".join(sorted({*held.actions, action}))
         if held.subscription_prefix and need is Need.PRODUCE:
-            action += f" --subscription-prefix {held.subscription_prefix}"
-    where = f"--topic {resource}" if resource.topic else (
-        f"--namespace {resource.tenant}/{resource.namespace}")
+            action += f" --subscription-prefix {quote(held.subscription_prefix)}"
+    where = f"--topic {quote(resource.topic)}" if resource.topic else (
+        f"--namespace {quote(f'{resource.tenant}/{resource.namespace}')}")
     subscription = f" with the subscription {resource.subscription!r}" * bool(resource.subscription)
     return (
         f"role {role!r} lacks the grant to {need.value} on {resource}{subscription}; an"
-        f" administrator of the tenant gives it: magnetar admin permissions grant {role} {action}"
-        f" {where}")
+        f" administrator of the tenant gives it: magnetar admin permissions grant {quote(role)}"
+        f" {action} {where}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from broker.access.authenticator import Authenticator
-from broker.access.control import AccessControl
+from broker.access.control import ALL_TENANTS, AccessControl
 from broker.settings import AccessSettings
 from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument
@@ -13,6 +13,7 @@ from magnetar.identity import Provider
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, is_loopback
+from magnetar.topic import check_name
 from metadata.cluster import ClusterKeys
 from metadata.store import MetadataStore
 from tenants.grants import GrantBook
@@ -35,7 +36,20 @@ def access_control(
             " --authentication-provider")
     return AccessControl(
         settings.mode, settings.superusers, Authenticator(providers, settings.limits, clock),
-        GrantBook(store), clock, BrokerTokens(keys, broker_id, clock))
+        GrantBook(store), clock, BrokerTokens(keys, broker_id, clock),
+        metrics_roles=settings.metrics_roles, protect_limits=settings.protect_limits,
+        replication_roles=[*map(_role_and_tenant, settings.replication_roles)])
+
+
+def _role_and_tenant(text: str) -> tuple[str, str]:
+    role, _, tenant = text.rpartition("=")
+    if not role or not tenant:
+        raise InvalidArgument(
+            f"--replication-role {text!r} is not ROLE=TENANT; for all tenants give"
+            f" ROLE={ALL_TENANTS}")
+    if tenant != ALL_TENANTS:
+        check_name(tenant, "tenant")
+    return role, tenant
 
 
 def providers_of(settings: AccessSettings, clock: Clock) -> Iterator[tuple[str, Provider]]:

@@ -34,13 +34,27 @@ RATE_POLICIES: Final = frozenset(
 """They protect tenants from each other, so a tenant's administrator cannot change them."""
 SET_ISOLATION: Final = "policies.set_isolation"
 ISOLATION_POLICIES: Final = frozenset({"primary_brokers", "secondary_brokers"})
+SET_LIMITS: Final = "policies.set_limits"
+LIMIT_POLICIES: Final = frozenset(
+    field.name for field in fields(TopicPolicies)
+    if field.name.startswith(("max_", "backlog_quota_")))
+"""For superusers only with --protect-limits."""
+PROTECTED_POLICIES: Final = RATE_POLICIES | ISOLATION_POLICIES | LIMIT_POLICIES
+DELETES_POLICIES: Final = frozenset({"topics.delete", "namespaces.delete"})
+METRICS: Final = "cluster.metrics"
+SHARE_SETTINGS: Final = "clusters.share_settings"
+PEER_OPERATIONS: Final = frozenset({
+    REPLICATE, SHARE_SETTINGS, LOOKUP, "topics.get", "topics.create", "topics.grow", "topics.list",
+    "topics.stats"})
+"""What another cluster asks for in order to replicate a tenant and to fail over."""
 
 RULES: Final[Mapping[str, Need]] = {
     "cluster.health": Need.NOTHING,
     "cluster.get": Need.ROLE,
-    "cluster.metrics": Need.ROLE,
+    METRICS: Need.ROLE,
     "cluster.state": Need.CLUSTER,
     "clusters.change": Need.CLUSTER,
+    SHARE_SETTINGS: Need.CLUSTER,
     "clusters.failover": Need.CLUSTER,
     "brokers.drain": Need.CLUSTER,
     "brokers.move_topic": Need.CLUSTER,
@@ -62,6 +76,7 @@ RULES: Final[Mapping[str, Need]] = {
     "policies.set": Need.TENANT,
     SET_RATES: Need.CLUSTER,
     SET_ISOLATION: Need.CLUSTER,
+    SET_LIMITS: Need.CLUSTER,
     LOOKUP: Need.USE,
     WATCH: Need.USE,
     PRODUCE: Need.PRODUCE,
@@ -127,6 +142,11 @@ class Resource:
         if namespace:
             tenant, _, namespace = namespace.partition("/")
         return cls(tenant, namespace, "", subscription)
+
+    @classmethod
+    def parse(cls, name: str) -> Self:
+        """From a tenant, a tenant/namespace or a topic's full name. Raises InvalidTopicName."""
+        return cls.named(topic=name) if "://" in name else cls.named(namespace=name)
 
     def __str__(self) -> str:
         if self.topic:

@@ -17,7 +17,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.identity import TOKEN_ID_CHARACTERS
 from metadata.revoked_tokens import RevokedTokenRepository
 from metadata.store import MetadataStore
-from tenants.administration import until_unopposed
+from tenants.administration import change_in_order
 
 MAX_REVOKED: Final = 10_000
 """Keeps their record well below ZooKeeper's limit of 1 MB."""
@@ -30,6 +30,7 @@ class AccessAdministration:
 
     def __init__(self, broker: Broker, store: MetadataStore, peer: Callable[[str], Admin]) -> None:
         self._broker = broker
+        self._store = store
         self._revoked = RevokedTokenRepository(store)
         self._peer = peer
 
@@ -76,4 +77,4 @@ class AccessAdministration:
                     " key, then remove them from the list with `magnetar admin access restore`")
             await self._revoked.put(replace(record, tokens=tokens), version)
 
-        await until_unopposed(attempt, "the revoked tokens")
+        await change_in_order(self._store, attempt, "the revoked tokens")

@@ -8,8 +8,10 @@ from typing import NamedTuple
 from broker.access.asking import asking
 from broker.access.rules import (
     ISOLATION_POLICIES,
+    LIMIT_POLICIES,
     RATE_POLICIES,
     SET_ISOLATION,
+    SET_LIMITS,
     SET_RATES,
     Resource,
 )
@@ -82,6 +84,8 @@ def administration_of(
             await broker.permit(asking.get(), SET_RATES, Resource())
         if ISOLATION_POLICIES.intersection(names):
             await broker.permit(asking.get(), SET_ISOLATION, Resource())
+        if broker.settings.access.protect_limits and LIMIT_POLICIES.intersection(names):
+            await broker.permit(asking.get(), SET_LIMITS, Resource())
 
     tenants = TenantAdministration(store, defaults=defaults, permit=permit_policies, clock=clock)
     links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())

@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 REQUEST_BYTES: Final = 1 << 20
+REQUEST_ITEMS: Final = 10_000
+"""Maximum number of values in the lists and maps of a request."""
 PARTITIONS_AT_ONCE: Final = 16
 """Partitions of a topic a call works on at a time."""
 OWNER_ATTEMPTS: Final = 8

@@ -21,6 +21,7 @@ OPERATIONS: Final = {
     "/docs": "cluster.health",
     "/openapi.json": "cluster.health",
     "/metrics": "cluster.metrics",
+    "/metrics/": "cluster.metrics",
     "/v1/broker": "cluster.state",
 }
 """The operation of each page outside the REST API. Unlisted pages are for superusers."""

@@ -160,7 +160,7 @@ class Sharing:
                     is_whole = "/" in name and not _is_for_single_topics(name, ours, peer)
                     await self.settings.merge(
                         own_name, name, sorted(news), sender=peer if is_whole else "")
-            except (InvalidArgument, InvalidFrame) as error:
+            except (InvalidArgument, InvalidFrame, Unauthorized) as error:
                 refused[name] = error
         if refused:
             raise refused.popitem()[1]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, WATCH
+from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, SHARE_SETTINGS, WATCH
 
 OPERATIONS: Final[Mapping[str, str]] = {
     "Hello": "cluster.health",
@@ -23,7 +23,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "CreateCluster": "clusters.change",
     "UpdateCluster": "clusters.change",
     "DeleteCluster": "clusters.change",
-    "ShareSettings": "clusters.change",
+    "ShareSettings": SHARE_SETTINGS,
     "Failover": "clusters.failover",
     "CreateTenant": "tenants.create",
     "ListTenants": "tenants.list",

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Sequence
 from broker.broker import Broker
 from broker.conversation import Principal, Receipt
 from broker.publishing.producer_session import ProducerSession
+from broker.request_limits import check_producer_properties
 from broker.rpc.stream_codec import (
     access_of,
     error_of,
@@ -49,6 +50,7 @@ class ProducerStream:
         keep_alive_ms = self._writer.keep_alive(
             self._broker.clock, opening.keep_alive_ms, self._still_here)
         try:
+            check_producer_properties(opening.properties)
             self._session = session = await self._broker.open_producer(
                 self._principal, opening.topic, opening.producer_name, opening.producer_epoch,
                 self._reply, self._end, access_of(opening, self._waiting),

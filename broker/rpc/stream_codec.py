@@ -25,6 +25,7 @@ from broker.conversation import (
     SubscriptionKind,
     Withdrawn,
 )
+from broker.request_limits import shortened
 from broker.selector import parse_filter
 from magnetar.errors import InvalidFrame, MagnetarError, NotSupported
 from magnetar.wire import broker_pb2 as pb
@@ -38,7 +39,9 @@ def error_of(error: BaseException) -> pb.Error:
     """What the client is told."""
     if isinstance(error, ChecksumMismatch):
         return pb.Error(code=pb.CHECKSUM_MISMATCH, message=str(error))
-    return to_error(error)
+    told = to_error(error)
+    told.message = shortened(told.message)
+    return told
 
 
 def produce_request(frame: bytes) -> pb.ProduceRequest:

@@ -55,7 +55,7 @@ async def test_a_browser_gets_links_to_what_can_be_opened() -> None:
 
     assert kind == "text/html"
     assert "<h1>Magnetar bookie &lt;b1&gt;, version" in text
-    assert '<a href="/healthz">/healthz</a>' in text
-    assert '<a href="/metrics">/metrics</a>' in text
+    assert '<a href="./healthz">/healthz</a>' in text
+    assert '<a href="./metrics">/metrics</a>' in text
     assert "<td>/v1/gc</td>" in text
     assert "<td>/v1/{name}</td>" in text

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
+from pydantic import Field
+
 from broker.http.rest.fields import ANY_VALUE, Defaults
 from broker.http.rest.models import Model
 from broker.http.rest.route import Call, Route
@@ -34,7 +36,7 @@ class Peer(Cluster):
     }
 
     broker_client_tls_enabled: bool = False
-    authentication_parameters: str | None = None
+    authentication_parameters: str | None = Field(default=None, exclude=True)  # from the audit log
     broker_client_trust_certs_file_path: str | None = None
     broker_client_certificate_file_path: str | None = None
     broker_client_key_file_path: str | None = None

@@ -79,9 +79,10 @@ ROUTES: Final = (
     Route(
         "GET", "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/deadLetters", "subscriptions.peek",
         "The oldest dead letters of a dead-letter topic that are not redriven yet", _list,
-        answer=list[Letter], query=Oldest),
+        answer=list[Letter], query=Oldest, subscription=lambda call: call.query.subscription),
     Route(
         "POST", "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/redrive", "topics.redrive",
         "Move messages of a dead-letter topic back; call it again as long as any are moved",
-        _redrive, answer=Redriven, body=Redrive | None),
+        _redrive, answer=Redriven, body=Redrive | None,
+        subscription=lambda call: (call.body or Redrive()).subscription),
 )

@@ -10,6 +10,8 @@ from typing import Final
 from aiohttp import web
 
 MAX_SHOWN: Final = 80
+MAX_UNKNOWN: Final = 32
+"""Unknown names in one object or query; each is slowly compared with the known ones."""
 _EMPTY: Final[tuple[object, ...]] = (None, "", [], {})
 
 Defaults = Mapping[str, tuple[object, ...] | None]
@@ -30,6 +32,11 @@ def check_fields(
 ) -> None:
     """Raise 501 for a feature of Pulsar's that is asked for, and 400 for an unknown name. Unless it
     looks misspelt, an unknown name passes with an empty value, or in a request that only reads."""
+    unknown = [name for name in given if name not in known and name not in defaults]
+    if len(unknown) > MAX_UNKNOWN:
+        raise web.HTTPBadRequest(text=(
+            f"{unknown[0][:MAX_SHOWN]} and {len(unknown) - 1:,} other names are unknown here;"
+            " /docs shows what this call takes"))
     for name, value in given.items():
         if name in known:
             continue

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Final
@@ -22,6 +23,8 @@ from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 
 END: Final = MessageId.latest.ledger_id
+MAX_HEADER_BYTES: Final = 65_000
+"""Python's HTTP client refuses a response with a line of more than 64 KiB."""
 
 
 def message_response(message: StoredMessage) -> web.Response:
@@ -36,15 +39,35 @@ def message_response(message: StoredMessage) -> web.Response:
         "X-Pulsar-publish-time": published.isoformat(timespec="milliseconds"),
         "X-Pulsar-sequence-id": str(message.sequence_id),
         "X-Magnetar-Batch-Index": str(message.message_id.batch_index),
-        "X-Pulsar-PROPERTY": json.dumps(dict(message.properties)),
+        **_property_headers(message.properties), **_key_headers(message.partition_key),
     }
-    key = message.partition_key
-    if key is not None:
-        plain = key.isascii() and key.isprintable()
-        headers["X-Pulsar-partition-key"] = key if plain else b64encode(key.encode()).decode()
-        headers["X-Pulsar-partition-key-b64-encoded"] = str(not plain).lower()
     return web.Response(
         body=message.data, status=HTTPStatus.OK, content_type=BYTES, headers=headers)
+
+
+def _property_headers(properties: Mapping[str, str]) -> dict[str, str]:
+    """Return the properties that fit into a header, and the number of the others."""
+    shown, room = {}, MAX_HEADER_BYTES
+    for name, value in properties.items():
+        if (size := len(json.dumps(name)) + len(json.dumps(value)) + len(": , ")) <= room:
+            shown[name] = value
+            room -= size
+    headers = {"X-Pulsar-PROPERTY": json.dumps(shown)}
+    if omitted := len(properties) - len(shown):
+        headers["X-Magnetar-Omitted-Properties"] = str(omitted)
+    return headers
+
+
+def _key_headers(key: str | None) -> dict[str, str]:
+    if key is None:
+        return {}
+    plain = key.isascii() and key.isprintable()
+    shown = key if plain else b64encode(key.encode()).decode()
+    if len(shown) > MAX_HEADER_BYTES:
+        return {"X-Magnetar-Omitted-Key": "true"}
+    return {
+        "X-Pulsar-partition-key": shown,
+        "X-Pulsar-partition-key-b64-encoded": str(not plain).lower()}
 
 
 def position_of(message_id: MessageId | None) -> Position:

@@ -2,9 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Annotated, ClassVar, Final, Literal
+from typing import Annotated, ClassVar, Final, Literal, TypeVar
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationInfo, model_validator
+from pydantic import (
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    ValidationInfo,
+    ValidatorFunctionWrapHandler,
+    WrapValidator,
+    model_validator,
+)
 from pydantic.alias_generators import to_camel
 
 from broker.http.rest.fields import ANY_VALUE, Defaults, Intent, check_fields
@@ -25,6 +34,23 @@ Int64 = Annotated[int, Field(ge=-(2**63), le=INT64_MAX), _NUMBER]
 Count = Annotated[int, Field(ge=0, le=INT64_MAX), _NUMBER]
 Limit = Annotated[int, Field(ge=-1, le=INT64_MAX), _NUMBER]
 Partitions = Annotated[int, Field(ge=0, le=2**31 - 1), _NUMBER]
+
+
+def _entry_by_entry(given: object, validate: ValidatorFunctionWrapHandler) -> object:
+    """Older releases of pydantic have `fail_fast` for lists only."""
+    if not isinstance(given, dict):
+        return validate(given)
+    found = {}
+    for key, value in given.items():
+        found.update(validate({key: value}))
+    return found
+
+
+Key = TypeVar("Key")
+Value = TypeVar("Value")
+# In a request, lists and maps stop at their first wrong value: an error costs far more than it.
+ListOf = Annotated[list[Value], Field(fail_fast=True)]
+MapOf = Annotated[dict[Key, Value], WrapValidator(_entry_by_entry)]
 
 
 class Checked(BaseModel):
@@ -61,15 +87,15 @@ class Reason(Model):
 class Tenant(Model):
     """No allowed clusters: all."""
 
-    admin_roles: list[str] | None = None
-    allowed_clusters: list[str] | None = None
+    admin_roles: ListOf[str] | None = None
+    allowed_clusters: ListOf[str] | None = None
 
 
 class Bundles(Model):
     """The ranges of topic names by which Pulsar spreads a namespace over brokers. Here each topic
     has its own owner, so there is one range."""
 
-    boundaries: list[str] | None = BOUNDARIES
+    boundaries: ListOf[str] | None = BOUNDARIES
     num_bundles: int = 1
 
 
@@ -134,7 +160,7 @@ class SubscribeRate(Model):
     rate_period_in_second: Count = 1
 
 
-Actions = Annotated[list[Literal["produce", "consume"]], Field(min_length=1)]
+Actions = Annotated[ListOf[Literal["produce", "consume"]], Field(min_length=1)]
 
 
 class Grants(Checked):
@@ -143,9 +169,9 @@ class Grants(Checked):
 
     pulsar_defaults = {"subscription_auth_roles": ()}
 
-    subscription_prefixes: dict[str, dict[str, str]] | None = None
-    namespace_auth: dict[str, Actions] | None = None
-    destination_auth: dict[str, dict[str, Actions]] | None = None
+    subscription_prefixes: MapOf[str, MapOf[str, str]] | None = None
+    namespace_auth: MapOf[str, Actions] | None = None
+    destination_auth: MapOf[str, MapOf[str, Actions]] | None = None
 
 
 class NamespacePolicies(Checked):
@@ -171,11 +197,11 @@ class NamespacePolicies(Checked):
         "subscription_auth_mode": ("None",),
     }
 
-    replication_clusters: list[str] | None = None
+    replication_clusters: ListOf[str] | None = None
     bundles: Bundles | None = None
     retention_policies: Retention | None = None
     message_ttl_in_seconds: Count | None = None
-    backlog_quota_map: dict[QuotaType, BacklogQuota] | None = None
+    backlog_quota_map: MapOf[QuotaType, BacklogQuota] | None = None
     persistence: Persistence | None = None
     deduplication_enabled: bool | None = Field(default=None, alias="deduplicationEnabled")
     auto_topic_creation: AutoTopicCreation | None = Field(
@@ -189,11 +215,13 @@ class NamespacePolicies(Checked):
     max_unacked_messages_per_consumer: Limit | None = None
     max_unacked_messages_per_subscription: Limit | None = None
     # By the name of the cluster:
-    publish_rate: dict[str, PublishRate] | None = Field(default=None, alias="publishMaxMessageRate")
-    dispatch_rate: dict[str, DispatchRate] | None = Field(default=None, alias="topicDispatchRate")
-    subscription_dispatch_rate: dict[str, DispatchRate] | None = Field(
+    publish_rate: MapOf[str, PublishRate] | None = Field(
+        default=None, alias="publishMaxMessageRate")
+    dispatch_rate: MapOf[str, DispatchRate] | None = Field(
+        default=None, alias="topicDispatchRate")
+    subscription_dispatch_rate: MapOf[str, DispatchRate] | None = Field(
         default=None, alias="subscriptionDispatchRate")
-    subscribe_rate: dict[str, SubscribeRate] | None = Field(
+    subscribe_rate: MapOf[str, SubscribeRate] | None = Field(
         default=None, alias="clusterSubscribeRate")
 
 
@@ -203,7 +231,7 @@ class PartitionedTopic(Model):
     pulsar_defaults = {"deleted": (False,)}
 
     partitions: Partitions
-    properties: dict[str, str] | None = None
+    properties: MapOf[str, str] | None = None
 
 
 class Position(Model):
@@ -290,7 +318,7 @@ class Due(Model):
     deliver_at_ms: Count
 
 
-PolicyChanges = dict[str, bool | int | str | None]
+PolicyChanges = MapOf[str, bool | int | str | None]
 """By our own names; null takes one back."""
 Policies = dict[str, bool | int | str]
 

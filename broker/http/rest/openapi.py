@@ -136,6 +136,7 @@ def _document() -> Json:
     return {
         "openapi": "3.1.0",
         "info": {"title": "Magnetar", "version": __version__, "description": ABOUT},
+        "servers": [{"url": "."}],  # relative, for a proxy that adds a prefix
         "tags": [{"name": heading} for heading in ROUTES],
         "paths": paths,
         "security": [{}, *({name: []} for name in SECURITY_SCHEMES)],

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from broker.http.rest.models import Grants
+from broker.http.rest.models import Grants, ListOf
 from broker.http.rest.route import Call, Route
 from magnetar.admin.values import Permission
 from magnetar.errors import InvalidArgument, ResourceNotFound
 from magnetar.topic import TopicName
-from tenants.permissions import ACTIONS, MAX_GRANTS
+from tenants.permissions import ACTIONS, MAX_GRANTS, check_prefix
+from tenants.roles import check_roles
 
 NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}/permissions"
 TOPIC: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/permissions"
@@ -50,6 +51,9 @@ def wanted_grants(namespace: str, wanted: Grants | None) -> list[Permission]:
     if len(grants) > MAX_GRANTS or not all(one.role.strip() for one in grants):
         raise InvalidArgument(
             f"auth_policies has at most {MAX_GRANTS:,} grants, each for a role with a name")
+    check_roles(one.role for one in grants)
+    for prefix in prefixes.values():
+        check_prefix(prefix)
     if stray := prefixes.keys() - {(g.topic, g.role) for g in grants if "consume" in g.actions}:
         raise InvalidArgument(
             f"subscription_prefixes names {min(stray)[1]!r}, which has no grant to consume there")
@@ -106,7 +110,7 @@ ROUTES: Final = tuple(
             answer=dict[str, list[str]]),
         Route(
             "POST", f"{path}/{{role}}", "permissions.set",
-            f"Let a role produce to {what}, consume from it, or both", _grant, body=list[str]),
+            f"Let a role produce to {what}, consume from it, or both", _grant, body=ListOf[str]),
         Route(
             "DELETE", f"{path}/{{role}}", "permissions.set", f"Take back a role's grant on {what}",
             _revoke),

@@ -27,7 +27,7 @@ from broker.http.rest.quotas import (
     quota_taken_back,
     quotas_of,
 )
-from broker.http.rest.route import Call, Route
+from broker.http.rest.route import TEXT, Call, Route
 from magnetar.topic import TopicName
 from tenants.policy_view import DEFAULT
 
@@ -176,6 +176,19 @@ def _quota_routes(level: str) -> Iterator[Route]:
         f"Take a backlog quota of a {level} back", _take_quota_back, query=Quota)
 
 
+def _anti_affinity_routes() -> Iterator[Route]:
+    async def get(call: Call) -> object:
+        return (await _found(call)).get("anti_affinity_group", "")
+
+    async def change(call: Call) -> None:
+        await _change(call, {"anti_affinity_group": call.body or None})
+
+    path, what = f"{LEVELS['namespace']}/antiAffinity", "anti-affinity group of a namespace"
+    yield Route("GET", path, "policies.get", f"The {what}", get, answer=str, media=TEXT)
+    yield Route("POST", path, "policies.set", f"Set the {what}", change, body=str)
+    yield Route("DELETE", path, "policies.set", f"Take the {what} back", change)
+
+
 def _own_routes(what: str, base: str) -> Iterator[Route]:
     """Every setting, by the name it has in `magnetar`."""
     yield Route(
@@ -199,6 +212,7 @@ def _routes() -> Iterator[Route]:
                 yield route
         yield from _quota_routes(level)
         yield from _own_routes(f"a {level}", LEVELS[level])
+    yield from _anti_affinity_routes()
     yield from _own_routes("the cluster", CLUSTER)
 
 

@@ -75,6 +75,12 @@ async def _health(call: Call) -> str:
     return "ok"
 
 
+async def _ready(call: Call) -> str:
+    if not call.broker.ready:
+        raise NotOwner("this broker is not ready; /readyz says why")
+    return "ok"
+
+
 async def _configuration(call: Call) -> dict[str, str]:
     return {key: str(value) for key, value in values_of(call.broker.settings)}
 
@@ -145,6 +151,10 @@ ROUTES: Final = (
     Route(
         "GET", "/admin/v2/brokers/health", "cluster.health", "`ok` while this broker serves",
         _health, answer=str, media=TEXT),
+    Route(
+        "GET", "/admin/v2/brokers/ready", "cluster.health",
+        "`ok` while this broker serves and is connected to the metadata", _ready, answer=str,
+        media=TEXT),
     Route(
         "GET", "/admin/v2/brokers/configuration/runtime", "cluster.get",
         "Settings of this broker, as they hold", _configuration, answer=dict[str, str]),

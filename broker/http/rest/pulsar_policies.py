@@ -16,6 +16,7 @@ from broker.http.rest.models import (
     Count,
     DispatchRate,
     Limit,
+    ListOf,
     Model,
     NamespacePolicies,
     Persistence,
@@ -209,13 +210,14 @@ OF_NAMESPACE: Final = {
 }
 """By their fields in `NamespacePolicies`."""
 REPLICATION: Final = PulsarPolicy(
-    None, "replication", list[str], ("replication_clusters",),
+    None, "replication", ListOf[str], ("replication_clusters",),
     lambda found: [*cluster_names(found["replication_clusters"])],
     lambda names: {"replication_clusters": names}, HTTPStatus.FORBIDDEN)
 """A namespace has routes of its own for it, which know this cluster's name."""
-PULSAR_POLICIES: Final = (
-    REPLICATION,
-    *OF_NAMESPACE.values(), _plain(None, "maxMessageSize", "max_message_size_bytes", Count))
+MAX_MESSAGE_SIZE: Final = replace(
+    _plain(None, "maxMessageSize", "max_message_size_bytes", Count),
+    write=lambda size: {"max_message_size_bytes": size or None})  # 0 is Pulsar's "not set"
+PULSAR_POLICIES: Final = (REPLICATION, *OF_NAMESPACE.values(), MAX_MESSAGE_SIZE)
 
 
 def namespace_policies(found: Found, cluster: str) -> NamespacePolicies:

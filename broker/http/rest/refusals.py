@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Mapping, Sequence
 from http import HTTPStatus
-from typing import Final
+from typing import Any, Final
 
 from aiohttp import web
 from pydantic import ValidationError
@@ -13,6 +13,7 @@ from pydantic import ValidationError
 from broker.conversation import NotPermitted, NotServing
 from broker.http.rest.route import Route
 from broker.http.rest.unsupported import missing_feature
+from broker.request_limits import shortened
 from magnetar.errors import (
     AlreadyExists,
     BadVersion,
@@ -50,15 +51,16 @@ _log = logging.getLogger(__name__)
 
 def refused(status: int, reason: str) -> web.Response:
     """An answer that says why."""
-    return web.json_response({"reason": reason}, status=status)
+    return web.json_response({"reason": shortened(reason)}, status=status)
 
 
 def refusal(error: Exception, route: Route) -> web.Response:
     """For what a handler raised."""
     what = f"{route.method} {route.path}"
     if isinstance(error, ValidationError):
-        well_formed = any(one["type"] in OUT_OF_RANGE for one in error.errors())
-        return refused(route.bad_value if well_formed else HTTPStatus.BAD_REQUEST, _told(error))
+        errors = error.errors(include_url=False, include_input=False, include_context=False)
+        well_formed = any(one["type"] in OUT_OF_RANGE for one in errors)
+        return refused(route.bad_value if well_formed else HTTPStatus.BAD_REQUEST, _told(errors))
     if isinstance(error, web.HTTPException):
         return refused(error.status, error.text or error.reason)
     if isinstance(error, TimeoutError):
@@ -79,14 +81,14 @@ def refusal(error: Exception, route: Route) -> web.Response:
         HTTPStatus.INTERNAL_SERVER_ERROR, f"{what} failed; the broker's log says why")
 
 
-def _told(error: ValidationError) -> str:
+def _told(errors: Sequence[Mapping[str, Any]]) -> str:
     """Where and what, of the first few."""
     found = [
         f"{'.'.join(map(str, one['loc'])) or 'the value'}: {one['msg']}"
-        for one in error.errors(include_url=False, include_input=False, include_context=False)
+        for one in errors[:3]
     ]
-    more = f"; and {len(found) - 3} more" if len(found) > 3 else ""
-    return "; ".join(found[:3]) + more
+    more = f"; and {len(errors) - 3} more" if len(errors) > 3 else ""
+    return "; ".join(found) + more
 
 
 def no_route(method: str, path: str, allowed: Collection[str]) -> web.Response:

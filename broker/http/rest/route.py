@@ -60,3 +60,5 @@ class Route:
     """Says that something is used, and therefore not deleted."""
     bad_value: HTTPStatus = HTTPStatus.PRECONDITION_FAILED
     """Refuses a value that is not allowed; Pulsar has another status for some calls."""
+    subscription: Callable[[Call], str] | None = None
+    """Returns the subscription that permission is asked for, if the query or body names it."""

@@ -9,6 +9,7 @@ from broker.http.rest import (
     backlogs,
     clusters,
     dead_letters,
+    fixed_policies,
     permissions,
     policies,
     processes,
@@ -26,7 +27,7 @@ ROUTES: Final[dict[str, tuple[Route, ...]]] = {
     "Subscriptions": (*subscriptions.ROUTES, *backlogs.ROUTES),
     "Delayed messages and dead letters": (*schedule.ROUTES, *dead_letters.ROUTES),
     "Permissions": (*permissions.ROUTES, *access.ROUTES),
-    "Policies": policies.ROUTES,
+    "Policies": (*policies.ROUTES, *fixed_policies.ROUTES),
     "Brokers and bookies": processes.ROUTES,
 }
 """By the heading in the documentation. Of two routes that a request fits, the first serves it."""

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import nullcontext
+from dataclasses import replace
 from functools import cache
 from http import HTTPStatus
 from itertools import chain
@@ -16,6 +18,7 @@ from pydantic import TypeAdapter
 
 from broker.access.asking import asking
 from broker.access.audit import audited
+from broker.administration.limits import REQUEST_ITEMS
 from broker.door import Served
 from broker.http.credentials import principal_of
 from broker.http.rest.fields import ANY_VALUE, Defaults, Intent, check_fields
@@ -35,6 +38,9 @@ PULSAR_PARAMETERS: Final[Defaults] = {
     "messageTTL": ("0",),
 }
 """What Pulsar's clients add to calls that have no such parameter here."""
+
+_JSON_TEXT: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+_BARE_TEXT: Final = re.compile(r"(?!(?:true|false|null)\Z)[A-Za-z][\w.:=-]*")
 
 _adapter: Callable[[Any], TypeAdapter[Any]] = cache(TypeAdapter)
 
@@ -58,14 +64,29 @@ class _Endpoint:
         with served.administration.admission.call():
             async with asyncio.timeout(limits.timeout_s):
                 path = parsed_path(parts)
-                await served.broker.permit(principal, route.operation, resource_of(path))
+                resource = resource_of(path)
+                # The body of somebody unknown is never read.
+                subscription_of = None if principal.problem else route.subscription
+                if subscription_of is None:
+                    await served.broker.permit(principal, route.operation, resource)
                 call = Call(
                     principal, served.administration, served.broker, path,
-                    _parsed_query(request, route), await _parsed_body(request, self._body))
+                    _parsed_query(request, route), await _parsed_body(request, route, self._body))
+                if subscription_of is not None:
+                    await served.broker.permit(
+                        principal, route.operation,
+                        replace(resource, subscription=subscription_of(call)))
                 with nullcontext() if route.method == "GET" else audited(
-                    principal, f"{route.method} {request.rel_url}"
+                    principal, f"{route.method} {request.rel_url}", self._shown(call.body)
                 ):
                     return _response(route, self._answer, await route.do(call))
+
+    def _shown(self, body: object) -> str:
+        """Return the body as it was understood, without unknown fields and secrets."""
+        if self._body is None or body is None:
+            return ""
+        return self._body.dump_json(
+            body, by_alias=True, exclude_unset=True, warnings=False).decode()
 
 
 class Router:
@@ -76,16 +97,18 @@ class Router:
 
     async def answer(self, request: web.Request, served: Served | None) -> web.StreamResponse:
         """`served` is None while the broker starts."""
-        allowed = set()
+        allowed, path = set(), request.rel_url.raw_path
+        if request.method == "GET":  # in a change, it may stand for a name that was left empty
+            path = path.removesuffix("/")
         for pattern, endpoint in self._endpoints:
-            if match := pattern.fullmatch(request.rel_url.raw_path):
+            if match := pattern.fullmatch(path):
                 if endpoint.route.method == request.method:
                     try:
                         return await endpoint.call(request, match.groupdict(), served)
                     except Exception as error:
                         return refusal(error, endpoint.route)
                 allowed.add(endpoint.route.method)
-        return no_route(request.method, request.rel_url.raw_path, allowed)
+        return no_route(request.method, path, allowed)
 
 
 ROUTER: Final = Router(chain.from_iterable(ROUTES.values()))
@@ -103,7 +126,9 @@ def _parsed_query(request: web.Request, route: Route) -> object:
     return None if route.query is None else route.query.model_validate(given)
 
 
-async def _parsed_body(request: web.Request, expected: TypeAdapter[Any] | None) -> object:
+async def _parsed_body(
+    request: web.Request, route: Route, expected: TypeAdapter[Any] | None
+) -> object:
     """Raises ValidationError, HTTPException. An empty body is null."""
     if request.method == "GET":
         return None
@@ -121,7 +146,17 @@ async def _parsed_body(request: web.Request, expected: TypeAdapter[Any] | None) 
         text = content.decode(json.detect_encoding(content))
     except UnicodeDecodeError as error:
         raise web.HTTPBadRequest(text=f"the body is no text in UTF-8: {error}") from None
+    if route.body is str and _BARE_TEXT.fullmatch(text):  # Pulsar's Java client does not quote it
+        return text
+    _check_size(text)
     return expected.validate_json(text, context=Intent.CHANGE)
+
+
+def _check_size(text: str) -> None:
+    """Count the values of a JSON text without building them. Raises HTTPException."""
+    if sum(map(_JSON_TEXT.sub("", text).count, ",[{")) > REQUEST_ITEMS:
+        raise web.HTTPBadRequest(
+            text=f"the body has more than {REQUEST_ITEMS:,} values; send fewer")
 
 
 def _response(route: Route, answer: TypeAdapter[Any] | None, result: object) -> web.StreamResponse:

@@ -7,7 +7,7 @@ from http import HTTPStatus
 from typing import Final
 
 from broker.http.rest.clusters import cluster_names
-from broker.http.rest.models import Bundles, Force, NamespacePolicies, Page, Tenant
+from broker.http.rest.models import Bundles, Force, ListOf, NamespacePolicies, Page, Tenant
 from broker.http.rest.paging import Listed, page_of
 from broker.http.rest.permissions import grants_of, wanted_grants
 from broker.http.rest.pulsar_policies import REPLICATION, Changes, changes_of, namespace_policies
@@ -151,7 +151,7 @@ ROUTES: Final = (
         _replication, answer=list[str]),
     Route(
         "POST", f"{NAMESPACE}/replication", "namespaces.update",
-        "Replicate a namespace between these clusters", _replicate, body=list[str],
+        "Replicate a namespace between these clusters", _replicate, body=ListOf[str],
         bad_value=HTTPStatus.FORBIDDEN),
     Route(
         "GET", f"{NAMESPACE}/bundles", "namespaces.get",

@@ -11,7 +11,15 @@ from pydantic import Field
 
 from broker.administration.limits import PAGE_ITEMS_MAX
 from broker.http.rest.messages import message_response, position_of
-from broker.http.rest.models import Force, Model, Page, PartitionedTopic, Partitions, Position
+from broker.http.rest.models import (
+    Force,
+    MapOf,
+    Model,
+    Page,
+    PartitionedTopic,
+    Partitions,
+    Position,
+)
 from broker.http.rest.paging import Listed, next_part
 from broker.http.rest.route import BYTES, Call, Route
 from broker.http.rest.statistics import (
@@ -247,7 +255,7 @@ ROUTES: Final = (
         _partitioned_topics, answer=list[str], query=Page),
     Route(
         "PUT", TOPIC, "topics.create", "Create a topic without partitions; the body has its"
-        " properties", _create, body=dict[str, str] | None),
+        " properties", _create, body=MapOf[str, str] | None),
     Route(
         "DELETE", TOPIC, "topics.delete", "Delete a topic with its messages", _delete,
         query=Force),

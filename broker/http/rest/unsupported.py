@@ -10,7 +10,7 @@ _OWNER: Final = re.compile(
 """The start of a path, with the names that users choose."""
 
 FEATURES: Final = {
-    r"schema|isAllowAutoUpdateSchema": "schemas",
+    r"schema": "schemas",
     r"functions|sources|sinks|packages|worker": "functions and connectors",
     r"offload|removeOffload": "offloading",
     r"compaction": "compaction",
@@ -20,7 +20,7 @@ FEATURES: Final = {
     r"permissions/[^/]+/|subscriptionAuthMode": "grants on single subscriptions",
     r"subscriptionExpirationTime|inactiveTopicPolicies": "deleting what is inactive",
     r"autoSubscriptionCreation|delayedDelivery|deduplicationSnapshotInterval|encryptionRequired"
-    r"|persistence/bookieAffinity|antiAffinity": "this policy",
+    r"|persistence/bookieAffinity": "this policy",
 }
 """By what follows `_OWNER`."""
 

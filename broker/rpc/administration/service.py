@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterator, MutableMapping, MutableSequence
 from contextlib import nullcontext
 from copy import deepcopy
+from itertools import islice
 from typing import Any
 
 import grpc
@@ -15,7 +17,7 @@ from broker.access.asking import asking
 from broker.access.audit import audited
 from broker.access.rules import Resource
 from broker.administration.assembly import Administration
-from broker.administration.limits import REQUEST_BYTES
+from broker.administration.limits import REQUEST_BYTES, REQUEST_ITEMS
 from broker.broker import Broker
 from broker.conversation import NotServing, Principal
 from broker.rpc.administration.access_calls import AccessCalls
@@ -34,12 +36,16 @@ from broker.rpc.stream_writer import Context
 from broker.settings import AdministrationLimits
 from magnetar.admin.transport import READS, SERVICE
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotOwner, OperationTimeout
-from magnetar.wire import broker_pb2
+from magnetar.wire import admin_pb2, broker_pb2
 
 SHOWN_CHARACTERS = 500
 """Requests are truncated to this length in the log."""
 UNAUDITED = frozenset({"ShareSettings", "PrepareOperation", "ApplyOperation"})
 """The first logs what it changes. The others are steps of a call that was audited."""
+SHOWN_ITEMS = 100
+"""More than fit into that length."""
+LONG_LISTS = UNAUDITED | {"AdoptLedgers", "DropLedgers"}
+"""Their lists grow with the cluster, so only the size of the request limits them."""
 
 _log = logging.getLogger(__name__)
 
@@ -104,6 +110,8 @@ class AdminService:
             raise InvalidFrame(f"invalid {name} request: {error}") from error
         asking.set(principal)
         await self._broker.permit(principal, OPERATIONS[name], _resource_of(request))
+        if name not in LONG_LISTS:
+            _check_lengths(request)
         quiet = name in READS or name in UNAUDITED
         with nullcontext() if quiet else audited(principal, f"{name}: {_shown(request)}"):
             await work(request, reply)
@@ -115,12 +123,34 @@ class AdminService:
 
 def _resource_of(request: Any) -> Resource:
     """Requests have the same names for what they are about."""
+    if isinstance(request, admin_pb2.ShareSettingsRequest):
+        return Resource.parse(request.name)
     parts = ("tenant", "namespace", "topic", "subscription")
     return Resource.named(**{part: getattr(request, part, "") for part in parts})
 
 
+def _collections(request: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the lists and maps of a request with their names."""
+    for field, value in request.ListFields():
+        if isinstance(value, MutableSequence | MutableMapping):
+            yield field.name, value
+
+
+def _check_lengths(request: Any) -> None:
+    for name, items in _collections(request):
+        if len(items) > REQUEST_ITEMS:
+            raise InvalidArgument(
+                f"{name} has {len(items):,} values; send at most {REQUEST_ITEMS:,}")
+
+
 def _shown(request: Any) -> str:
     shown = deepcopy(request)
+    for _, items in _collections(shown):  # formatting them is slow
+        if isinstance(items, MutableMapping):
+            for key in [*islice(items, SHOWN_ITEMS, None)]:
+                del items[key]
+        else:
+            del items[SHOWN_ITEMS:]
     for field, _ in request.ListFields():
         if field.GetOptions().debug_redact:
             setattr(shown, field.name, "(secret)")

@@ -39,9 +39,10 @@ class Clusters:
 
     async def create(self, name: str, service_url: str, **options: Unpack[PeerOptions]) -> None:
         """Register a peer under the name that it has given itself. Brokers contact only the
-        addresses in `service_url`. The options are `token`, that of a superuser of the peer;
-        `admin_url`, for people and tools; and `tls_trust_certs`, `tls_certificate` and `tls_key`,
-        files on the brokers, by default their own. Raises ResourceExists."""
+        addresses in `service_url`. The options are `token`, that of a replication role or
+        superuser of the peer; `admin_url`, for people and tools; and `tls_trust_certs`,
+        `tls_certificate` and `tls_key`, files on the brokers, by default their own. Raises
+        ResourceExists."""
         request = _peer_request(name, service_url, options)
         await ask(self._transport, "CreateCluster", request, pb.DoneReply)
 

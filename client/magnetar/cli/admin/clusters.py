@@ -25,7 +25,8 @@ _PEER_URL = typer.Argument(
     metavar="PEER_URL", help="magnetar://host:port,...; no other address is contacted.")
 AdminUrl = Annotated[str | None, typer.Option(help="The peer's REST API, for people and tools.")]
 TokenFile = Annotated[str | None, typer.Option(
-    metavar="FILE", help="Has the token of a superuser of the peer; - is standard input.")]
+    metavar="FILE",
+    help="Has the token of a replication role or superuser of the peer; - is standard input.")]
 TlsFile = Annotated[str | None, typer.Option(
     metavar="FILE", help="A file on each broker of this cluster. Default: the broker's own.")]
 

@@ -12,6 +12,13 @@ ACCESS_OPTIONS: Final = (
         "access-control", AccessControlMode, AccessControlMode.OFF,
         help="Authenticate clients, and log or refuse those without permission."),
     texts("superuser", "ROLE", "May do everything"),
+    texts("metrics-role", "ROLE", "Only this role and superusers may read /metrics"),
+    texts("replication-role", "ROLE=TENANT",
+          "A peer with this role may replicate the tenant to this cluster, or all with *"),
+    option(
+        "protect-limits", bool, False,
+        help="Only superusers may change max_* and backlog quotas, or delete a topic or namespace"
+             " that has limits of its own."),
     text("token-key", "FILE",
          "Checks tokens: a secret, a public key, a folder of these, or env:NAME for a variable."),
     text("token-algorithm", "NAME", "The algorithm to accept, if a key is for several."),
