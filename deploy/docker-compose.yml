@@ -105,6 +105,7 @@ services:
       MAGNETAR_BOOKIE_HOST: 0.0.0.0
       MAGNETAR_BOOKIE_ACCESS_CONTROL: enforce
       MAGNETAR_BOOKIE_SUPERUSER: admin
+      MAGNETAR_BOOKIE_METRICS_ROLE: prometheus
       MAGNETAR_BOOKIE_TOKEN_KEY: /secrets/token.key
       MAGNETAR_BOOKIE_METADATA_CREDENTIALS: /secrets/metadata.login
     volumes:
@@ -124,6 +125,8 @@ services:
       MAGNETAR_BROKER_HTTP_PORT: "8000"
       MAGNETAR_BROKER_ACCESS_CONTROL: enforce
       MAGNETAR_BROKER_SUPERUSER: admin
+      MAGNETAR_BROKER_METRICS_ROLE: prometheus
+      MAGNETAR_BROKER_PROTECT_LIMITS: "true"
       MAGNETAR_BROKER_TOKEN_KEY: /secrets/token.key
       MAGNETAR_BROKER_METADATA_CREDENTIALS: /secrets/metadata.login
     volumes: ["secrets:/secrets:ro"]

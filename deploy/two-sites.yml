@@ -46,6 +46,9 @@ x-node: &node
     - --http-port=8000
     - --access-control=enforce
     - --superuser=admin
+    - --metrics-role=prometheus
+    - --replication-role=replication=public
+    - --protect-limits
     - --token-key=/secrets/token.key
     - --metadata-credentials=/secrets/metadata.login
 
@@ -123,7 +126,7 @@ services:
           export MAGNETAR_SERVICE_URL=magnetar://$$1-broker:6650
           case $$(magnetar admin clusters list -o json) in *$$2-broker*) return; esac
           magnetar admin clusters rename $$1
-          magnetar admin clusters create $$2 magnetar://$$2-broker:6650 --peer-token-file /secrets/admin.token
+          magnetar admin clusters create $$2 magnetar://$$2-broker:6650 --peer-token-file /secrets/replication.token
         }
         join west east
         join east west

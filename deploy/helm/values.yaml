@@ -34,7 +34,12 @@ externalAccess:
   host: ""
   firstNodePort: 30650
 
-# A Secret with a `token` of any role creates a PodMonitor for the Prometheus Operator.
+# true: only superusers and the role `prometheus` read /metrics, and only superusers change limits
+# (--metrics-role, --protect-limits). auto: true for a new release, unchanged by an upgrade. With both
+# existingSecret and podMonitor.tokenSecret it may be a running cluster under Argo CD, so auto starts as false.
+restrictAccess: auto
+
+# A Secret with a `token` of the role `prometheus` creates a PodMonitor for the Prometheus Operator.
 podMonitor:
   tokenSecret: ""
   labels: {}

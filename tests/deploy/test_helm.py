@@ -39,6 +39,18 @@ def render(values: str) -> list[Object]:
     return [one for one in yaml.safe_load_all(text) if one]
 
 
+@pytest.mark.parametrize(("options", "restricted"), [
+    ("", True), ("--is-upgrade", False), ("--is-upgrade --set=restrictAccess=true", True),
+    ("--set=restrictAccess=false", False), ("--set=podMonitor.tokenSecret=scrape", True),
+    ("--set=podMonitor.tokenSecret=scrape,existingSecret=own", False),
+])
+def test_only_new_releases_restrict_access_unasked(options: str, restricted: bool) -> None:
+    text = output_of("helm", "template", "demo", CHART, *options.split())
+
+    for option in ("- --metrics-role=prometheus", "- --protect-limits"):
+        assert text.count(option) == (2 if restricted else 0)
+
+
 @pytest.mark.parametrize("values", ["", EVERYTHING], ids=["defaults", "everything"])
 def test_the_objects_match_the_schemas_of_kubernetes(values: str) -> None:
     from kubernetes_validate import validate
