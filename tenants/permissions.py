@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -54,7 +54,16 @@ class PermissionAdministration:
         namespace, topic = _place(namespace, topic)
         made = Grant(
             role, tuple(one for one in ACTIONS if one in wanted), topic, subscription_prefix)
-        return await self._change_namespace(namespace, role, topic, (made,))
+        return await self._change_namespace(namespace, {(role, topic): made})
+
+    async def grant_all(self, namespace: str, permissions: Iterable[Permission]) -> None:
+        """Grant them in one write. The caller has checked their actions, prefixes and topics."""
+        grants = (
+            Grant(
+                one.role, tuple(action for action in ACTIONS if action in one.actions),
+                one.topic and _place("", one.topic)[1], one.subscription_prefix)
+            for one in permissions)
+        await self._change_namespace(namespace, {(one.role, one.topic): one for one in grants})
 
     async def revoke(
         self, role: str, *, tenant: str = "", namespace: str = "", topic: str = ""
@@ -64,7 +73,7 @@ class PermissionAdministration:
             return await self._change_tenant(
                 tenant, lambda roles: tuple(one for one in roles if one != role))
         namespace, topic = _place(namespace, topic)
-        return await self._change_namespace(namespace, role, topic, ())
+        return await self._change_namespace(namespace, {(role, topic): None})
 
     async def list(self, *, tenant: str = "", namespace: str = "") -> tuple[Permission, ...]:
         """Raises ResourceNotFound."""
@@ -96,15 +105,17 @@ class PermissionAdministration:
         return await change_in_order(self._store, attempt, f"tenant {name}")
 
     async def _change_namespace(
-        self, namespace: str, role: str, topic: str, instead: tuple[Grant, ...]
+        self, namespace: str, changes: Mapping[tuple[str, str], Grant | None]
     ) -> tuple[Permission, ...]:
+        """`changes` are by role and topic; None revokes."""
+        instead = [one for one in changes.values() if one is not None]
         tenant, _, name = namespace.partition("/")
 
         async def attempt() -> tuple[Permission, ...]:
             try:
                 record, version = await self._namespaces.get(tenant, name)
                 check_roles((one.role for one in instead), {one.role for one in record.grants})
-                kept = [one for one in record.grants if (one.role, one.topic) != (role, topic)]
+                kept = [one for one in record.grants if (one.role, one.topic) not in changes]
                 grants = (*kept, *instead)
                 if len(grants) > max(MAX_GRANTS, len(record.grants)):
                     raise InvalidArgument(

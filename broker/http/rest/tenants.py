@@ -86,10 +86,8 @@ async def _create_namespace(call: Call) -> None:
     grants = wanted_grants(call.namespace, wanted.auth_policies)
     await call.administration.tenants.create_namespace(
         call.path["tenant"], call.path["namespace"], policies)
-    for one in grants:
-        await call.administration.permissions.grant(
-            one.role, one.actions, namespace="" if one.topic else call.namespace, topic=one.topic,
-            subscription_prefix=one.subscription_prefix)
+    if grants:
+        await call.administration.permissions.grant_all(call.namespace, grants)
 
 
 async def _delete_namespace(call: Call) -> None:

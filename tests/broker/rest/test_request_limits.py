@@ -109,6 +109,18 @@ async def test_a_namespace_with_a_refused_role_is_not_created() -> None:
         assert (await call("GET", "namespaces/public/new"))[0] == 404
 
 
+async def test_the_grants_of_a_new_namespace_are_written_at_once(monkeypatch) -> None:
+    writes, update = [], NamespaceRepository.update
+    monkeypatch.setattr(
+        NamespaceRepository, "update", lambda *given: writes.append(given) or update(*given))
+    roles = {f"r{number}": ["produce", "consume"] for number in range(1_000)}
+    async with rest() as call:
+        await call("PUT", "namespaces/public/new", {"auth_policies": {"namespace_auth": roles}})
+
+        assert await call("GET", "namespaces/public/new/permissions") == (200, roles)
+    assert len(writes) == 1
+
+
 async def test_stored_roles_beyond_the_limits_can_be_changed_and_revoked() -> None:
     roles = ("r" * 2_000, "team.*")
     async with world() as made:
