@@ -21,7 +21,7 @@ from tests.broker.peers.test_failover import NAMESPACE, fail_over, replicate
 from tests.broker.tls_clients import topic_of
 from tests.certificates import Authority, client_arguments
 
-ROOT, APP = (KEY.sign({"sub": role}) for role in ("root", "app"))
+ROOT, APP, PEER = (KEY.sign({"sub": role}) for role in ("root", "app", "peer"))
 
 
 def client(site, token: str) -> Client:
@@ -38,7 +38,9 @@ async def both(tmp_path, monkeypatch, caplog):
         enter, found = stack.enter_async_context, []
         for name in ("east", "west"):
             authority, host = Authority(tmp_path / name), await enter(machine(name))
-            secured = {"access": access(), "tls": authority.issue("broker", mutual=True)}
+            secured = {
+                "access": access(replication_roles=("peer=*",)),
+                "tls": authority.issue("broker", mutual=True)}
             node, other = [await enter(host.broker(one, **secured)) for one in ("b1", "b2")]
             site = SimpleNamespace(
                 name=name, node=node, other=other, url=f"magnetar+tls://{node.address}",
@@ -58,8 +60,13 @@ async def both(tmp_path, monkeypatch, caplog):
         for phase in ("setup", "call") for record in caplog.get_records(phase))
 
 
-async def test_messages_acknowledgements_and_grants_follow_a_failover(both):
+@pytest.mark.parametrize("token", [ROOT, PEER], ids=["superuser", "replication role"])
+async def test_messages_acknowledgements_and_grants_follow_a_failover(both, token):
     east, west = both
+    for site, peer in permutations(both):
+        await site.admin.clusters.update(peer.name, token=token)
+        for node in (site.node, site.other):
+            await node.broker.peers.refresh()
     topics = ["t", await topic_of(west.other, "relayed", west.node)]
     await east.admin.permissions.grant("app", ["produce", "consume"], namespace=NAMESPACE)
     async with client(east, APP) as app:
