@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from array import array
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from operator import le
@@ -150,12 +151,15 @@ class PendingBatch:
             yield from self._from(self.at, self._withdrawn, after)
 
     def _from(self, start: int, withdrawn: int, after: ScheduleMark) -> Iterator[Waiting]:
+        start = bisect_right(
+            range(self.count), after, lo=start, key=lambda at: self.mark_of(self.index(at)))
+        if start == self.count:
+            return
         view = self.view  # stays valid if the batch is released during iteration
         for at in range(start, self.count):
             index = self.index(at)
-            mark = self.mark_of(index)
-            if mark > after and not withdrawn >> index & 1:
-                yield mark, Due(view, index, self.place_of(index))
+            if not withdrawn >> index & 1:
+                yield self.mark_of(index), Due(view, index, self.place_of(index))
 
     def release(self) -> None:
         """Free the bytes, since the heap may keep referring to this batch."""

@@ -72,6 +72,7 @@ class Upkeep:
         self._merging: asyncio.Task[None] | None = None
         self._merged: set[LedgerId] = set()
         """The inputs of the running merge."""
+        self._stopped = False
         self.flushes = 0
         self.merges = 0
         self.blocked_reason: str | None = None
@@ -96,7 +97,7 @@ class Upkeep:
             self._core.replace_runs(spent, None)
             await self._store.drop(spent)
         self._core.pass_tombstones(self._fired())
-        if self._merging is None:
+        if self._merging is None and not self._stopped:
             chosen = self._worth_merging()
             if chosen:
                 self.merge(chosen)
@@ -164,6 +165,7 @@ class Upkeep:
 
     def stop(self) -> None:
         """Cancel the tasks; the next owner deletes unfinished runs."""
+        self._stopped = True
         for task in (self._flushing, self._merging):
             if task is not None:
                 task.cancel()

@@ -559,3 +559,37 @@ async def test_a_flush_that_cannot_go_on_closes_the_topic_and_is_not_started_aga
         assert topic.closed and not topic.schedule._upkeep.is_flushing
         await pass_time(node, 2 * HOUR_MS)
         assert await numbers_stored(node, 100) == list(range(100))
+
+
+async def test_no_merge_starts_after_the_schedule_has_stopped() -> None:
+    async with world() as made:
+        node = await made.broker(limits=BrokerLimits(schedule_runs=2, schedule_runs_merged=2))
+        topic, publisher = await node.topic(), await Publisher.open(node, "p")
+        for _ in range(3):
+            await schedule(publisher, (b"x", node.clock.wall_ms() + HOUR_MS))
+            await flushed(topic)
+        assert len(topic.schedule.core.runs) == 3
+
+        topic.schedule.stop()
+        await topic.schedule.maintain()
+
+        assert "schedule merge" not in {task.get_name() for task in asyncio.all_tasks()}
+
+
+async def test_a_late_page_does_not_visit_the_messages_before_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with world() as made:
+        node = await made.broker()
+        topic, start_ms = await node.topic(), node.clock.wall_ms() + HOUR_MS
+        await schedule(
+            await Publisher.open(node, "p"), *((b"x", start_ms + n * 7 % 500) for n in range(500)))
+        marks = [mark for mark, _ in topic.schedule.core.waiting(core.NOTHING)]
+        mark_of, visited = PendingBatch.mark_of, []
+        monkeypatch.setattr(
+            PendingBatch, "mark_of", lambda *asked: visited.append(asked) or mark_of(*asked))
+
+        page = [mark for mark, _ in topic.schedule.core.waiting(marks[-4])]
+
+        assert page == marks[-3:]
+        assert len(visited) < 20
