@@ -31,6 +31,8 @@ SOURCE_DETAILS: Final = 8
 """Adds to deduplication the sizes of batches, and the partitions that a producer name uses."""
 VERIFIED_REPLICATION: Final = 9
 """Adds the state with which a replication link compares what its two ends hold."""
+EVEN_PLACEMENT: Final = 9
+"""Adds brokers that choose the broker for an unowned topic by BLAKE2 instead of CRC32."""
 LEVEL: Final = VERIFIED_REPLICATION
 """The newest formats that this release reads."""
 

@@ -18,6 +18,7 @@ from broker.ownership.placement import Placement
 from broker.settings import BrokerLimits
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerRegistration
+from metadata.levels import common_level
 
 
 class Brokers(Protocol):
@@ -72,7 +73,8 @@ class MemoryOwnership:
             one for one in self._brokers.all()
             if one.broker_id != me.broker_id and not self._presumed_dead(one)
         ))
-        found = preferred(topic, self._placement.narrow(topic, candidates))
+        level = common_level((me, *self._brokers.all()))
+        found = preferred(topic, self._placement.narrow(topic, candidates), level)
         return None if found is None or found is me else found
 
     async def for_lookup(self, topic: str, unreachable_address: str) -> Place:

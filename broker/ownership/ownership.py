@@ -12,6 +12,7 @@ import zlib
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
+from hashlib import blake2b
 from typing import Protocol
 
 from broker.ownership.placement import Placement
@@ -20,6 +21,7 @@ from magnetar.errors import NotFound
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
 from metadata.brokers import BrokerDirectory, BrokerRegistration, BrokerRepository, not_draining
+from metadata.levels import EVEN_PLACEMENT, common_level
 from metadata.topics import Owner
 
 
@@ -88,14 +90,24 @@ class TakeoverLimiter:
         return True
 
 
-def preferred(topic: str, brokers: tuple[BrokerRegistration, ...]) -> BrokerRegistration | None:
+def preferred(
+    topic: str, brokers: tuple[BrokerRegistration, ...], level: int | None = None
+) -> BrokerRegistration | None:
     """The broker for an unowned topic, by rendezvous hashing: all brokers agree on it, and few
-    topics move when a broker joins or leaves."""
+    topics move when a broker joins or leaves. If `brokers` are only some of the cluster's, pass
+    the common `level` of all, since the others must agree too."""
+    level = common_level(brokers) if level is None else level
+    weight = _blake2 if level >= EVEN_PLACEMENT else zlib.crc32
     return max(
         not_draining(brokers),
-        key=lambda one: (zlib.crc32(f"{one.broker_id}\n{topic}".encode()), one.broker_id),
+        key=lambda one: (weight(f"{one.broker_id}\n{topic}".encode()), one.broker_id),
         default=None,
     )
+
+
+def _blake2(data: bytes) -> int:
+    """CRC32 is linear, so with similar names it prefers some brokers far more often."""
+    return int.from_bytes(blake2b(data, digest_size=8).digest(), "big")
 
 
 class Ownership:
@@ -143,7 +155,8 @@ class Ownership:
         target = None if owner is None else await self.owner_alive(owner)
         owned = target is not None
         if target is None:
-            target = preferred(topic, await self._placement.brokers_for(topic))
+            allowed = await self._placement.brokers_for(topic)
+            target = preferred(topic, allowed, common_level(self._directory.all()))
             if target is None or target.broker_id == self._me().broker_id:
                 return HERE
         if str(target.address) != unreachable_address:

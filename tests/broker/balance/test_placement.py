@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import zlib
 from collections import Counter
 from dataclasses import replace
 
 import pytest
 
+from broker.ownership.ownership import preferred
 from broker.ownership.placement import Brokers, Rule, eligible
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
 from metadata.brokers import BrokerRegistration, leader_of
-from metadata.levels import HAND_OFF
+from metadata.levels import HAND_OFF, REPLICATION
 
 
 def brokers(names: str, draining: str = "") -> Brokers:
@@ -55,3 +57,30 @@ def test_beside_an_older_broker_all_hash_as_it_does_and_it_never_leads() -> None
     mixed = (replace(old, level=HAND_OFF - 1), *others)
     assert eligible("t/n", Rule("c"), mixed) == mixed
     assert leader_of(mixed) is mixed[2]
+
+
+PARTITIONS = [f"persistent://public/default/orders-partition-{number}" for number in range(1_000)]
+
+
+@pytest.mark.parametrize("count", [3, 5, 6])
+def test_partitions_are_spread_evenly(count: int) -> None:
+    alive = brokers(" ".join(f"broker-{number}" for number in range(count)))
+
+    shares = Counter(preferred(name, alive) for name in PARTITIONS)
+
+    assert max(shares.values()) < 1.3 * len(PARTITIONS) / count
+
+
+def test_the_choice_of_a_broker_is_the_same_in_later_releases() -> None:
+    chosen = (preferred(name, brokers("a b c")).broker_id for name in PARTITIONS[:20])
+
+    assert "".join(chosen) == "bbcbbcaaccccacbbbcab"
+
+
+def test_beside_a_broker_of_release_0_2_all_use_its_hash_even_if_it_gets_no_topics() -> None:
+    *new, old = brokers("a b c old", draining="old")
+    mixed = (*new, replace(old, level=REPLICATION))
+
+    for name in PARTITIONS[:20]:
+        expected = max(new, key=lambda one: zlib.crc32(f"{one.broker_id}\n{name}".encode()))
+        assert preferred(name, mixed) == preferred(name, tuple(new), REPLICATION) == expected
