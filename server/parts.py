@@ -47,6 +47,7 @@ from server.interfaces import running_system
 from server.metadata_http import MetadataHttp
 from server.process import end_process
 from server.security import Security
+from server.waiting import session_when_available
 from tenants.policies import TopicPolicies
 
 STANDALONE_POLICIES: Final = TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1)
@@ -129,6 +130,14 @@ async def _bookie_id(data: Path, disk: FileDisk, store: MetadataStore) -> Bookie
 def _broker_id(wanted: str, listen: Address) -> BrokerId:
     suffix = str(listen.port) if listen.port else secrets.token_hex(4)
     return BrokerId(wanted or f"{socket.gethostname()}-{suffix}")
+
+
+def _session(
+    settings: Bookie | Broker, tls: Tls | None, clock: Clock
+) -> AbstractAsyncContextManager[MetadataStore]:
+    return session_when_available(
+        lambda: settings.security.session(settings.metadata_url, tls, settings.session_timeout_s),
+        clock, settings.admin_listen, settings.advertised, tls)
 
 
 @asynccontextmanager
@@ -236,7 +245,7 @@ async def serve_bookie(settings: Bookie) -> AsyncIterator[str]:
     """A storage node."""
     security, clock = settings.security, SystemClock()
     tls = security.load_tls(settings.advertised or settings.listen, calls_peers=True)
-    async with security.session(settings.metadata_url, tls, settings.session_timeout_s) as store:
+    async with _session(settings, tls, clock) as store:
         with security.guard(store, tls, settings.listen) as guard:
             async with (
                 _running_bookie(settings, store, TcpNetwork(tls=tls), clock, guard) as node,
@@ -252,7 +261,7 @@ async def serve_broker(settings: Broker) -> AsyncIterator[str]:
     security, clock = settings.security, SystemClock()
     tls = security.load_tls(settings.advertised or settings.listen, calls_peers=True)
     async with (
-        security.session(settings.metadata_url, tls, settings.session_timeout_s) as store,
+        _session(settings, tls, clock) as store,
         _running_broker(settings, store, security.network(tls), clock, tls) as node,
         following_keys(store, node.keys, f"broker {node.settings.broker_id}", clock),
     ):

@@ -16,7 +16,6 @@ from magnetar.runtime.file_disk import FileDisk
 
 LIMIT_S = 60
 NOBODY = "served://127.0.0.1:1"
-SOON = ("--session-timeout-s", "0.5")
 
 
 @pytest.fixture
@@ -40,7 +39,6 @@ def taken_port() -> Iterator[int]:
         (("metadata", "--data", "FILE/x", "--port", "0"), "Not a directory"),
         (("metadata", "--data", "DATA", "--port", "TAKEN"), "TAKEN"),
         (("bookie", "--data", "DATA", "--metadata", "bogus://x"), "zk://"),
-        (("bookie", "--data", "DATA", "--metadata", NOBODY, *SOON), "127.0.0.1:1"),
         (("broker",), "--metadata"),
         (("broker", "--metadata", NOBODY, "--advertised", "here:there"), "host:port"),
         (("cluster", "init", "--metadata", NOBODY, "--policy", "bogus"), "bogus"),

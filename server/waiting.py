@@ -1,0 +1,57 @@
+"""Waits for the metadata store at the start of a process, and answers health checks meanwhile."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from typing import Final
+
+from aiohttp import web
+
+from magnetar.errors import ConnectionFailed
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.network import Address
+from magnetar.runtime.tls import Tls
+from metadata.admin_port import open_admin_port
+from metadata.store import MetadataStore
+
+RETRY_S: Final = 0.5
+
+_log = logging.getLogger(__name__)
+
+
+@asynccontextmanager
+async def session_when_available(
+    open_session: Callable[[], AbstractAsyncContextManager[MetadataStore]], clock: Clock,
+    admin_listen: Address | None, advertised: Address | None, tls: Tls | None,
+) -> AsyncIterator[MetadataStore]:
+    """Retry while no server answers. Other errors, such as a refused login, are raised. The HTTP
+    port is free again when the session is open."""
+    reason = "connecting"
+
+    async def respond(request: web.Request) -> web.Response:
+        if request.path == "/healthz":
+            return web.Response(text="ok\n")
+        return web.Response(
+            text=f"not ready: waiting for the metadata store: {reason}\n", status=503)
+
+    application = web.Application()
+    application.router.add_route("*", "/{path:.*}", respond)
+    runner = web.AppRunner(application, access_log=None)
+    async with AsyncExitStack() as stack:
+        try:
+            if admin_listen is not None:
+                names = () if advertised is None else (advertised.host,)
+                await open_admin_port(runner, admin_listen, names, tls)
+            while True:
+                try:
+                    store = await stack.enter_async_context(open_session())
+                    break
+                except ConnectionFailed as error:
+                    reason = str(error)
+                _log.warning("waiting for the metadata store: %s", reason)
+                await clock.sleep(RETRY_S)
+        finally:
+            await runner.cleanup()
+        yield store

@@ -1,0 +1,98 @@
+"""Brokers and bookies that start before their metadata store."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import aiohttp
+import pytest
+
+from demo.ports import free_port
+from magnetar.errors import ConnectionFailed, NotFound, Unauthorized
+from magnetar.runtime.clock import SystemClock
+from magnetar.runtime.network import Address
+from metadata.cluster import initialize_cluster
+from metadata.embedded import EmbeddedStore
+from server import parts, waiting
+from server.security import Security
+from tests.ledger.cluster import until
+
+ANY_PORT = Address("127.0.0.1", 0)
+
+
+class LateStore:
+    """Opening a session raises `error` while it is set."""
+
+    def __init__(self):
+        self.store = EmbeddedStore.open(None)
+        self.error = ConnectionFailed("no ZooKeeper server answered")
+        self.attempts = 0
+
+    @asynccontextmanager
+    async def session(self, *_arguments):
+        self.attempts += 1
+        if self.error is not None:
+            raise self.error
+        yield self.store.open_session()
+
+
+@pytest.fixture
+async def metadata(monkeypatch):
+    late = LateStore()
+    monkeypatch.setattr(Security, "session", late.session)
+    monkeypatch.setattr(waiting, "RETRY_S", 0.001)
+    yield late
+    await late.store.close()
+
+
+@pytest.fixture
+def http():
+    return Address("127.0.0.1", free_port())
+
+
+@pytest.fixture(params=["broker", "bookie"])
+def server(request, tmp_path, http):
+    if request.param == "broker":
+        return parts.serve_broker(parts.Broker("zk://unused", 1, ANY_PORT, http))
+    return parts.serve_bookie(parts.Bookie("zk://unused", 1, tmp_path, ANY_PORT, http))
+
+
+async def get(address, path):
+    async with aiohttp.ClientSession() as client, client.get(f"http://{address}{path}") as response:
+        return response.status, await response.text()
+
+
+async def test_a_server_says_why_it_waits_and_then_serves(metadata, server, http):
+    await initialize_cluster(metadata.store.open_session(), random_bytes=bytes, clock=SystemClock())
+    starting = asyncio.ensure_future(server.__aenter__())
+    await until(lambda: metadata.attempts > 1 or starting.done())
+
+    assert await get(http, "/healthz") == (200, "ok\n")
+    assert await get(http, "/readyz") == (
+        503, "not ready: waiting for the metadata store: no ZooKeeper server answered\n")
+    metadata.error = None
+    await starting
+    try:
+        assert (await get(http, "/readyz"))[0] == 200
+    finally:
+        await server.__aexit__(None, None, None)
+
+
+async def test_a_server_that_is_stopped_while_it_waits_closes_its_port(metadata, server, http):
+    starting = asyncio.ensure_future(server.__aenter__())
+    await until(lambda: metadata.attempts > 1 or starting.done())
+
+    starting.cancel()
+
+    with pytest.raises(asyncio.CancelledError):
+        await starting
+    with pytest.raises(aiohttp.ClientConnectorError):
+        await get(http, "/healthz")
+
+
+@pytest.mark.parametrize(("error", "raised"), [
+    (Unauthorized("wrong password"), Unauthorized), (None, NotFound)])
+async def test_a_refused_login_or_a_missing_cluster_ends_the_start(metadata, server, error, raised):
+    metadata.error = error
+
+    with pytest.raises(raised):
+        await server.__aenter__()
