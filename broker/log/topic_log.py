@@ -100,16 +100,18 @@ class TopicLog:
 
     def append(
         self, batch: Buffer, count: int, on_stored: OnStored, mark: ScheduleMark | None = None,
-        copied: Copied | None = None,
+        copied: Copied | None = None, origin_time_ms: int = 0,
     ) -> None:
         """Append one batch; `on_stored` is called in append order. Batches fired by the schedule
-        have a `mark`; those of other clusters are `copied`.
+        have a `mark`; those of other clusters are `copied`, and keep the append time of their
+        origin if it is known, so that a time selects the same messages in every cluster (G10).
 
         Append times never decrease, even if the clock does or the new owner's is behind.
         """
         now_ms = self._clock.wall_ms()
-        if now_ms > self.append_time_ms:
-            self.append_time_ms = now_ms
+        time_ms = origin_time_ms if 0 < origin_time_ms < now_ms else now_ms
+        if time_ms > self.append_time_ms:
+            self.append_time_ms = time_ms
         first = self.next_ordinal
         origin, number = copied or (None, -1)
         prefix = Prefix(self.epoch, self.append_time_ms, first, number, origin, mark)
@@ -117,7 +119,7 @@ class TopicLog:
         self.next_ordinal = first + count
         self.pending_bytes += len(body)
         self.appended_bytes += len(body)
-        self.managed.last_append_ms = self.append_time_ms
+        self.managed.last_append_ms = max(self.append_time_ms, now_ms)
         self._pending.append(
             _Appended(first, count, self.append_time_ms, body, on_stored, mark)
         )

@@ -132,6 +132,9 @@ class CursorChanges:
             cursor = subscription.cursor
             if is_new and shared.generation:
                 update.rewound.extend(self._range(cursor.floor, self._origins.end))
+                update.seek_scope.extend(
+                    self._replica.span_of(Run(0, end, ledger, 0))
+                    for ledger, end in shared.seek_scope)
             before, floor = sent.floor, min(cursor.floor, below)
             update.before_start.extend(self._range(before, min(shared.start, floor)))
             skipped = Watermarks(shared.skipped)

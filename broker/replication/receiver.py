@@ -190,17 +190,18 @@ class Receiver:
         self._topic.refuse_if_closing()
         self._topic.publish_gate.check_copies()
         for index, batch in cut(copy.batch, new) if known else [(0, copy.batch)]:
-            self._store(batch, self._copied(copy, index, delayed=delayed))
+            self._store(batch, self._copied(copy, index, delayed=delayed), copy.append_time_ms)
         end = max(copy.number + count, last.end if last else 0)
         self._appended[ledger] = _Appended(end, self._entries, self._records)
 
-    def _store(self, batch: bytes, copied: Copied) -> None:
+    def _store(self, batch: bytes, copied: Copied, time_ms: int) -> None:
         header = parse_header(batch)
         if header.delayed:
             self._topic.schedule.append(batch, delivery_times(batch), self._record_stored, copied)
             self._records += 1
         else:
-            self._topic.log.append(batch, header.count, self._entry_stored, copied=copied)
+            self._topic.log.append(
+                batch, header.count, self._entry_stored, copied=copied, origin_time_ms=time_ms)
             self._entries += 1
         self.traffic.count(header.count, len(batch))
         self._topic.meters.copied.count(header.count, len(batch))

@@ -88,6 +88,13 @@ class Selection:
         return any(first <= key < end for first, end in self._cursor.missed)
 
     def add_entry(self, frame: pb.ReplicateRequest, entry: StoredEntry) -> int:
+        before = len(frame.copies)
+        added = self._add_entry(frame, entry)
+        for copy in frame.copies[before:]:
+            copy.append_time_ms = entry.append_time_ms
+        return added
+
+    def _add_entry(self, frame: pb.ReplicateRequest, entry: StoredEntry) -> int:
         prefix, batch = parse_prefix(entry.body)
         first, mask = entry.first_ordinal, full_mask(entry.count)
         own = self._state.own_ledger(entry.ledger_id)

@@ -51,7 +51,15 @@ class SharedSubscriptions:
     def seeking(self, name: str, floor: int) -> None:
         if name in self:
             shared = self._next_generation(name)
-            self._replica.record(replace(shared, start=min(shared.start, floor), skipped=()))
+            self._replica.record(replace(
+                shared, start=min(shared.start, floor), skipped=(), seek_scope=self._own_scope()))
+
+    def _own_scope(self) -> tuple[tuple[OriginLedger, int], ...]:
+        """The watermarks of the messages that the log has or had; not empty for an empty log."""
+        if not self._state.verifies:
+            return ()
+        return tuple(Watermarks([
+            (OriginLedger(HERE, 0), 0), *self._state.forgotten, *self._state.log.ledger_ends()]))
 
     def dropping(self, name: str, below: int) -> None:
         if name in self and below > self._state.dropped_below.get(name, 0):
@@ -77,7 +85,8 @@ class SharedSubscriptions:
     def _next_generation(self, name: str) -> SubscriptionShared:
         """Based on the clock, so that the later of two concurrent changes wins."""
         shared = self._state.shared[name]
-        return replace(shared, generation=max(shared.generation + 1, self._replica.clock.wall_ms()))
+        generation = max(shared.generation + 1, self._replica.clock.wall_ms())
+        return replace(shared, generation=generation, seek_scope=())
 
     # --- changes from peers
 
@@ -89,6 +98,7 @@ class SharedSubscriptions:
             if found is not None and found.created is not None:
                 await asyncio.shield(found.created)
             if self._is_outdated(update):
+                self._acknowledge_beyond_seek(update)
                 return
             if update.deleted:
                 await self._delete(update)
@@ -123,6 +133,20 @@ class SharedSubscriptions:
         sends = any(cursor.active for cursor in self._state.cursors.values())
         return sends and shared is not None and update.generation < shared.generation
 
+    def _acknowledge_beyond_seek(self, update: pb.SubscriptionUpdate) -> None:
+        """A seek does not override the acknowledgements of messages outside its scope (G6)."""
+        shared, subscription = self._state.shared[update.name], self._subscriptions.get(update.name)
+        if subscription is None or not shared.seek_scope:
+            return
+        scope, spans = Watermarks(shared.seek_scope), []
+        for span in update.acknowledged:
+            ledger, mask = self._replica.ledger_of(span), int.from_bytes(span.mask, "little")
+            count = scope.passed(ledger, span.number, span.length)
+            if mask >> count if mask else count < span.length:
+                rest = Run(0, span.length - count, ledger, span.number + count)
+                spans.append(self._replica.span_of(rest, mask >> count))
+        self._acknowledge(subscription, spans)
+
     async def _delete(self, update: pb.SubscriptionUpdate) -> None:
         name, subscription = update.name, self._subscriptions.get(update.name)
         deleted = SubscriptionShared(name, update.generation, deleted=True)
@@ -132,7 +156,7 @@ class SharedSubscriptions:
         elif subscription.consumers or self._is_successor(subscription, update):
             # It stays, and returns to the peer.
             self._replica.record(
-                replace(self._state.shared[name], generation=update.generation + 1))
+                replace(self._state.shared[name], generation=update.generation + 1, seek_scope=()))
         else:
             self._replica.record(deleted)
             await self._replica.topic.delete_subscription(name)
@@ -147,13 +171,42 @@ class SharedSubscriptions:
         if update.generation <= shared.generation:
             return
         highest = subscription.cursor.highest
-        wanted = min((run.first for run, _ in self._find(update.rewound)), default=highest)
+        ends = tuple(
+            (self._replica.ledger_of(span), span.number + span.length)
+            for span in update.seek_scope if self._state.verifies)
+        scope = Watermarks(ends)
+        wanted = min((
+            run.first for run, _ in self._find(update.rewound)
+            if not ends or scope.passed(run.ledger, run.number, 1)), default=highest)
         if wanted < highest:
             wanted = max(wanted, await self._replica.first_ordinal())
+            kept = [*self._consumed_beyond(subscription, scope)] if ends else []
             await subscription.rewind(wanted)
+            if self._state.shared.get(update.name) is shared:  # or a seek here came between
+                subscription.acknowledge_ordinals(kept)
         if self._state.shared.get(update.name) is shared:
             self._replica.record(replace(
-                shared, generation=update.generation, start=min(shared.start, wanted), skipped=()))
+                shared, generation=update.generation, start=min(shared.start, wanted), skipped=(),
+                seek_scope=ends))
+
+    def _consumed_beyond(
+        self, subscription: Subscription, scope: Watermarks
+    ) -> Iterator[tuple[int, int, int]]:
+        """The acknowledged messages outside a seek's scope, as `acknowledge_ordinals` takes them.
+        Skipped and dropped ones are left out, or peers would take them for consumed."""
+        shared, cursor = self._state.shared[subscription.name], subscription.cursor
+        skipped = Watermarks(shared.skipped)
+        start = max(shared.start, self._state.dropped_below.get(shared.name, 0))
+        ranges = [(0, cursor.floor, -1), *(
+            (chunk << CHUNK_BITS, (chunk + 1) << CHUNK_BITS, bits)
+            for chunk, bits in cursor.chunks())]
+        for first, end, mask in ranges:
+            for run in self._state.log.between(max(first, start), end):
+                at = run.first + max(
+                    one.passed(run.ledger, run.number, run.length) for one in (scope, skipped))
+                if at < run.end:
+                    bits = mask >> (at - first) & full_mask(run.end - at) if mask >= 0 else -1
+                    yield at, run.end, bits
 
     def _find(self, spans: Iterable[pb.Span]) -> Iterator[tuple[Run, int]]:
         """The messages that are in the log, as runs with a mask; -1 means all."""

@@ -91,6 +91,8 @@ class SubscriptionShared:
     deleted: bool = False
     skipped: tuple[tuple[OriginLedger, int], ...] = ()
     """If adopted: the origin ids at which the peer's subscription began."""
+    seek_scope: tuple[tuple[OriginLedger, int], ...] = ()
+    """The watermarks of the messages that this generation's seek applies to; empty for all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +155,7 @@ class _Kind(IntEnum):
     ORIGINS_FORGOTTEN = 55
     RUNS_LOST = 56
     CHECKED_PEER_CURSOR = 57
+    SHARED_WITH_SCOPE = 58
 
 
 def write_replication(record: ReplicationRecord) -> Writer:
@@ -186,10 +189,13 @@ def write_replication(record: ReplicationRecord) -> Writer:
             if record.check:
                 _write_check(out, record.check)
         case SubscriptionShared():
-            out = Writer(_Kind.SUBSCRIPTION_SHARED)
+            out = Writer(
+                _Kind.SHARED_WITH_SCOPE if record.seek_scope else _Kind.SUBSCRIPTION_SHARED)
             out.text(record.name)
             _write_numbers(out, record.generation, record.start, record.adopted, record.deleted)
             _write_ids(out, record.skipped)
+            if record.seek_scope:
+                _write_ids(out, record.seek_scope)
         case AcknowledgementsHeld():
             out = Writer(_Kind.ACKNOWLEDGEMENTS_HELD)
             out.text(record.name)
@@ -262,6 +268,12 @@ def _read_cursor(data: Reader) -> PeerCursor:
         tuple((data.bitmap(), data.bitmap()) for _ in range(data.number())))
 
 
+def _read_shared(data: Reader) -> SubscriptionShared:
+    return SubscriptionShared(
+        data.text(), data.number(), data.number(), bool(data.number()), bool(data.number()),
+        _read_ids(data))
+
+
 REPLICATION_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] = {
     _Kind.RUNS_ADDED: lambda data: RunsAdded(bool(data.number()), tuple(
         Run(data.bitmap(), data.number(), _read_ledger(data), data.number())
@@ -274,9 +286,8 @@ REPLICATION_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] 
     _Kind.LEDGER_OFFSET: lambda data: LedgerOffset(data.number(), data.number(), data.number()),
     _Kind.ORIGINS_FORGOTTEN: lambda data: OriginsForgotten(_read_ids(data)),
     _Kind.RUNS_LOST: lambda data: RunsLost(bool(data.number()), data.bitmap(), data.bitmap()),
-    _Kind.SUBSCRIPTION_SHARED: lambda data: SubscriptionShared(
-        data.text(), data.number(), data.number(), bool(data.number()), bool(data.number()),
-        _read_ids(data)),
+    _Kind.SUBSCRIPTION_SHARED: _read_shared,
+    _Kind.SHARED_WITH_SCOPE: lambda data: replace(_read_shared(data), seek_scope=_read_ids(data)),
     _Kind.ACKNOWLEDGEMENTS_HELD: lambda data: AcknowledgementsHeld(
         data.text(), _read_ledger(data),
         tuple((data.number(), data.bitmap()) for _ in range(data.number()))),

@@ -67,6 +67,7 @@ RECORDS: dict[str, StateRecord] = {
     "peer_cursor": PeerCursor(
         "west", Progress(9, Position(4, 2), 7), False, 1, 3, ((0, 2**90),)),
     "subscription_shared": SubscriptionShared("s", 5, 300, True, False, ((EAST, 12),)),
+    "shared_with_scope": SubscriptionShared("s", 5, 300, seek_scope=((EAST, 12),)),
     "acknowledgements_held": AcknowledgementsHeld("s", EAST, ((2, 0b101),)),
     "subscription_created": SubscriptionCreated(
         "bücher", SubscriptionKind.SHARED, 300, 1_700_000_000_000

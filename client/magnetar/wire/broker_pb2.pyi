@@ -1757,6 +1757,7 @@ class Copy(_message.Message):
     BATCH_FIELD_NUMBER: _builtins.int
     MOVED_FIELD_NUMBER: _builtins.int
     DELIVER_AT_MS_FIELD_NUMBER: _builtins.int
+    APPEND_TIME_MS_FIELD_NUMBER: _builtins.int
     origin: _builtins.str
     ledger_id: _builtins.int
     entry_id: _builtins.int
@@ -1766,6 +1767,8 @@ class Copy(_message.Message):
     batch: _builtins.bytes
     """client part; with delivery times it goes to the schedule"""
     deliver_at_ms: _builtins.int
+    append_time_ms: _builtins.int
+    """when the sender's log stored the batch; 0: not known"""
     @_builtins.property
     def moved(self) -> Global___Span:
         """instead of a batch: the delayed message that gets a new time"""
@@ -1780,10 +1783,11 @@ class Copy(_message.Message):
         batch: _builtins.bytes = ...,
         moved: Global___Span | None = ...,
         deliver_at_ms: _builtins.int = ...,
+        append_time_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["moved", b"moved"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "deliver_at_ms", b"deliver_at_ms", "entry_id", b"entry_id", "ledger_id", b"ledger_id", "moved", b"moved", "number", b"number", "origin", b"origin"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["append_time_ms", b"append_time_ms", "batch", b"batch", "deliver_at_ms", b"deliver_at_ms", "entry_id", b"entry_id", "ledger_id", b"ledger_id", "moved", b"moved", "number", b"number", "origin", b"origin"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1824,6 +1828,7 @@ class SubscriptionUpdate(_message.Message):
     BEFORE_START_FIELD_NUMBER: _builtins.int
     ACKNOWLEDGED_FIELD_NUMBER: _builtins.int
     FAILED_FIELD_NUMBER: _builtins.int
+    SEEK_SCOPE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     type: Global___SubscriptionType.ValueType
     generation: _builtins.int
@@ -1841,6 +1846,12 @@ class SubscriptionUpdate(_message.Message):
     def acknowledged(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]: ...
     @_builtins.property
     def failed(self) -> _containers.RepeatedCompositeFieldContainer[Global___Failed]: ...
+    @_builtins.property
+    def seek_scope(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]:
+        """The messages that the seek of this generation applies to: these spans, which begin at number 0,
+        and all earlier ledgers of the same origins. Empty: all messages.
+        """
+
     def __init__(
         self,
         *,
@@ -1852,10 +1863,11 @@ class SubscriptionUpdate(_message.Message):
         before_start: _abc.Iterable[Global___Span] | None = ...,
         acknowledged: _abc.Iterable[Global___Span] | None = ...,
         failed: _abc.Iterable[Global___Failed] | None = ...,
+        seek_scope: _abc.Iterable[Global___Span] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "before_start", b"before_start", "deleted", b"deleted", "failed", b"failed", "generation", b"generation", "name", b"name", "rewound", b"rewound", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "before_start", b"before_start", "deleted", b"deleted", "failed", b"failed", "generation", b"generation", "name", b"name", "rewound", b"rewound", "seek_scope", b"seek_scope", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
