@@ -21,6 +21,8 @@ from magnetar.runtime.clock import Clock
 
 READS_A_TURN = 64
 """Reads of a backlog in one round of maintenance."""
+FIRST_READ_ENTRIES = 16
+"""Often only a few messages have expired since the last round."""
 READ_ENTRIES = 1_000
 READ_BYTES = 1 << 20
 
@@ -50,6 +52,8 @@ class BacklogExpiry:
         self._clock = clock
         self._seen_floor = -1
         self._quiet_until_ms: int | None = 0
+        self._unfinished = False
+        """Whether the last scan stopped at a limit."""
 
     async def run(self) -> None:
         """Run one round. Read errors propagate, and the next round tries again."""
@@ -78,6 +82,18 @@ class BacklogExpiry:
             raise
         if host.backlog_messages < before:
             host.wake()  # expired messages may have counted towards a limit
+
+    async def run_without_consumers(self) -> int | None:
+        """Run a round without waiting for the cursor to rest. Return the wall-clock time of the
+        next one, or None if only a change of the backlog makes one necessary."""
+        if not self._host.backlog_messages:
+            return None
+        if self._in_flight.messages or self._expiry.full:
+            return 0  # a consumer may still reconnect, or the dead-letter topic is slow
+        if self._host.cursor.floor != self._seen_floor:
+            self._seen_floor, self._quiet_until_ms = self._host.cursor.floor, 0
+        await self.run()
+        return 0 if self._unfinished else self._quiet_until_ms or None
 
     async def expire_older_than(self, age_ms: int) -> int:
         """Discard older messages that are not in flight, without dead-lettering them; returns how
@@ -128,10 +144,11 @@ class BacklogExpiry:
         floor = self._host.cursor.floor
         if self._host.backlog_messages == 0:
             return
-        self._quiet_until_ms = None
+        self._quiet_until_ms, self._unfinished = None, False
         after = await self._log.before_ordinal(floor)
-        for _ in range(READS_A_TURN):
-            entries = await self._log.read(after, READ_ENTRIES, READ_BYTES)
+        for turn in range(READS_A_TURN):
+            count = READ_ENTRIES if turn else FIRST_READ_ENTRIES
+            entries = await self._log.read(after, count, READ_BYTES)
             if not entries:
                 self._quiet_until_ms = 0  # new messages may follow those in flight
                 break
@@ -146,7 +163,7 @@ class BacklogExpiry:
                     return
             after = entries[-1].position
         else:
-            self._quiet_until_ms = 0
+            self._quiet_until_ms, self._unfinished = 0, True
         self._seen_floor = self._host.cursor.floor
 
     def _judge(self, entry: StoredEntry, in_flight: int) -> bool:
@@ -157,7 +174,7 @@ class BacklogExpiry:
         if not mask:
             return True
         if self._expiry.full:
-            self._quiet_until_ms = 0
+            self._quiet_until_ms, self._unfinished = 0, True
             return False
         live = self._expiry.live(entry, mask & ~in_flight)
         if not self._host.policies.dead_letter_expired:

@@ -57,6 +57,7 @@ from broker.subscriptions.start import (
 from broker.subscriptions.subscription import Subscription
 from broker.topic.backlog_quota import BacklogQuota
 from broker.topic.dead_letter_detection import has_dead_letters, is_dead_letter_batch
+from broker.topic.expiry_timer import ExpiryTimer
 from broker.topic.memory_keeper import MemoryKeeper
 from broker.topic.retention import Retention
 from broker.topic.topic_state import TopicState
@@ -120,6 +121,7 @@ class Topic:
         self.write_state = self.state.write
         self.retention = Retention(self, log, self.state, clock)
         self.quota = BacklogQuota(self, log, clock)
+        self._expiry_timer = ExpiryTimer(self, clock)
         self.publish_gate = PublishGate(log, self.quota, self.release_producers)
         self.schedule = Schedule(
             self, log, self.state.schedule, limits, clock, counters.schedules, memory,
@@ -166,6 +168,7 @@ class Topic:
         self.publishing.loaded()
         self.schedule.start()
         self.quota.loaded()
+        self._expiry_timer.check_soon()
 
     @property
     def name(self) -> str:
@@ -251,6 +254,7 @@ class Topic:
         if not self._notify_scheduled:
             self._notify_scheduled = True
             asyncio.get_running_loop().call_soon(self.wake_dispatch)
+            self._expiry_timer.check_soon()
             self.replication.something_stored()
 
     def entry_stored(self, size_bytes: int) -> None:
@@ -340,6 +344,7 @@ class Topic:
         found = await self.obtain_subscription(
             name, request.kind, floor, settings, durable=request.durable)
         self.replication.subscribed(found, asked=request.replicated)
+        self._expiry_timer.check_soon()
         return found
 
     def _refuse_if_deleted(self, request: OpenConsumer) -> None:
@@ -448,6 +453,7 @@ class Topic:
     def subscription_idle(self, subscription: Subscription) -> None:
         """Called when the last consumer leaves; removes a subscription that is not durable."""
         self.touch()
+        self._expiry_timer.check_soon()
         self._served.pop(subscription, None)
         if not subscription.durable:
             subscription.close()
@@ -473,6 +479,7 @@ class Topic:
 
     def rewound(self, subscription: Subscription, floor: int) -> None:
         self.replication.subscriptions.rewound(subscription.name, floor)
+        self._expiry_timer.check_soon()
 
     def dropping(self, subscription: Subscription, below: int) -> None:
         self.replication.subscriptions.dropping(subscription.name, below)
@@ -547,6 +554,7 @@ class Topic:
         for subscription in self.subscriptions():
             subscription.policies_changed()
         self.quota.look_soon()
+        self._expiry_timer.check_soon()
         self.log.managed.policy = log_policy
 
     async def maintain(self) -> None:
@@ -557,6 +565,7 @@ class Topic:
             self.memory.tell()
         self.state.forget_sources(self._clock.wall_ms())
         await self._expire_backlogs()
+        self._expiry_timer.check_soon()
         if self.state.checkpoint_is_due:
             self.state.checkpoint(lambda _error: None)
         await self.log.managed.tidy()
@@ -633,6 +642,7 @@ class Topic:
         for subscription in self.durable_subscriptions():
             subscription.absences.give_up_all()  # the next owner would not know of these (I30)
         self.closing = True
+        self._expiry_timer.close()
         self.lanes.close()
         self.replication.close()
         self.schedule.stop()
@@ -663,6 +673,7 @@ class Topic:
     def _end_sessions(self, error: MagnetarError) -> None:
         self.closing = self.closed = True
         self.quota.close()
+        self._expiry_timer.close()
         self.lanes.close()
         self.replication.close()
         self.pulls.close()

@@ -439,6 +439,35 @@ async def test_a_message_on_its_way_to_the_dead_letter_topic_is_not_given_twice(
         assert letters.payloads == [b"1", b"2"]
 
 
+@pytest.mark.parametrize("own_time", [False, True])
+async def test_without_a_consumer_dead_letters_do_not_wait_for_maintenance(own_time: bool) -> None:
+    async with world() as made:
+        node = await made.broker(limits=BrokerLimits(maintenance_interval_s=3_600))
+        (await Subscriber.open(node, permits=0)).session.close()
+        letters = await with_letters(node, replace(LETTERED, message_ttl_ms=0 if own_time else 80))
+        publisher = await Publisher.open(node)
+
+        for count in (1, 2):
+            await publish_with(publisher, 80 if own_time else 0)
+            await until(lambda count=count: len(letters.given) == count)
+            assert node.clock.wall_ms() >= letters.given[-1][0].append_time_ms + 80
+            letters.deliver_all()
+
+
+async def test_what_the_last_consumer_leaves_is_dead_lettered_without_maintenance() -> None:
+    async with world() as made:
+        node = await made.broker(limits=BrokerLimits(maintenance_interval_s=3_600))
+        subscriber = await Subscriber.open(node)
+        letters = await with_letters(node)
+        await (await Publisher.open(node)).publish(b"1")
+        await subscriber.receive(1)
+        node.clock.wall_offset_ms = 61_000
+
+        subscriber.session.close()
+
+        await until(lambda: letters.payloads == [b"1"])
+
+
 async def test_a_seek_judges_anew_what_was_given_up() -> None:
     async with world() as made:
         node = await made.broker()
