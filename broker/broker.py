@@ -62,6 +62,7 @@ from broker.lag_report import report_lag
 from broker.log.tail_cache import TailCache
 from broker.log.topic_log import TopicLog
 from broker.meters import MeterRegistry
+from broker.ownership.claims import Claims
 from broker.ownership.cut_off import CutOffWatch
 from broker.ownership.membership import Membership
 from broker.ownership.memory_ownership import MemoryOwnership
@@ -155,6 +156,7 @@ class Broker:
             store, probe, clock, random, settings, address, more_addresses or {}, self._replaced
         )
         self._brokers, self._me = self._membership.brokers, self._membership.me
+        self.report_unreachable = self._membership.set_unreachable_bookies
         self.directory: BrokerDirectory = self._brokers.directory()
         self.peers = PeerDirectory(store, clock)
         self._level = SteadyLevel(clock)
@@ -208,9 +210,11 @@ class Broker:
             store, self._gate, self.registry, self._memory, resolver, clock, settings.limits,
             self.unload, self.peers,
         )
+        self._claims = Claims(
+            self._me, self._topics, self.registry, self.rounds, self.schedule_rounds)
         self.balancer = Balancer(
             self._membership, self.directory, placement, self.registry, self._topics, ledgers,
-            resolver, self.unload, connect, clock, settings,
+            resolver, self.unload, connect, clock, settings, self._claims,
         )
 
     @cached_property
@@ -414,10 +418,11 @@ class Broker:
 
     async def lookup(
         self, principal: Principal, topic: str, unreachable_address: str = "", *,
-        create: bool = True, must_exist: bool = False,
+        create: bool = True, must_exist: bool = False, load: bool = True,
     ) -> LookupResult:
         """Where `topic` is served; see Ownership. Raises InvalidTopicName, TopicNotFound; made if
-        missing, unless `create` is False. `must_exist`: see TopicCatalog.obtain."""
+        missing, unless `create` is False. `must_exist`: see TopicCatalog.obtain. Without `load`, it
+        is loaded only to take it from a live owner."""
         name = await self._admitted(principal, LOOKUP, topic)
         if not name.persistent:
             return await self._memory.lookup(name, unreachable_address, create=create)
@@ -430,7 +435,8 @@ class Broker:
             return LookupResult(str(self._address), name.full, partitions=record.partitions)
         decision = await self.ownership.for_lookup(name.full, record.owner, unreachable_address)
         if decision.verdict is Verdict.HERE:
-            await self.registry.obtain(name.full, decision)
+            if load or decision.former is not None:
+                await self.registry.obtain(name.full, decision)
             return found_here(self._address, name.full, unreachable_address)
         assert decision.broker is not None
         relay = decision.verdict is Verdict.RELAY
@@ -644,6 +650,8 @@ class Broker:
         if not parsed.persistent:
             async with self.catalog.room_for(parsed, unrecorded=self._memory.count_beside):
                 return await self._memory.load(parsed, log_policy)
+        if self._membership.draining and await self._claims.release_before_load(name):
+            raise NotOwner(f"this broker is draining and has released {name}; look it up again")
         policy_changes = self.upkeep.policy_changes
         policies = await self.resolver.resolve(parsed)
         topic: Topic | None = None

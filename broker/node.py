@@ -84,6 +84,7 @@ class BrokerNode:
         self._grpc = GrpcDoor(settings, self._open_channel, tls)
         self._warning = exposure_warning(
             settings.access.mode, settings.listen, settings.admin_listen)
+        self._health = BrokerHealth(store, self._resolver, self._bookies, self._warning)
         self._doors = self._make_doors()
         self._listening: dict[str, Address] = {}
         """Addresses of the open doors, by protocol."""
@@ -94,9 +95,9 @@ class BrokerNode:
         settings = self.settings
         doors: list[Door] = [self._grpc]
         if settings.admin_listen is not None:
-            health = BrokerHealth(self._store, self._resolver, self._bookies, self._warning)
             doors.append(BrokerHttp(
-                settings.admin_listen, settings.broker_id, health, settings.advertised, self._tls))
+                settings.admin_listen, settings.broker_id, self._health, settings.advertised,
+                self._tls))
         return doors
 
     @property
@@ -158,6 +159,8 @@ class BrokerNode:
         for door in self._doors:
             await door.serve(served)
         await self.broker.start(administration.sharing)
+        self.broker.spawn(self._health.watch_links(
+            self._client.check_links, self.broker.report_unreachable, self._clock), "bookie links")
 
     def _client_tls(self) -> ClientTls | None:
         if self._tls is None:

@@ -107,6 +107,8 @@ class BookieLink:
         itself."""
         self._handshake: ClientHandshake | None = None
         self._takes_state = False
+        self.unreachable = False
+        """Whether the last attempt to connect failed."""
         self._opened: asyncio.Future[None] | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -168,14 +170,18 @@ class BookieLink:
             assert self._link is not None
             full = size_bytes and self._link.pending_bytes > self._limits.max_unsent_bytes
             return Status.OVERLOADED if full else None
-        if self.state is LinkState.BACKOFF and self._clock.monotonic_s() >= self._retry_at_s:
-            self.state = LinkState.IDLE
-        if self.state is LinkState.IDLE:
-            self._begin_connecting()
+        self.connect_if_due()
         if self.state not in (LinkState.CONNECTING, LinkState.READY):
             return Status.UNKNOWN
         full = self._early_bytes + size_bytes > self._limits.max_early_bytes
         return Status.OVERLOADED if full else None
+
+    def connect_if_due(self) -> None:
+        """Begin to connect, unless there is a connection or the backoff is not over."""
+        if self.state is LinkState.BACKOFF and self._clock.monotonic_s() >= self._retry_at_s:
+            self.state = LinkState.IDLE
+        if self.state is LinkState.IDLE:
+            self._begin_connecting()
 
     def _begin_connecting(self) -> None:
         self.state = LinkState.CONNECTING
@@ -202,6 +208,7 @@ class BookieLink:
             await self._open(connection)
         except (MagnetarError, OSError, TimeoutError) as error:
             _log.info("cannot connect to bookie %s: %s", self._bookie, error)
+            self.unreachable = self.state is not LinkState.READY
             if connection == self._connection:
                 self._lost()
 
@@ -237,7 +244,7 @@ class BookieLink:
 
     def _ready(self, handshake: ClientHandshake) -> None:
         assert self._link is not None
-        self.state = LinkState.READY
+        self.state, self.unreachable = LinkState.READY, False
         self._backoff_s = 0.0
         self._takes_state = bool(handshake.features & STATE_ADDS)
         early = self._early

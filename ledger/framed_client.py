@@ -90,6 +90,14 @@ class FramedBookieClient:
         self._schedule_sweep()
         return await future
 
+    def check_links(self) -> set[BookieId]:
+        """Return the registered bookies to which the last attempt to connect failed. Reconnects
+        lost links, so that a later call is up to date even without requests."""
+        links = {one: link for one, link in self._links.items() if self._resolve(one) is not None}
+        for link in links.values():
+            link.connect_if_due()
+        return {bookie for bookie, link in links.items() if link.unreachable}
+
     async def close(self) -> None:
         """See `BookieClient`."""
         self._closed = True

@@ -43,6 +43,8 @@ class BrokerRegistration:
     """Addresses for the clients of other networks, by listener name."""
     draining: bool = field(default=False, kw_only=True)
     """It gives its topics away and is given no new ones."""
+    unreachable_bookies: tuple[str, ...] = field(default=(), kw_only=True)
+    """Registered bookies to which it cannot connect."""
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
 
     @property
@@ -91,6 +93,7 @@ def encode_broker(registration: BrokerRegistration, session_id: int) -> bytes:
     admin_address = registration.admin_address
     more: Json = {name: str(address) for name, address in registration.more_addresses.items()}
     listeners: Json = {name: str(address) for name, address in registration.listeners.items()}
+    unreachable = list(registration.unreachable_bookies)
     return encode_record(
         {
             "id": registration.broker_id,
@@ -99,6 +102,7 @@ def encode_broker(registration: BrokerRegistration, session_id: int) -> bytes:
             "admin_address": "" if admin_address is None else str(admin_address),
             "session": f"{session_id:x}",
             **({"draining": True} if registration.draining else {}),
+            **({"unreachable_bookies": unreachable} if unreachable else {}),
             **level_field(registration.level),
             **({"machine": registration.machine} if registration.machine else {}),
             **({"more_addresses": more} if more else {}),
@@ -122,6 +126,7 @@ def decode_broker(value: bytes) -> BrokerRegistration:
         {name: address_of(text) for name, text in reader.properties("more_addresses")},
         listeners={name: address_of(text) for name, text in reader.properties("listeners")},
         draining=reader.flag("draining"),
+        unreachable_bookies=reader.texts("unreachable_bookies"),
         unknown_fields=reader.rest(),
     )
 
@@ -144,13 +149,26 @@ class BrokerRepository:
 
     async def set_draining(self, registration: BrokerRegistration, draining: bool) -> None:
         """Change this session's registration. Raises NotFound if that incarnation has ended."""
+        await self._change(registration, lambda stored: replace(stored, draining=draining))
+
+    async def set_unreachable_bookies(
+        self, registration: BrokerRegistration, bookies: tuple[str, ...]
+    ) -> None:
+        """Like `set_draining`."""
+        await self._change(
+            registration, lambda stored: replace(stored, unreachable_bookies=bookies))
+
+    async def _change(
+        self, registration: BrokerRegistration,
+        change: Callable[[BrokerRegistration], BrokerRegistration],
+    ) -> None:
         path = paths.broker(registration.broker_id)
         record = await self._store.get(path)
         stored = decode_broker(record.value)
         if stored.incarnation != registration.incarnation:
             raise NotFound(f"another broker has the id {registration.broker_id}")
-        if stored.draining != draining:
-            value = encode_broker(replace(stored, draining=draining), self._store.session_id)
+        if (changed := change(stored)) != stored:
+            value = encode_broker(changed, self._store.session_id)
             await put_settled(self._store, path, value, record.version)
 
     async def unregister(self, broker_id: BrokerId) -> None:

@@ -122,7 +122,8 @@ class RoutedTopics:
                 " its messages are to go"
             )
         if not await self._catalog.partitions_of(name):
-            await self._routing.at_owner(name, lambda owner, full: owner.topics.delete(full, force))
+            await self._routing.at_owner(
+                name, lambda owner, full: owner.topics.delete(full, force), load=False)
             return
         if not force:
             _refuse_if_used(await self.stats(topic))
@@ -138,7 +139,8 @@ class RoutedTopics:
 
     async def _end_partitions(self, name: TopicName) -> None:
         await self._routing.where_used(
-            name.full, lambda owner, full: owner.topics.delete(full, True), lambda _: None
+            name.full, lambda owner, full: owner.topics.delete(full, True), lambda _: None,
+            load=False,
         )
         await self._catalog.forget(name)
 

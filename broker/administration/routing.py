@@ -125,9 +125,10 @@ class Routing:
         return [name.with_partition(number) for number in range(partitions)] or [name]
 
     async def at_owner(
-        self, name: TopicName, work: Work[Result], *, make: bool = False
+        self, name: TopicName, work: Work[Result], *, make: bool = False, load: bool = True
     ) -> Result:
-        """Have the owner do it, whoever that turns out to be.
+        """Have the owner do it, whoever that turns out to be. Without `load`, the work is also
+        given a topic that cannot be loaded.
 
         Does it again only while it is certain that nobody has. Raises what the work raises,
         TopicNotFound (with `make` a partition comes into being instead), and ConnectionFailed
@@ -139,7 +140,8 @@ class Routing:
             if failure is not None:
                 await self._clock.sleep(pause_s)
                 pause_s = min(pause_s * 2, OWNER_PAUSE_MAX_S)
-            found = await self._broker.lookup(ITSELF, name.full, unreachable, create=make)
+            found = await self._broker.lookup(
+                ITSELF, name.full, unreachable, create=make, load=load)
             here = found.owner_address == str(self._broker.address)
             owner = self._here if here else self._peer(found.owner_address)
             try:
@@ -171,12 +173,12 @@ class Routing:
         _all_done(made or results)
 
     async def where_used(
-        self, topic: str, work: Work[Result], absent: Callable[[str], Result]
+        self, topic: str, work: Work[Result], absent: Callable[[str], Result], *, load: bool = True
     ) -> list[Result]:
         """As `everywhere`, with `absent` in the place of partitions that were never used."""
         async def at(name: TopicName) -> Result:
             try:
-                return await self.at_owner(name, work)
+                return await self.at_owner(name, work, load=load)
             except TopicNotFound:
                 if name.partition < 0:
                     raise

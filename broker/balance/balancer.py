@@ -14,6 +14,7 @@ from broker.balance.hand_off import HandOffs
 from broker.balance.leader import Leader
 from broker.balance.load import report
 from broker.balance.peer import Connect, Peer
+from broker.ownership.claims import Claims
 from broker.ownership.membership import Membership
 from broker.ownership.placement import Placement
 from broker.ownership.topic_registry import TopicRegistry
@@ -43,11 +44,12 @@ class Balancer:
         self, membership: Membership, directory: BrokerDirectory, placement: Placement,
         registry: TopicRegistry, topics: TopicRepository, ledgers: LedgerStore,
         resolver: PolicyResolver, unload: Callable[[Topic], Awaitable[None]], connect: Connect,
-        clock: Clock, settings: BrokerSettings,
+        clock: Clock, settings: BrokerSettings, claims: Claims,
     ) -> None:
         self._membership = membership
         self._directory = directory
         self._registry = registry
+        self._claims = claims
         self._connect = connect
         self._clock = clock
         self._broker_id = me = settings.broker_id
@@ -127,7 +129,8 @@ class Balancer:
         return self._topics_left()
 
     def _topics_left(self) -> int:
-        return max(len(self._registry), self._eviction.moving)
+        claimed = self._claims.count if self._membership.draining else 0
+        return max(len(self._registry), self._eviction.moving, claimed)
 
     def _peer(self, broker: BrokerRegistration) -> Peer:
         return self.peer(broker.broker_id)
@@ -153,5 +156,9 @@ class Balancer:
             self._evict_now.clear()
             try:
                 await self._eviction.evict(self._registry.all())
+                if self._membership.draining:
+                    await self._claims.release_unloaded()
+            except MagnetarError as error:
+                _log.warning("moving topics to other brokers was postponed: %s", error)
             except Exception:
                 _log.exception("moving topics to other brokers failed")

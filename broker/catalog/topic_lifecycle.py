@@ -13,7 +13,13 @@ from broker.catalog.topic_deletion import TopicDeletion
 from broker.conversation import MessagePosition
 from broker.ownership.topic_registry import TopicRegistry
 from broker.topic.topic import Topic
-from magnetar.errors import InvalidArgument, LedgerError, ResourceInUse, StorageError
+from magnetar.errors import (
+    InvalidArgument,
+    LedgerError,
+    OperationTimeout,
+    ResourceInUse,
+    StorageError,
+)
 from magnetar.topic import TopicName
 
 SHOWN_NAMES = 3
@@ -52,7 +58,7 @@ class TopicLifecycle:
         """
         try:
             found = await self._existing(topic)
-        except (LedgerError, StorageError) as error:
+        except (LedgerError, StorageError, OperationTimeout) as error:
             if not force:
                 raise
             await self._deletion.by_force(TopicName.parse(topic).full, error)

@@ -105,8 +105,8 @@ class BrokerHttp:
         text = "ready"
         if problem := await self._health.storage_problem():
             text += f", but no messages can be stored: {problem}"
-        if self._health.warning:
-            text += f"\nWARNING: {self._health.warning}"
+        for warning in filter(None, (self._health.link_problem, self._health.warning)):
+            text += f"\nWARNING: {warning}"
         return web.Response(text=f"{text}\n")
 
     async def _state(self, _: web.Request) -> web.Response:

@@ -53,6 +53,8 @@ class Membership:
         self.registration: BrokerRegistration | None = None
         self.draining = False
         """Outlasts a session, but not the process."""
+        self._unreachable_bookies: tuple[str, ...] = ()
+        self._changing = asyncio.Lock()
         self.task: asyncio.Task[None] | None = None
         """Joins again, or finds out whether this broker was replaced."""
 
@@ -68,6 +70,7 @@ class Membership:
             self._settings.broker_id, f"{self._random.getrandbits(64):016x}", self._address,
             self._admin_address, machine=self._settings.machine, draining=self.draining,
             more_addresses=self._more_addresses, listeners=self._settings.listeners,
+            unreachable_bookies=self._unreachable_bookies,
         )
         await self._take_name(registration)
         await self.brokers.register(registration)
@@ -75,8 +78,15 @@ class Membership:
 
     async def set_draining(self, draining: bool) -> None:
         """Tell the other brokers. Raises NotServing, MetadataError."""
-        await self.brokers.set_draining(self.me(), draining)
+        async with self._changing:
+            await self.brokers.set_draining(self.me(), draining)
         self.draining = draining
+
+    async def set_unreachable_bookies(self, bookies: tuple[str, ...]) -> None:
+        """Record them for `cluster health`. Raises NotServing, MetadataError."""
+        async with self._changing:
+            await self.brokers.set_unreachable_bookies(self.me(), bookies)
+        self._unreachable_bookies = bookies
 
     def session_changed(self, state: SessionState) -> None:
         """Drop the registration when the session is lost, and register again with the next one."""

@@ -49,6 +49,10 @@ class ScheduleRounds:
         self.visits = 0
         """Number of topics loaded for their delayed messages."""
 
+    def released(self, name: str) -> None:
+        """Leave a topic that was closed here to the broker in whose share it is."""
+        self._left.discard(name)
+
     def look_soon(self) -> None:
         """Start a round now, because a broker joined or left."""
         self._soon.set()

@@ -61,7 +61,7 @@ class TopicRounds:
         """Partitioned topics whose deletion was under way in the last round."""
         self.finish_partitioned: Visit = _nobody_can
         """Resumes such a deletion. Injected, because it involves other brokers."""
-        self._taken: set[str] = set()
+        self.taken: set[str] = set()
         """Topics that this broker claimed. Other brokers skip them while their records name this
         one, even if it has dropped them."""
         self._visited: OrderedDict[str, tuple[int, int]] = OrderedDict()
@@ -70,11 +70,11 @@ class TopicRounds:
 
     def took(self, name: str) -> None:
         """Record that this broker is about to claim the topic."""
-        self._taken.add(name)
+        self.taken.add(name)
 
     def has_taken(self, name: str) -> bool:
         """Whether the topic's record may still name this broker."""
-        return name in self._taken
+        return name in self.taken
 
     async def run(self) -> None:
         """Run rounds until cancelled."""
@@ -121,15 +121,15 @@ class TopicRounds:
 
     async def _mine(self) -> AsyncIterator[TopicName]:
         """The unloaded topics that are in this broker's share or were claimed by it."""
-        gone = set(self._taken)
+        gone = set(self.taken)
         for tenant in await self._tenants.list():
             for namespace in await self._namespaces.list(tenant):
                 for full in await self._topics.list(tenant, namespace):
                     gone.discard(full)
-                    mine = full in self._taken or self._is_preferred(full)
+                    mine = full in self.taken or self._is_preferred(full)
                     if mine and self._registry.get(full) is None:
                         yield TopicName.parse(full)
-        self._taken -= gone
+        self.taken -= gone
 
     def _is_preferred(self, full: str) -> bool:
         chosen = preferred(full, self._directory.all())
@@ -146,7 +146,7 @@ class TopicRounds:
         if alive is not None and alive.broker_id == self._broker_id:
             # It failed here, or could not be released: nobody else looks after it.
             return bool(record.deleting or has_ledgers)
-        self._taken.discard(name.full)
+        self.taken.discard(name.full)
         if alive is not None or not self._is_preferred(name.full):
             return False
         if owner is not None and has_ledgers:

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Final
 
 from ledger.repair.assembly import RepairParts
 from ledger.repair.restored import require_all_claimed
@@ -19,19 +20,25 @@ from magnetar.errors import (
     NotFound,
 )
 from magnetar.ids import BookieId, LedgerId
+from magnetar.topic import TopicName
 from metadata.ledgers import LedgerMetadata, LedgerState
 from metadata.levels import REPAIR
 from metadata.restorations import Restorations
-from server.tools.fsck import Report, count_copies
+from server.tools.fsck import Report, all_topics, count_copies
+from server.tools.health import is_unreadable
+
+SHOWN_TOPICS: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """`left_s` is an estimate; None until a ledger has moved."""
+    """`left_s` is an estimate; None until a ledger has moved. `waiting` says why some ledgers
+    cannot move, and what to do."""
 
     moved_ledgers: int
     ledgers: int
     left_s: float | None
+    waiting: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +83,7 @@ async def _wait_until_unused(
     """Returns the ledgers `seen` on the bookie, with those that came since."""
     restored_below = (await Restorations(parts.store).read()).end
     reads = Throttle(parts.clock, parts.limits.records_a_second)
+    obstacles = _Obstacles(parts, bookie)
 
     async def uses_it(ledger_id: LedgerId) -> bool:
         await reads.spend(1)
@@ -83,6 +91,7 @@ async def _wait_until_unused(
             metadata, version = await parts.records.get(ledger_id)
         except LedgerNotFound:
             return False
+        obstacles.note(metadata)
         restored = ledger_id < restored_below and metadata.state is LedgerState.OPEN
         if restored or metadata.state is LedgerState.IN_RECOVERY:
             # It may continue on this bookie, in an ensemble that the metadata have forgotten (R8)
@@ -97,10 +106,53 @@ async def _wait_until_unused(
         seen.update(left)
         while left:
             moved, spent_s = len(seen) - len(left), parts.clock.monotonic_s() - started_s
-            on_progress(Progress(moved, len(seen), spent_s * len(left) / moved if moved else None))
+            waiting = await obstacles.describe(left)
+            left_s = spent_s * len(left) / moved if moved and not waiting else None
+            on_progress(Progress(moved, len(seen), left_s, waiting))
             await _pause(parts, bookie)
             left = [one for one in left if await uses_it(one)]
     return sorted(seen)
+
+
+class _Obstacles:
+    """Finds out why ledgers cannot leave the bookie."""
+
+    def __init__(self, parts: RepairParts, bookie: BookieId) -> None:
+        self._parts = parts
+        self._bookie = bookie
+        self._ledgers: dict[LedgerId, LedgerMetadata] = {}
+        self._topics: dict[LedgerId, str] = {}
+
+    def note(self, ledger: LedgerMetadata) -> None:
+        if self._bookie in ledger.bookies:
+            self._ledgers[ledger.ledger_id] = ledger
+
+    async def describe(self, left: list[LedgerId]) -> str:
+        roster = self._parts.roster.now()
+        ledgers = [self._ledgers[one] for one in left if one in self._ledgers]
+        unreadable = [one for one in ledgers if is_unreadable(one, roster)]
+        if not unreadable:
+            return _too_few_bookies(self._parts, self._bookie, ledgers)
+        down = sorted({name for one in unreadable for name in one.bookies} - {*roster.running})
+        text = (
+            f"ledgers with entries on no running bookie: {len(unreadable)}; start"
+            f" {', '.join(down)}")
+        topics = await self._topics_of({one.ledger_id for one in unreadable})
+        if not topics:
+            return f"{text}, or see `magnetar fsck`, since no topic uses them"
+        more = len(topics) - SHOWN_TOPICS
+        return (
+            f"{text}, or give up their topics with `magnetar admin topics delete TOPIC --force`:"
+            f" {', '.join(topics[:SHOWN_TOPICS])}{f' and {more:,} more' if more > 0 else ''}")
+
+    async def _topics_of(self, ledger_ids: set[LedgerId]) -> list[str]:
+        """Reads all topics, but only for ledgers that it has not looked up before."""
+        if new := ledger_ids - self._topics.keys():
+            self._topics.update(dict.fromkeys(new, ""))
+            async for topic in all_topics(self._parts.store):
+                name = TopicName.parse(topic.name).base.full
+                self._topics.update(dict.fromkeys(new.intersection(topic.every_ledger), name))
+        return sorted({self._topics[one] for one in ledger_ids} - {""})
 
 
 async def _pause(parts: RepairParts, bookie: BookieId) -> None:
@@ -125,9 +177,15 @@ def _check_possible(parts: RepairParts, bookie: BookieId, ledgers: list[LedgerMe
     roster = parts.roster.now()
     if old := [name for name, one in roster.running.items() if one.level < REPAIR]:
         raise InvalidArgument(f"upgrade {', '.join(old)} first: their release cannot decommission")
-    others = len(set(roster.writable) - {bookie})
+    if problem := _too_few_bookies(parts, bookie, ledgers):
+        raise NotEnoughBookies(problem)
+
+
+def _too_few_bookies(parts: RepairParts, bookie: BookieId, ledgers: list[LedgerMetadata]) -> str:
+    others = len(set(parts.roster.now().writable) - {bookie})
     needed = max((one.ensemble_size for one in ledgers), default=0)
-    if others < needed:
-        raise NotEnoughBookies(
-            f"ledgers on {bookie} need {needed} bookies (policy ensemble_size), and only {others}"
-            " others are writable; add a bookie first")
+    if others >= needed:
+        return ""
+    return (
+        f"ledgers on {bookie} need {needed} bookies (policy ensemble_size), and only {others}"
+        " others are writable; add a bookie first")

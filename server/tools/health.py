@@ -44,7 +44,7 @@ class Health:
 async def health(parts: RepairParts) -> Health:
     """Raises MetadataError."""
     roster = parts.roster.now()
-    brokers = len(await BrokerRepository(parts.store).list())
+    brokers = await BrokerRepository(parts.store).list()
     ledgers: Counter[str] = Counter()
     async for ledger in parts.records.read_all():
         ledgers[_condition(ledger, roster)] += 1
@@ -65,6 +65,13 @@ async def health(parts: RepairParts) -> Health:
             "decide about them with `magnetar admin ledgers unclaimed`")),
     )
     problems = [problem for applies, problem in possible if applies]
+    problems += [
+        Problem(
+            f"broker {broker.broker_id} cannot connect to these bookies: {', '.join(running)}",
+            "its topics get fewer copies, or their producers wait",
+            f"repair the network, or run `magnetar admin brokers drain {broker.broker_id}`")
+        for broker in brokers
+        if (running := [one for one in broker.unreachable_bookies if one in roster.running])]
     for bookie in await parts.bookies.known():
         problems += _problems_of(bookie, roster)
     peers = await LagReports(parts.store).read()
@@ -74,15 +81,20 @@ async def health(parts: RepairParts) -> Health:
             f"{one.messages:,} messages exist at this site only, and their space is not freed",
             f"check the link, the replication rates, and `magnetar cluster health` of {one.peer}")
         for one in peers if one.waiting or one.age_s >= LAGGING_S]
-    return Health(brokers, len(roster.running), ledgers.total(), problems, peers)
+    return Health(len(brokers), len(roster.running), ledgers.total(), problems, peers)
 
 
-def _condition(ledger: LedgerMetadata, roster: Roster) -> str:
-    if not all(
+def is_unreadable(ledger: LedgerMetadata, roster: Roster) -> bool:
+    """Whether some of the ledger's entries are on no running bookie."""
+    return not all(
         any(fragment.ensemble[slot] in roster.running for slot in slots)
         for fragment in ledger.fragments
         for slots in write_sets(ledger.ensemble_size, ledger.write_quorum)
-    ):
+    )
+
+
+def _condition(ledger: LedgerMetadata, roster: Roster) -> str:
+    if is_unreadable(ledger, roster):
         return "unreadable"
     return "short" if lacks_copies(ledger, roster) else "complete"
 

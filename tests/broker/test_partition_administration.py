@@ -295,11 +295,11 @@ async def test_what_is_done_in_part_is_not_told_as_not_done(monkeypatch) -> None
         lookup = nodes[1].broker.lookup
 
         async def stops(
-            principal: Principal, topic: str, *given: str, create: bool = True
+            principal: Principal, topic: str, *given: str, **options: bool
         ) -> LookupResult:
             if topic == PARTITIONS[0]:
                 raise NotServing("this broker is leaving the cluster")
-            return await lookup(principal, topic, *given, create=create)
+            return await lookup(principal, topic, *given, **options)
 
         nodes[1].broker.lookup = stops  # type: ignore[assignment, method-assign]
 

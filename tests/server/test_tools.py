@@ -7,6 +7,8 @@ import pytest
 from ledger.repair.copying import RepairIncomplete
 from magnetar.errors import NotEnoughBookies, NotFound
 from magnetar.runtime.clock import SystemClock
+from magnetar.runtime.network import Address
+from metadata.brokers import BrokerRegistration, BrokerRepository
 from metadata.cluster import initialize_cluster
 from metadata.ledgers import LedgerState
 from metadata.restorations import Restorations
@@ -119,3 +121,24 @@ async def test_a_decommission_outlasts_a_recovery_that_may_have_chosen_the_booki
     await decommission(parts, "c", lambda _: None)
 
     assert (await world.ledgers.get(ledger.ledger_id))[0].state is LedgerState.CLOSED
+
+
+async def test_a_decommission_names_the_topic_whose_only_copy_is_lost(world, parts):
+    ledger = await written(world, (1, 1, 1))
+    await world.topics.create(TopicRecord(TOPIC, state_ledgers=(ledger.ledger_id,)))
+    [lost] = ledger.bookies
+    await take_down(world, parts, lost)
+
+    def interrupt(progress):
+        raise InterruptedError(progress.waiting)
+
+    with pytest.raises(InterruptedError, match=f"bookie: 1; start {lost}, .*--force`: {TOPIC}$"):
+        await decommission(parts, lost, interrupt)
+
+
+async def test_health_names_a_broker_that_cannot_connect_to_running_bookies(world, parts):
+    await BrokerRepository(world.session).register(
+        BrokerRegistration("b1", "1", Address("b1", 1), unreachable_bookies=("a", "b", "gone")))
+
+    assert [one.problem for one in (await health(parts)).problems] == [
+        "broker b1 cannot connect to these bookies: a, b"]

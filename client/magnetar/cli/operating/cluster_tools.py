@@ -114,6 +114,8 @@ def _print_progress(progress: Progress) -> None:
     text = f"moved {progress.moved_ledgers} of {counted(progress.ledgers, 'ledger')}"
     if progress.left_s is not None:
         text += f", about {timedelta(seconds=round(progress.left_s))} left"
+    if progress.waiting:
+        text += f"; waiting: {progress.waiting}"
     typer.echo(text, err=True)
 
 
