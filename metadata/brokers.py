@@ -93,7 +93,7 @@ def encode_broker(registration: BrokerRegistration, session_id: int) -> bytes:
     admin_address = registration.admin_address
     more: Json = {name: str(address) for name, address in registration.more_addresses.items()}
     listeners: Json = {name: str(address) for name, address in registration.listeners.items()}
-    unreachable = list(registration.unreachable_bookies)
+    unreachable: Json = list(registration.unreachable_bookies)
     return encode_record(
         {
             "id": registration.broker_id,

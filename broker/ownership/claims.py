@@ -42,11 +42,13 @@ class Claims:
 
     async def release_unloaded(self) -> None:
         """Raises MetadataError, NotServing."""
+
+        async def release(name: str) -> None:
+            await self._release(name, self._is_unused)
+
         names = sorted(filter(self._is_unused, self._rounds.taken))
         for start in range(0, len(names), RELEASED_AT_ONCE):
-            await all_done(
-                self._release(name, self._is_unused)
-                for name in names[start:start + RELEASED_AT_ONCE])
+            await all_done(map(release, names[start:start + RELEASED_AT_ONCE]))
 
     async def release_before_load(self, name: str) -> bool:
         """Return whether an earlier load had left the record naming this broker. Clients that retry
