@@ -51,8 +51,9 @@ async def require_running(node: Node) -> None:
 
 
 async def until_ready(*nodes: Node, options: Sequence[str] = ()) -> None:
-    """A server exits if ZooKeeper does not answer while it starts. Such a node is started again
-    with `options`, as systemd or Docker would. Any other exit raises Failure."""
+    """A server of release 0.2 or before exits if ZooKeeper does not answer while it starts. Such a
+    node is started again with `options`, as systemd or Docker would. Any other exit raises
+    Failure."""
     for node in nodes:
         async def ready(node: Node = node) -> bool:
             if await node.exit_status() is not None:
