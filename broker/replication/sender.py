@@ -34,6 +34,12 @@ SLOW_S: Final = 3.0
 """A confirmation that takes longer is reported as the reason for waiting."""
 
 
+def until_tick_s(now_s: float, step_s: float) -> float:
+    """Return the time until the multiple of `step_s` that is nearest to one step from now. Topics
+    that wake together share their commits at the bookies and their writes to sockets."""
+    return 1.5 * step_s - (now_s + step_s / 2) % step_s
+
+
 class _Claim(NamedTuple):
     """A peer that has everything up to `end` is complete up to these times."""
 
@@ -141,7 +147,8 @@ class Sender:
             self._frame_due = True
             self.subscriptions_changed()
             for _ in range(BUSY_BEATS):
-                await self._clock.sleep(self._limits.heartbeat_s / BUSY_BEATS)
+                step_s = self._limits.heartbeat_s / BUSY_BEATS
+                await self._clock.sleep(until_tick_s(self._clock.monotonic_s(), step_s))
                 if replica.end != claim.end:
                     break
 
