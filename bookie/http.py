@@ -23,7 +23,7 @@ from bookie.node import BookieNode
 from magnetar.errors import StorageError
 from magnetar.ids import LedgerId
 from magnetar.runtime.network import Address
-from metadata.admin_port import UNGUARDED, PortGuard, open_admin_port
+from metadata.admin_port import UNGUARDED, PortGuard, admin_runner, open_admin_port
 from metadata.operator_pages import add_operator_pages
 
 _MAX_BODY_BYTES = 64 << 10
@@ -52,7 +52,7 @@ class BookieHttp:
         )
         add_operator_pages(
             application, lambda: f"bookie {node.settings.bookie_id}", BookieMetrics(node))
-        self._runner = web.AppRunner(application, access_log=None)
+        self._runner = admin_runner(application)
 
     async def start(self, address: Address) -> Address:
         """Open the port and return its address."""

@@ -166,7 +166,7 @@ class BrokerNode:
         if self._tls is None:
             return None
         files = self._tls.settings
-        return ClientTls(files.trust_certs, files.certificate, files.key, self.address.host)
+        return ClientTls(files.trust_certs, *files.client_pair, self.address.host)
 
     def _authentication(self, principal: Principal) -> Authentication | None:
         """For what this broker does as a client, for itself or for somebody else."""

@@ -386,7 +386,8 @@ class AuthenticationLimits:
         30.0, 1, 3_600,
         "Accepted credentials are checked again after this; on open streams, within twice this.",
         section="Authentication")
-    cached: int = setting(10_000, 1, 1_000_000, "Accepted credentials that are cached.")
+    cached: int = setting(
+        10_000, 1, 1_000_000, "Accepted credentials that are cached, and as many refused ones.")
     pending: int = setting(
         256, 1, 100_000, "Checks in progress per provider; further clients are told to try again.")
     timeout_s: float = setting(4.0, 0.1, 60, "Timeout for one check by one provider.")
@@ -395,6 +396,8 @@ class AuthenticationLimits:
     ldap_threads: int = setting(8, 1, 256, "Connections to the LDAP directory at a time.")
     jwks_refresh_s: float = setting(
         300.0, 1, 86_400, "The keys of an OpenID Connect provider are downloaded again after this.")
+    refused_s: float = setting(
+        30.0, 0, 600, "A refused password is refused again without a check for this long; 0: off.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -406,6 +409,8 @@ class OidcSettings:
     jwks_url: str = ""
     role_claim: str = "sub"
     groups_claim: str = ""
+    token_file: str = ""
+    trust_certs: str = ""
 
 
 @dataclass(frozen=True, slots=True)

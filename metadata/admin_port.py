@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from aiohttp import web
-from aiohttp.http_exceptions import HttpProcessingError
+from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
 
+from magnetar.identity import MAX_TOKEN_CHARACTERS
 from magnetar.runtime.network import Address
 from magnetar.runtime.ports import EVERY_INTERFACE, cannot_listen, open_every_interface
 from magnetar.runtime.strangers import Strangers
@@ -19,6 +20,7 @@ from metadata.web_pages import Handler, refuse_other_sites
 
 HEALTH_CHECKS: Final = ("/healthz", "/readyz")
 """Answered without TLS too, since they hold no secret and many probes cannot use it."""
+MAX_HEADER_BYTES: Final = MAX_TOKEN_CHARACTERS + 8_192
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +50,11 @@ class _OneLine(logging.Filter):
         host = str(record.args[0]) if isinstance(record.args, tuple) and record.args else ""
         record.exc_info, record.args = None, (host,)
         record.levelno, record.levelname = logging.WARNING, logging.getLevelName(logging.WARNING)
+        if isinstance(error, LineTooLong):
+            record.msg = (
+                "%s sent a URL or header that is too long; a token may have"
+                f" {MAX_TOKEN_CHARACTERS} characters")
+            return self._strangers.is_news(f"{host} too long")
         record.msg = (
             "%s does not use HTTP/1 on this HTTP port; clients must connect to a broker's client"
             " port, by default 6650")
@@ -94,6 +101,11 @@ def _require(tls: Tls) -> Any:
         return await handler(request)
 
     return require
+
+
+def admin_runner(application: web.Application) -> web.AppRunner:
+    """Return the runner for `open_admin_port`."""
+    return web.AppRunner(application, access_log=None, max_field_size=MAX_HEADER_BYTES)
 
 
 async def open_admin_port(

@@ -1,4 +1,4 @@
-"""The user and password with which a process logs in to ZooKeeper or to the served store."""
+"""The logins with which a process reaches ZooKeeper or the served store."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.runtime.small_files import text_of
 
 _LINE: Final = re.compile(r"([A-Za-z0-9_.-]+)\s*:\s*([ -~]+)")
+_SUBJECT_LINE: Final = re.compile(r"certificate\s+([\w.]+=.+)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,22 +20,47 @@ class Login:
     password: str = field(repr=False)
 
 
+@dataclass(frozen=True, slots=True)
+class Subject:
+    """A login to ZooKeeper by the TLS certificate with this subject, written as in RFC 2253."""
+
+    name: str
+
+
 Logins = tuple[Login, ...]
 """A process logs in with the first. All have access, so that one can replace another."""
+ZooKeeperLogins = tuple[Login | Subject, ...]
 
 
-def read_logins(path: str) -> Logins:
-    """From lines of `USER:PASSWORD`; none for an empty path. Raises InvalidArgument."""
+def passwords_only(logins: ZooKeeperLogins) -> Logins:
+    """Return the logins for the served store. Raises InvalidArgument for a certificate."""
+    passwords = tuple(login for login in logins if isinstance(login, Login))
+    if passwords != logins:
+        raise InvalidArgument(
+            "only ZooKeeper takes `certificate SUBJECT` in --metadata-credentials; for `magnetar"
+            " metadata` write USER:PASSWORD")
+    return passwords
+
+
+def users_of(logins: ZooKeeperLogins) -> list[str | Subject]:
+    return [login.user if isinstance(login, Login) else login for login in logins]
+
+
+def read_logins(path: str) -> ZooKeeperLogins:
+    """From lines of `USER:PASSWORD` or `certificate SUBJECT`; none for an empty path. Raises
+    InvalidArgument."""
     if not path:
         return ()
-    logins = []
+    logins: list[Login | Subject] = []
     for number, line in enumerate(map(str.strip, text_of(Path(path)).splitlines()), 1):
         if found := _LINE.fullmatch(line):
             logins.append(Login(*found.groups()))
+        elif found := _SUBJECT_LINE.fullmatch(line):
+            logins.append(Subject(found[1]))
         elif line and not line.startswith("#"):
             raise InvalidArgument(
                 f"{path}, line {number}: write USER:PASSWORD in ASCII; the user may have letters,"
-                " digits and `_.-`")
+                " digits and `_.-`. For a certificate, write `certificate CN=NAME`")
     if not logins:
         raise InvalidArgument(f"{path} has no line USER:PASSWORD")
     return tuple(logins)

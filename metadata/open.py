@@ -9,7 +9,7 @@ from typing import Final
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network
-from metadata.credentials import Logins
+from metadata.credentials import ZooKeeperLogins, passwords_only
 from metadata.embedded import DEFAULT_SESSION_TIMEOUT_S
 from metadata.store import MetadataStore
 
@@ -26,7 +26,7 @@ async def open_store(
     network: Network,
     clock: Clock,
     session_timeout_s: float = DEFAULT_SESSION_TIMEOUT_S,
-    logins: Logins = (),
+    logins: ZooKeeperLogins = (),
     tls: Callable[[], ssl.SSLContext] = ssl.create_default_context,
 ) -> MetadataStore:
     """A session with `zk://host:port[,host:port][/chroot]` or `served://host:port`. `tls` is for
@@ -45,7 +45,8 @@ async def open_store(
         from metadata.served import ServedStore
 
         address = _address(url, url.removeprefix(SERVED_PREFIX).rstrip("/"), SERVED_PORT)
-        return await ServedStore.connect(network, address, clock, session_timeout_s, *logins[:1])
+        return await ServedStore.connect(
+            network, address, clock, session_timeout_s, *passwords_only(logins)[:1])
     raise InvalidArgument(
         f"not a metadata URL: {url!r}; use zk://host:port[,host:port][/chroot], zk+tls://… or "
         "served://host:port"

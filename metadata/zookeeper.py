@@ -45,7 +45,7 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import Clock, SystemClock
 from metadata.callbacks import Callbacks, Watches
-from metadata.credentials import Login, Logins
+from metadata.credentials import Login, Subject, ZooKeeperLogins, users_of
 from metadata.embedded import DEFAULT_SESSION_TIMEOUT_S
 from metadata.kazoo_links import KazooLinks
 from metadata.kazoo_tls import KazooTls
@@ -70,6 +70,7 @@ _ERRORS: Final[tuple[tuple[type[Exception], type[MagnetarError]], ...]] = (
     (kazoo_errors.NotEmptyError, NotEmpty),
     (kazoo_errors.NoChildrenForEphemeralsError, InvalidArgument),
     (kazoo_errors.BadArgumentsError, InvalidArgument),
+    (kazoo_errors.InvalidACLError, InvalidArgument),
     (kazoo_errors.SessionExpiredError, SessionExpired),
     (kazoo_errors.NoAuthError, Unauthorized),
     (kazoo_errors.AuthFailedError, Unauthorized),
@@ -77,7 +78,9 @@ _ERRORS: Final[tuple[tuple[type[Exception], type[MagnetarError]], ...]] = (
 _NO_ACCESS: Final = "; give --metadata-credentials with a user that has access to this cluster"
 _WRONG_LOGIN: Final = (
     "ZooKeeper refused the user or password of --metadata-credentials; the section Server of its"
-    ' JAAS file must have user_NAME="PASSWORD"')
+    ' JAAS file must have user_NAME="PASSWORD". ZooKeeper 3.9.6 and newer refuse every password'
+    " unless they run with -Dzookeeper.fips-mode=false; a login by certificate needs no such"
+    " option")
 
 _NOT_THE_CAUSE: Final = (kazoo_errors.RolledBackError, kazoo_errors.RuntimeInconsistency)
 """Results of the steps of a transaction in which another step failed."""
@@ -132,8 +135,9 @@ def _use_sasl(connection: Any, login: Login) -> None:
         "mechanism": "DIGEST-MD5", "username": login.user, "password": login.password}
 
 
-def _acl(users: Collection[str]) -> list[Any]:
-    return [make_acl("sasl", user, all=True) for user in sorted({*users})] or OPEN_ACL_UNSAFE
+def _acl(users: Collection[str | Subject]) -> list[Any]:
+    ids = {("x509", user.name) if isinstance(user, Subject) else ("sasl", user) for user in users}
+    return [make_acl(*one, all=True) for one in sorted(ids)] or OPEN_ACL_UNSAFE
 
 
 class ZooKeeperStore:
@@ -141,7 +145,8 @@ class ZooKeeperStore:
 
     def __init__(self, client: Any, chroot: str, session_timeout_s: float, clock: Clock) -> None:
         self._client = client
-        self._logs_in = client._connection.sasl_options is not None
+        self._logs_in = False
+        self._uses_tls = False
         self._login_refused = False
         self.chroot = chroot
         self._timeout_s = session_timeout_s
@@ -167,7 +172,7 @@ class ZooKeeperStore:
         session_timeout_s: float = DEFAULT_SESSION_TIMEOUT_S,
         *,
         clock: Clock | None = None,
-        logins: Logins = (),
+        logins: ZooKeeperLogins = (),
         tls: Callable[[], ssl.SSLContext] | None = None,
     ) -> ZooKeeperStore:
         """Open a session with `host:port[,host:port]`, with everything below `chroot`, which is
@@ -175,23 +180,27 @@ class ZooKeeperStore:
         answers within the session timeout, and Unauthorized."""
         if chroot:
             check_path(chroot)
+        if logins and isinstance(logins[0], Subject) and tls is None:
+            raise InvalidArgument(
+                "a login by certificate needs zk+tls:// in --metadata, and --tls-certificate")
         client = KazooClient(
             hosts=hosts,
             timeout=session_timeout_s,
             connection_retry=KazooRetry(max_tries=-1, delay=0.05, backoff=2, max_delay=1.0),
         )
-        if logins:
+        if logins and isinstance(logins[0], Login):
             _use_sasl(client._connection, logins[0])
         encryption = None if tls is None else KazooTls(client, tls)
         chroot = "" if chroot == "/" else chroot
         store = cls(client, chroot, session_timeout_s, clock or SystemClock())
+        store._logs_in, store._uses_tls = bool(logins), tls is not None
         client.add_listener(store._on_kazoo_state)
         await asyncio.to_thread(client.start_async)
         patience_s = max(session_timeout_s, MIN_CALL_TIMEOUT_S)
         try:
             async with asyncio.timeout(patience_s):
                 await store._ready.wait()
-                await store._open_root([login.user for login in logins])
+                await store._open_root(users_of(logins))
         except BaseException as error:
             refused = store._login_refused
             await store.close()
@@ -206,11 +215,15 @@ class ZooKeeperStore:
         store._heart = asyncio.create_task(store._beat(), name="zookeeper heartbeat")
         return store
 
-    async def _open_root(self, users: Collection[str]) -> None:
+    async def _open_root(self, users: Collection[str | Subject]) -> None:
         client = self._client
-        if self.chroot:
-            await self._ask(client.ensure_path_async, parent_of(self.chroot))
-            await self._ask(partial(client.ensure_path_async, acl=_acl(users)), self.chroot)
+        # The chroot comes first: the nodes above it may be closed to this session.
+        if self.chroot and not await self._ask(client.exists_async, self.chroot):
+            parent = parent_of(self.chroot)
+            await self._ask(client.ensure_path_async, parent)
+            await self._check_admitted(users, parent)
+            with contextlib.suppress(AlreadyExists):
+                await self._ask(partial(client.create_async, acl=_acl(users)), self.chroot)
         await self._heartbeat()
         if client.default_acl == OPEN_ACL_UNSAFE:
             _log.warning(
@@ -295,8 +308,8 @@ class ZooKeeperStore:
 
         await self._together(steps, path)
 
-    async def restrict(self, path: str, users: Collection[str]) -> bool:
-        """Give only these SASL users access to one node, or everybody if there are none. Returns
+    async def restrict(self, path: str, users: Collection[str | Subject]) -> bool:
+        """Give only these users access to one node, or everybody if there are none. Returns
         whether that changed anything. Raises NotFound."""
         wanted = _acl(users)
         found, _ = await self._call(self._client.get_acls_async, path)
@@ -304,6 +317,33 @@ class ZooKeeperStore:
             return False
         await self._call(partial(self._client.set_acls_async, acls=wanted), path)
         return True
+
+    async def check_admitted(self, users: Collection[str | Subject]) -> None:
+        """Raise Unauthorized if an ACL for these users would lock this session out."""
+        await self._check_admitted(users, self.chroot or "/")
+
+    async def _check_admitted(self, users: Collection[str | Subject], parent: str) -> None:
+        """ZooKeeper replaces the scheme `auth` with the session's ids, so a temporary node shows
+        how it spells the subject of the certificate."""
+        if not any(isinstance(user, Subject) for user in users):
+            return
+        client, wanted = self._client, _acl(users)
+        create = partial(
+            client.create_async, acl=[make_acl("auth", "", all=True)], ephemeral=True)
+        path = f"{parent.rstrip('/')}/magnetar-login-{self._session_id:x}"
+        try:
+            await self._ask(create, path)
+        except InvalidArgument:
+            raise Unauthorized(
+                "ZooKeeper has received no certificate; give --tls-certificate, and leave"
+                " ssl.clientAuth=need in zoo.cfg") from None
+        own, _ = await self._ask(client.get_acls_async, path)
+        with contextlib.suppress(Unauthorized):  # then it ends with the session
+            await self._ask(client.delete_async, path)
+        if not any(one in wanted for one in own):
+            raise Unauthorized(
+                "--metadata-credentials would lock this process out; add the line `certificate"
+                f" {own[0].id.id}`")
 
     def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
         check_path(path)
@@ -520,8 +560,11 @@ class ZooKeeperStore:
 
     async def _heartbeat(self) -> None:
         client, root = self._client, self._full("/")
-        if self._logs_in:
-            client.default_acl, _ = await self._ask(client.get_acls_async, root, is_heartbeat=True)
+        if self._logs_in or self._uses_tls:
+            acl, _ = await self._ask(client.get_acls_async, root, is_heartbeat=True)
+            # ZooKeeper admits a listed certificate even without --metadata-credentials.
+            inherits = self._logs_in or any(one.id.scheme == "x509" for one in acl)
+            client.default_acl = acl if inherits else None
         else:
             await self._ask(client.exists_async, root, is_heartbeat=True)
 

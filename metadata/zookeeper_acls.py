@@ -8,15 +8,19 @@ from typing import Final
 
 from magnetar.errors import NotFound
 from magnetar.runtime.clock import Clock
+from metadata.credentials import Subject
 from metadata.zookeeper import ZooKeeperStore
 
 NODES_AT_ONCE: Final = 64
 _ZOOKEEPERS_OWN: Final = "/zookeeper"
 
 
-async def restrict_all(store: ZooKeeperStore, users: Collection[str], clock: Clock) -> int:
-    """Give only these SASL users access to all nodes, or everybody if there are none. Returns the
-    number of nodes changed. It is safe to repeat."""
+async def restrict_all(
+    store: ZooKeeperStore, users: Collection[str | Subject], clock: Clock
+) -> int:
+    """Give only these SASL users and certificates access to all nodes, or everybody if there are
+    none. Returns the number of nodes changed. It is safe to repeat."""
+    await store.check_admitted(users)
     total = int(await store.restrict("/", users))
     if total:
         # Running processes copy the root's ACL to new nodes, and read it with each heartbeat.
@@ -26,7 +30,7 @@ async def restrict_all(store: ZooKeeperStore, users: Collection[str], clock: Clo
     return total
 
 
-async def _walk(store: ZooKeeperStore, users: Collection[str]) -> int:
+async def _walk(store: ZooKeeperStore, users: Collection[str | Subject]) -> int:
     waiting = ["/"]
 
     async def visit(path: str) -> bool:

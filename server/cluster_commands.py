@@ -9,6 +9,7 @@ from contextlib import AbstractAsyncContextManager
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import SystemClock
 from metadata.cluster import CLUSTER_KEY_BYTES, initialize_cluster, read_cluster
+from metadata.credentials import users_of
 from metadata.key_rotation import rotate_key
 from metadata.open import SERVED_PREFIX
 from metadata.store import MetadataStore
@@ -52,7 +53,7 @@ async def protect_metadata(url: str, security: Security, *, undo: bool, dedicate
             raise InvalidArgument(
                 "this cluster has no chroot, so every node of ZooKeeper would change; add"
                 " --dedicated if nothing else uses this ZooKeeper")
-        users = [] if undo else [login.user for login in security.logins]
+        users = [] if undo else users_of(security.logins)
         return await restrict_all(store, users, SystemClock())
 
 

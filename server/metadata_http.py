@@ -15,7 +15,7 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 from magnetar.runtime.network import Address
-from metadata.admin_port import PortGuard, open_admin_port
+from metadata.admin_port import PortGuard, admin_runner, open_admin_port
 from metadata.embedded import EmbeddedStore
 from metadata.metric_table import MetricTable
 from metadata.operator_pages import add_operator_pages
@@ -52,7 +52,7 @@ class MetadataHttp:
             ]
         )
         add_operator_pages(application, lambda: "metadata", MetadataMetrics(store))
-        self._runner = web.AppRunner(application, access_log=None)
+        self._runner = admin_runner(application)
 
     async def start(self, address: Address) -> Address:
         """Open the port and say which it is."""

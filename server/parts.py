@@ -36,6 +36,7 @@ from magnetar.setting import Number, with_settings
 from metadata.admin_port import UNGUARDED, PortGuard
 from metadata.bookies import BookieRepository
 from metadata.cluster import initialize_cluster
+from metadata.credentials import passwords_only
 from metadata.embedded import EmbeddedStore
 from metadata.key_rotation import following_keys
 from metadata.limits import MetadataLimits
@@ -220,6 +221,7 @@ async def serve_metadata(
     """Metadata for the processes of one machine."""
     security, settings = security or Security(), settings or {}
     mode, tls = security.access.mode, security.load_tls()
+    logins = passwords_only(security.logins)
     if mode is not AccessControlMode.OFF and not security.logins:
         raise InvalidArgument(
             f"--access-control {mode} needs --metadata-credentials, the file with which brokers and"
@@ -230,7 +232,7 @@ async def serve_metadata(
         guard = stack.enter_context(security.guard(store.open_session(), tls, listen))
         server = MetadataServer(
             store, TcpNetwork(tls=tls), end_process, with_settings(MetadataLimits(), settings),
-            logins=security.logins, enforce=mode is not AccessControlMode.LOG)
+            logins=logins, enforce=mode is not AccessControlMode.LOG)
         stack.push_async_callback(server.stop)
         address = await server.start(listen)
         if admin_listen is not None:
@@ -259,7 +261,8 @@ async def serve_bookie(settings: Bookie) -> AsyncIterator[str]:
 async def serve_broker(settings: Broker) -> AsyncIterator[str]:
     """A broker."""
     security, clock = settings.security, SystemClock()
-    tls = security.load_tls(settings.advertised or settings.listen, calls_peers=True)
+    tls = security.load_tls(
+        settings.advertised or settings.listen, calls_peers=True, uses_grpc=True)
     async with (
         _session(settings, tls, clock) as store,
         _running_broker(settings, store, security.network(tls), clock, tls) as node,
@@ -273,7 +276,8 @@ async def serve_broker(settings: Broker) -> AsyncIterator[str]:
 async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
     """Metadata, a bookie and a broker in this process, over loopback as in a cluster."""
     network, clock = TcpNetwork(), SystemClock()
-    tls = settings.security.load_tls(settings.advertised or settings.listen, calls_peers=True)
+    tls = settings.security.load_tls(
+        settings.advertised or settings.listen, calls_peers=True, uses_grpc=True)
     async with AsyncExitStack() as stack:
         embedded = EmbeddedStore.open(_folder(settings.data / "metadata"), clock, end_process)
         stack.push_async_callback(embedded.close)

@@ -23,7 +23,7 @@ from magnetar.runtime.tcp import TcpNetwork
 from magnetar.runtime.tls import Tls, TlsSettings, client_context
 from metadata.admin_port import PortGuard
 from metadata.cluster import CLUSTER_KEY_BYTES, ClusterKeys
-from metadata.credentials import Logins, read_logins
+from metadata.credentials import ZooKeeperLogins, read_logins
 from metadata.embedded import DEFAULT_SESSION_TIMEOUT_S
 from metadata.open import open_store
 from metadata.store import MetadataStore
@@ -39,7 +39,7 @@ class Security:
     tls: TlsSettings = field(default_factory=TlsSettings)
     tls_port: int | None = None
     plain_storage: bool = False
-    logins: Logins = ()
+    logins: ZooKeeperLogins = ()
 
     @classmethod
     def of(cls, options: Mapping[str, Any]) -> Security:
@@ -49,11 +49,14 @@ class Security:
             _tls_settings(options), options.get("tls_port"), options.get("plain_storage", False),
             read_logins(options.get("metadata_credentials", "")))
 
-    def load_tls(self, known_as: Address | None = None, *, calls_peers: bool = False) -> Tls | None:
+    def load_tls(
+        self, known_as: Address | None = None, *, calls_peers: bool = False, uses_grpc: bool = False
+    ) -> Tls | None:
         """None without a certificate. Raises InvalidArgument."""
         if not self.tls.certificate:
             return None
-        return Tls(self.tls, "" if known_as is None else known_as.host, calls_peers=calls_peers)
+        host = "" if known_as is None else known_as.host
+        return Tls(self.tls, host, calls_peers=calls_peers, uses_grpc=uses_grpc)
 
     def network(self, tls: Tls | None) -> TcpNetwork:
         """For links to bookies and the served store."""
@@ -98,7 +101,8 @@ def access_settings(options: Mapping[str, Any]) -> AccessSettings:
         repeated("authentication_provider"),
         OidcSettings(
             repeated("oidc_issuer"), options["oidc_audience"], options["oidc_jwks_url"],
-            options["oidc_role_claim"], options["oidc_groups_claim"]),
+            options["oidc_role_claim"], options["oidc_groups_claim"], options["oidc_token_file"],
+            options["oidc_trust_certs"]),
         LdapSettings(
             repeated("ldap_url"), options["ldap_base"], options["ldap_user_attribute"],
             options["ldap_bind_dn"], options["ldap_bind_password_file"],
@@ -109,9 +113,11 @@ def access_settings(options: Mapping[str, Any]) -> AccessSettings:
 
 def _tls_settings(options: Mapping[str, Any]) -> TlsSettings:
     certificate = options["tls_certificate"]
-    for name in ("tls_key", "tls_client_ca", "tls_mode", "tls_port"):
+    for name in ("tls_key", "tls_client_ca", "tls_client_certificate", "tls_mode", "tls_port"):
         if not certificate and options.get(name) not in (None, ""):
             raise InvalidArgument(f"--{name.replace('_', '-')} needs --tls-certificate")
+    if options.get("tls_client_key") and not options["tls_client_certificate"]:
+        raise InvalidArgument("--tls-client-key needs --tls-client-certificate")
     mode = TlsMode(options.get("tls_mode") or TlsMode.REQUIRED)
     if mode is TlsMode.PERMISSIVE and "tls_port" in options and options["tls_port"] is None:
         raise InvalidArgument(
@@ -123,4 +129,5 @@ def _tls_settings(options: Mapping[str, Any]) -> TlsSettings:
     return TlsSettings(
         certificate, options["tls_key"] or certificate,
         options["tls_trust_certs"] or os.environ.get(TRUST_VARIABLE, ""),
-        options.get("tls_client_ca", ""), mode)
+        options.get("tls_client_ca", ""), mode,
+        options.get("tls_client_certificate", ""), options.get("tls_client_key", ""))

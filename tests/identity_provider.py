@@ -48,6 +48,11 @@ class IdentityProvider:
         self.issued: list[str] = []
         self.key_requests = 0
         self.down = False
+        self.listed_methods = [method]
+        self.retry_after = ""
+        self.reader_token = ""
+        """If set, it serves its documents as the API server of Kubernetes does."""
+        self.requests: list[str] = []
         self.add_key("first")
 
     async def __aenter__(self) -> Self:
@@ -70,6 +75,14 @@ class IdentityProvider:
         return jwt.encode(claims | changes, key, "ES256", {"kid": name})
 
     async def _handle(self, request: web.BaseRequest) -> web.Response:
+        self.requests.append(request.path)
+        if self.retry_after:
+            return web.Response(status=429, headers={"Retry-After": self.retry_after})
+        if self.reader_token:
+            if request.headers.get("Authorization") != f"Bearer {self.reader_token}":
+                return web.json_response({}, status=403)
+            if request.path == "/keys" and "jwk-set+json" not in request.headers["Accept"]:
+                return web.json_response({}, status=406)
         if self.down:
             return web.Response(status=503)
         match request.path:
@@ -77,7 +90,7 @@ class IdentityProvider:
                 return web.json_response({
                     "issuer": self.url, "jwks_uri": f"{self.url}/keys",
                     "token_endpoint": f"{self.url}/token",
-                    "token_endpoint_auth_methods_supported": [self._method]})
+                    "token_endpoint_auth_methods_supported": self.listed_methods})
             case "/keys":
                 self.key_requests += 1
                 return web.json_response({"keys": [
@@ -91,7 +104,7 @@ class IdentityProvider:
         form = await request.post()
         client = [form.get(name) for name in CLIENT]
         if self._method == "client_secret_basic":
-            pair = b64decode(request.headers["Authorization"].removeprefix("Basic ")).decode()
+            pair = b64decode(request.headers.get("Authorization", "")[len("Basic "):]).decode()
             client = [unquote_plus(part) for part in pair.split(":")]
         if client != [*CLIENT.values()] or form["grant_type"] != "client_credentials":
             return web.json_response({"error": "invalid_client"}, status=401)

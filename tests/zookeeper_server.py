@@ -119,7 +119,7 @@ class ZooKeeperServer:
         jaas = self.directory / "jaas.conf"
         jaas.write_text(f"Server {{ {_AUTH}.DigestLoginModule required {users}; }};")
         return [
-            f"-Djava.security.auth.login.config={jaas}",
+            "-Dzookeeper.fips-mode=false", f"-Djava.security.auth.login.config={jaas}",
             f"-Dzookeeper.authProvider.sasl={_AUTH}.SASLAuthenticationProvider"]
 
     def _serves(self) -> bool:

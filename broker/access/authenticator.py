@@ -11,9 +11,10 @@ from contextlib import suppress
 from typing import Final
 
 from broker.access.providers import WRONG_PASSWORD
+from broker.access.wrong_passwords import WrongPasswords
 from broker.settings import AuthenticationLimits
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
-from magnetar.identity import Credentials, Identity, Provider
+from magnetar.identity import Credentials, Identity, Provider, check_token_size
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
@@ -29,6 +30,7 @@ def credentials_of(header: str, certificate: bytes) -> Credentials:
         return Credentials(certificate=certificate)
     scheme, _, value = header.strip().partition(" ")
     if scheme.lower() == "bearer" and value and value.isascii():
+        check_token_size(value.strip())
         return Credentials(token=value.strip())
     if scheme.lower() == "basic":
         with suppress(ValueError):
@@ -58,10 +60,11 @@ class Authenticator:
         self._clock = clock
         self._cache: OrderedDict[Credentials, tuple[float, Identity]] = OrderedDict()
         self._checks: dict[Credentials, asyncio.Task[Identity]] = {}
+        self._wrong = WrongPasswords(providers.values(), limits, clock)
         self._pending: Counter[str] = Counter()
         self._logged = Recent(clock, QUIET_S, len(providers))
 
-    async def identify(self, credentials: Credentials) -> Identity:
+    async def identify(self, credentials: Credentials, peer: str = "") -> Identity:
         """Raises Unauthorized, or ConnectionFailed if a provider cannot tell at the moment."""
         if credentials == Credentials():
             raise self._unknown(credentials)
@@ -70,8 +73,11 @@ class Authenticator:
             return cached[1]
         check = self._checks.get(credentials)
         if check is None:
+            key = self._wrong.key(credentials)
+            if (reason := self._wrong.reason(key, peer)) is not None:
+                raise Unauthorized(reason)
             check = self._checks[credentials] = asyncio.create_task(
-                self._check(credentials), name="authentication")
+                self._check(credentials, peer, key), name="authentication")
             check.add_done_callback(lambda done: done.cancelled() or done.exception())
         return await asyncio.shield(check)  # others may wait for the same check
 
@@ -86,14 +92,19 @@ class Authenticator:
         ):
             cache.popitem(last=False)
 
-    async def _check(self, credentials: Credentials) -> Identity:
+    async def _check(self, credentials: Credentials, peer: str, password_key: str) -> Identity:
         try:
             for name in self._providers:
                 if identity := await self._ask(name, credentials):
                     until_s = self._clock.monotonic_s() + self._limits.cache_s
                     self._cache[credentials] = until_s, identity
+                    self._wrong.forget(password_key)
                     return identity
             raise self._unknown(credentials)
+        except Unauthorized as error:
+            if password_key:
+                await self._wrong.add(password_key, peer, credentials.username, str(error))
+            raise
         finally:
             del self._checks[credentials]
 

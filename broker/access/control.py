@@ -68,7 +68,7 @@ class AccessControl:
             if vouched := self._brokers.principal(peer, header):
                 return vouched
             credentials = credentials_of(header, certificate)
-            found = await self._authenticator.identify(credentials)
+            found = await self._authenticator.identify(credentials, peer)
         except (Unauthorized, ConnectionFailed) as error:
             if self._enforced and isinstance(error, ConnectionFailed):
                 raise
@@ -84,7 +84,7 @@ class AccessControl:
         if not self._enforced or self._authenticator is None or principal.credentials is None:
             return False
         try:
-            found = await self._authenticator.identify(principal.credentials)
+            found = await self._authenticator.identify(principal.credentials, principal.peer)
         except MagnetarError as error:
             return isinstance(error, Unauthorized)
         return {found.role, *found.groups} != {*principal.roles}

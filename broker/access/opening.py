@@ -66,7 +66,7 @@ def providers_of(settings: AccessSettings, clock: Clock) -> Iterator[tuple[str, 
     if settings.token_key:
         from broker.access.providers.token_keys import TokenKeysProvider
 
-        yield "tokens of `magnetar token create`", TokenKeysProvider(settings)
+        yield "tokens of `magnetar token create`", TokenKeysProvider(settings, clock)
     if settings.certificate_role:
         from broker.access.providers.certificates import CertificateProvider
 

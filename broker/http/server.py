@@ -27,7 +27,7 @@ from magnetar import request_id
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
 from magnetar.runtime.tls import Tls
-from metadata.admin_port import open_admin_port
+from metadata.admin_port import admin_runner, open_admin_port
 from metadata.brokers import HTTP
 from metadata.operator_pages import add_operator_pages
 
@@ -64,7 +64,7 @@ class BrokerHttp:
         add_operator_pages(
             application, lambda: f"broker {broker_id}",
             BrokerMetrics(lambda: self._served, self.collectors))
-        self._runner = web.AppRunner(application, access_log=None)
+        self._runner = admin_runner(application)
 
     @property
     def counters(self) -> DoorCounters:

@@ -62,8 +62,7 @@ class PeerLinks:
 
     def _connect(self, name: str, peer: Peer) -> Connections:
         own = self._tls
-        pair = (peer.tls_certificate, peer.tls_key) if peer.tls_certificate else (
-            own.certificate, own.key)
+        pair = (peer.tls_certificate, peer.tls_key) if peer.tls_certificate else own.client_pair
 
         def token() -> str:
             return self._directory.record.peers.get(name, peer).token

@@ -10,7 +10,10 @@ import hashlib
 from dataclasses import dataclass
 from typing import Final, Protocol, runtime_checkable
 
+from magnetar.errors import Unauthorized
+
 TOKEN_ID_CHARACTERS: Final = 32
+MAX_TOKEN_CHARACTERS: Final = 32_768
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -46,6 +49,14 @@ class Provider(Protocol):
         """Return None to leave the credentials to the next provider, or raise Unauthorized to
         refuse them. After any other exception the client is told to try again. This runs in the
         broker's event loop and must not block."""
+
+
+def check_token_size(token: str) -> None:
+    """Raise Unauthorized for a token that is too large for brokers."""
+    if len(token) > MAX_TOKEN_CHARACTERS:
+        raise Unauthorized(
+            f"the token has {len(token)} characters, above {MAX_TOKEN_CHARACTERS}; get one with"
+            " fewer groups or other claims")
 
 
 def token_id(token: str) -> str:

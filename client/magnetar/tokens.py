@@ -7,6 +7,7 @@ the servers.
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import time
@@ -24,18 +25,21 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from magnetar.errors import InvalidArgument, Unauthorized
-from magnetar.identity import Identity
+from magnetar.identity import Identity, check_token_size
+from magnetar.runtime.pem import as_ascii
 from magnetar.runtime.small_files import decoded
 
 LEAST_SECRET_BYTES: Final = 32
 SECRET_ALGORITHMS: Final = ("HS256", "HS384", "HS512")
-RSA_ALGORITHMS: Final = ("RS256", "RS384", "RS512")
+RSA_ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 CURVES: Final = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
 EDWARDS: Final = "EdDSA"
 ALGORITHMS: Final = (*SECRET_ALGORITHMS, *RSA_ALGORITHMS, *CURVES.values(), EDWARDS)
-MAX_TOKEN_CHARACTERS: Final = 8_192
 _CLOCK_SKEW_S: Final = 30
 """How far the issuer's clock may be ahead. Expiry has no such allowance."""
+
+_SCOPE_CLAIMS: Final = ("scope", "scp")
+"""Their names are separated by spaces."""
 
 _NO_SECRET: Final = re.compile(rb'BEGIN |"kty"|^(ssh-|ecdsa-sha2-|data:)')
 _LOADERS: Final[tuple[Callable[[bytes], Any], ...]] = (
@@ -46,6 +50,8 @@ _LOADERS: Final[tuple[Callable[[bytes], Any], ...]] = (
     lambda content: x509.load_pem_x509_certificate(content).public_key(),
     lambda content: x509.load_der_x509_certificate(content).public_key(),
 )
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +74,10 @@ class Key:
             raise InvalidArgument(
                 f"{where} has {len(content)} bytes, too few for a secret: {LEAST_SECRET_BYTES}"
                 " or more; `magnetar token create-key FILE` makes one")
+        if content.isascii() and content != content.strip():
+            _log.warning(
+                "the secret in %s begins or ends with white space, which is part of the key; a"
+                " copy without it, or in env:NAME, is another key", where)
         return cls(_chosen(algorithm, SECRET_ALGORITHMS, f"{where} is a secret"), content)
 
     @classmethod
@@ -113,18 +123,19 @@ class Verifier:
 
     def identity(self, token: str, keys: Sequence[Key]) -> Identity:
         """Raises Unauthorized with what to do, never with the token."""
-        if len(token) > MAX_TOKEN_CHARACTERS:
-            raise Unauthorized(f"the token is above {MAX_TOKEN_CHARACTERS} characters")
+        check_token_size(token)
         try:
             claims = self._claims(token, keys)
         except jwt.InvalidTokenError as error:
-            raise Unauthorized(self._problem(error)) from None
+            raise Unauthorized(self._problem(error, token)) from None
         if not (roles := _names(claims, self.role_claim)):
             raise Unauthorized(
                 f"the token names no role: it has no claim `{self.role_claim}`, or an empty one")
+        groups = _names(claims, self.groups_claim) if self.groups_claim else []
+        if self.groups_claim in _SCOPE_CLAIMS:
+            groups = " ".join(groups).split()
         return Identity(
-            roles[0], float(claims["exp"]) if "exp" in claims else None,
-            (*roles[1:], *(_names(claims, self.groups_claim) if self.groups_claim else ())))
+            roles[0], float(claims["exp"]) if "exp" in claims else None, (*roles[1:], *groups))
 
     def _claims(self, token: str, keys: Sequence[Key]) -> dict[str, Any]:
         algorithm = jwt.get_unverified_header(token).get("alg")
@@ -144,7 +155,7 @@ class Verifier:
             "the token was changed, or signed with another key than this cluster accepts; get a"
             " new one")
 
-    def _problem(self, error: jwt.InvalidTokenError) -> str:
+    def _problem(self, error: jwt.InvalidTokenError, token: str) -> str:
         match error:
             case jwt.ExpiredSignatureError():
                 return "the token has expired; get a new one"
@@ -156,19 +167,32 @@ class Verifier:
                 if not self.audience:
                     return ("the token is for a certain audience, and this cluster has none; set"
                             " --token-audience at its brokers, or get one without")
-                return f"the token is not for the audience {self.audience!r}; get one that is"
+                found = jwt.decode(token, options={"verify_signature": False}).get("aud")
+                return (f"the token is not for the audience {self.audience!r} but for"
+                        f" {found!r:.200}; get one that is")
             case jwt.MissingRequiredClaimError():
                 return f"the token has no claim `{error.claim}`; get one that has"
         return "this is no JSON Web Token; `magnetar token create` makes one"
 
 
 def _names(claims: dict[str, Any], path: str) -> list[str]:
-    """A claim that is a name or a list of names. Dots lead into nested objects."""
-    found: Any = claims
-    for part in [path] if path in claims else path.split("."):
-        found = found.get(part) if isinstance(found, dict) else None
+    """A claim that is a name or a list of names. Dots lead into nested objects, whose own names
+    may have dots too: the longest name counts."""
+    found = _claim(claims, path)
     names = found if isinstance(found, list) else [found]
     return [name for name in names if name and isinstance(name, str)]
+
+
+def _claim(claims: object, path: str) -> Any:
+    if not isinstance(claims, dict):
+        return None
+    if path in claims:
+        return claims[path]
+    name = path
+    while name := name.rpartition(".")[0]:
+        if (found := _claim(claims.get(name), path[len(name) + 1:])) is not None:
+            return found
+    return None
 
 
 def _content(where: str) -> bytes:
@@ -192,10 +216,10 @@ def _key_pair_part(content: bytes, where: str) -> Any:
 
     A public key must never pass for a secret, or everybody who has it could sign tokens."""
     for load in _LOADERS:
-        for unpack in (bytes, b64decode):
+        for unpack in (bytes, b64decode, as_ascii):
             with suppress(ValueError, TypeError, UnsupportedAlgorithm):
                 return load(unpack(content))
-    if _NO_SECRET.search(content):
+    if _NO_SECRET.search(as_ascii(content)):
         raise InvalidArgument(
             f"{where} is no key that can be read: it must be in PEM or DER, without a password")
     return None

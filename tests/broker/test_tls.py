@@ -9,6 +9,7 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from broker.ownership.ownership import ProbeResult
 from broker.rpc.peer_channels import tls_channels
@@ -95,6 +96,23 @@ async def test_an_owner_without_the_clients_kind_of_port_is_reached_by_relay(
         await producer.send(b"x")
 
         assert first._grpc.counters.relays == 1
+
+
+async def test_brokers_present_their_client_certificate_to_each_other(
+    made: Machine, authority: Authority
+) -> None:
+    own = authority.issue("inner")
+    public = replace(
+        authority.issue_for_servers("public", ec.generate_private_key(ec.SECP256R1())),
+        client_ca=authority.path, client_certificate=own.certificate, client_key=own.key)
+    async with (
+        made.broker("b1", tls=replace(public, mode=TlsMode.PERMISSIVE)) as first,
+        made.broker("b2", tls=public) as owner, Client(f"magnetar://{first.address}") as user,
+    ):
+        await (await user.create_producer(await topic_of(owner, "t", first))).send(b"x")
+
+        assert first._grpc.counters.relays == 1
+        assert first._client_tls().certificate == own.certificate
 
 
 async def test_a_certificate_for_another_host_is_refused(

@@ -145,3 +145,34 @@ async def test_oauth2_verifies_the_provider(
             await made.header()
         monkeypatch.setenv("SSL_CERT_FILE", files.trust_certs)
         assert await made.header() == f"Bearer {provider.issued[0]}"
+
+
+@pytest.mark.parametrize("method, listed", [
+    ("client_secret_basic", ["client_secret_basic", "client_secret_post"]),
+    ("client_secret_post", []),
+])
+async def test_oauth2_finds_the_method_of_its_registration(method: str, listed: list[str]) -> None:
+    clock = SkippingClock()
+    async with IdentityProvider(method) as provider:
+        provider.listed_methods = listed
+        made = AuthenticationOauth2(provider.parameters(), clock=clock)
+        for requests in (2, 3):
+            assert await made.header() == f"Bearer {provider.issued[-1]}"
+            assert provider.requests.count("/token") == requests
+            clock.skip(4_000)
+
+
+@pytest.mark.parametrize("retry_after", ["200", "99999", "Fri, 01 Jan 2100 00:00:00 GMT"])
+async def test_oauth2_obeys_retry_after_for_a_limited_time(retry_after: str) -> None:
+    clock = SkippingClock()
+    async with IdentityProvider() as provider:
+        provider.retry_after = retry_after
+        made = AuthenticationOauth2(provider.parameters(), clock=clock)
+        for _ in range(3):
+            with pytest.raises(ConnectionFailed, match="status 429"):
+                await made.header()
+        assert len(provider.requests) == 1
+
+        provider.retry_after = ""
+        clock.skip(300)
+        assert await made.header() == f"Bearer {provider.issued[0]}"

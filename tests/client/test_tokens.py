@@ -52,7 +52,7 @@ def key() -> Key:
 @pytest.mark.parametrize("claims, says", [
     ({"sub": "a", "exp": 1}, "expired; get a new one"),
     ({"sub": "a", "nbf": time.time() + 900}, "not valid yet"),
-    ({"sub": "a", "aud": "other", "iss": "us"}, "not for the audience 'here'"),
+    ({"sub": "a", "aud": "other", "iss": "us"}, "not for the audience 'here' but for 'other'"),
     ({"sub": "a", "iss": "us"}, "no claim `aud`"),
     ({"sub": "a", "aud": "here", "iss": "them"}, "not from the issuer 'us'"),
     ({"aud": "here", "iss": "us"}, "no claim `sub`"),
@@ -80,7 +80,7 @@ def test_signatures_that_do_not_count(key: Key, tmp_path: Path) -> None:
         (f"{head}.{other_claims}.{signature}", "was changed"),
         (unsigned({"sub": "app"}), "not signed with HS256"),
         (Key("HS512", b"k" * 64).sign({"sub": "app"}), "not signed with HS256"),
-        ("a.b.c", "no JSON Web Token"), (good * 200, "above 8192"),
+        ("a.b.c", "no JSON Web Token"), (good * 400, "above 32768"),
     ):
         with pytest.raises(Unauthorized, match=says) as refused:
             Verifier().identity(token, [key])
@@ -124,7 +124,8 @@ def test_a_public_key_is_recognised_however_it_is_saved(tmp_path: Path) -> None:
     body, file = "".join(pem.splitlines()[1:-1]), tmp_path / "key"
     for content in (
         pem.encode("utf-8-sig"), pem.encode("utf-16"), f"# ours\r\n{pem}".encode(), body.encode(),
-        base64.b64decode(body),
+        base64.b64decode(body), pem.replace("\n", "\r").encode(), pem.encode("utf-16-le"),
+        f"# Zürich\n{pem}".encode("utf-16"),
     ):
         file.write_bytes(content)
         assert Key.read(str(file)).algorithm == "ES256"
@@ -136,3 +137,28 @@ def test_a_public_key_is_recognised_however_it_is_saved(tmp_path: Path) -> None:
 
 def test_a_published_secret_checks_no_tokens() -> None:
     assert Key.from_jwk({"kty": "oct", "k": "A" * 44}) is None
+
+
+def test_white_space_around_a_secret_counts_and_is_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    file = tmp_path / "key"
+    file.write_bytes(b"s" * 32 + b"\r\n")
+    Key.read(str(file))
+    assert not caplog.text
+
+    file.write_bytes(b"s" * 32 + b" \n")
+    assert Key.read(str(file)).material == b"s" * 32 + b" "
+    assert "white space" in caplog.text and "sss" not in caplog.text
+
+
+def test_a_published_key_may_be_for_ps256(tmp_path: Path) -> None:
+    signs = Key.read(written(tmp_path, "PS256")[0], "PS256")
+    fields = jwt.algorithms.RSAAlgorithm.to_jwk(signs.checking, as_dict=True) | {"alg": "PS256"}
+    assert Verifier().identity(signs.sign({"sub": "app"}), [Key.from_jwk(fields)]).role == "app"
+
+
+def test_roles_from_names_with_dots_and_from_scopes(key: Key) -> None:
+    token = key.sign({"kubernetes.io": {"serviceaccount": {"name": "app"}}, "scope": "read write"})
+    verifier = Verifier(role_claim="kubernetes.io.serviceaccount.name", groups_claim="scope")
+    assert verifier.identity(token, [key]) == Identity("app", groups=("read", "write"))

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
-from magnetar.errors import ConnectionFailed, Unauthorized
+from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.tls import TlsSettings, client_context
-from metadata.credentials import Login
+from metadata.credentials import Login, Subject, passwords_only, read_logins
 from metadata.store import SessionState
 from metadata.zookeeper import ZooKeeperStore
 from metadata.zookeeper_acls import restrict_all
@@ -27,8 +29,13 @@ OURS, OTHER = Login("magnetar", "a secret: long"), Login("other", "another")
 
 
 @pytest.fixture(scope="module")
-def tls(tmp_path_factory: pytest.TempPathFactory) -> TlsSettings:
-    return Authority(tmp_path_factory.mktemp("tls")).issue("node", ("127.0.0.1",))
+def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+    return Authority(tmp_path_factory.mktemp("tls"))
+
+
+@pytest.fixture(scope="module")
+def tls(authority: Authority) -> TlsSettings:
+    return authority.issue("node", ("127.0.0.1",))
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +46,7 @@ def server(tmp_path_factory: pytest.TempPathFactory, tls: TlsSettings) -> Iterat
 
 @asynccontextmanager
 async def session(
-    address: str, chroot: str, *logins: Login, tls: TlsSettings | None = None
+    address: str, chroot: str, *logins: Login | Subject, tls: TlsSettings | None = None
 ) -> AsyncIterator[ZooKeeperStore]:
     store = await ZooKeeperStore.connect(
         address, chroot, logins=logins, tls=None if tls is None else lambda: client_context(tls))
@@ -88,7 +95,7 @@ async def test_a_running_cluster_is_protected_and_opened_again(server: ZooKeeper
 
 
 async def test_a_wrong_password_is_named(server: ZooKeeperServer) -> None:
-    with pytest.raises(Unauthorized, match="refused the user or password"):
+    with pytest.raises(Unauthorized, match=r"refused the user or password.*fips-mode=false"):
         await ZooKeeperStore.connect(server.address, "/x", logins=(Login(OURS.user, "wrong"),))
 
 
@@ -145,3 +152,74 @@ async def test_a_certificate_for_another_host_or_of_another_authority_is_refused
         with pytest.raises(ConnectionFailed, match=advice):
             async with session(f"{host}:{server.tls_port}", "/tls", OURS, tls=settings):
                 pass
+
+
+def subject_of(files: TlsSettings) -> Subject:
+    certificate = x509.load_pem_x509_certificate(Path(files.certificate).read_bytes())
+    return Subject(certificate.subject.rfc4514_string().replace("#", "\\#"))
+
+
+async def test_a_login_by_certificate_needs_no_sasl(
+    authority: Authority, tls: TlsSettings, tmp_path: Path
+) -> None:
+    bookie, stranger = authority.issue("bookie"), authority.issue("stranger")
+    subjects = subject_of(tls), subject_of(bookie)
+    with running_zookeeper(tmp_path, tls=tls) as server:
+        address = f"127.0.0.1:{server.tls_port}"
+        async with (
+            session(address, "/new", *subjects, tls=tls) as first,
+            session(address, "/new", tls=bookie) as without_the_file,
+            session(address, "", tls=stranger) as outsider,
+        ):
+            await first.create("/a", b"secret")
+            await without_the_file.create("/b/c", (await without_the_file.get("/a")).value)
+            for path in ("/new", "/new/a", "/new/b", "/new/b/c"):
+                with pytest.raises(Unauthorized):
+                    await outsider.get(path)
+
+            with pytest.raises(Unauthorized, match=re.escape(f"`certificate {subjects[0].name}`")):
+                await restrict_all(first, [Subject("CN=mistyped")], SystemClock())
+            assert await first.children("/") == ["a", "b"]
+            with pytest.raises(Unauthorized, match="would lock this process out"):
+                async with session(address, "/other", *subjects, tls=stranger):
+                    pass
+            assert await outsider.children("/") == ["new", "zookeeper"]
+
+
+async def test_a_cluster_moves_from_a_password_to_certificates(
+    server: ZooKeeperServer, tls: TlsSettings
+) -> None:
+    address, subject = f"127.0.0.1:{server.tls_port}", subject_of(tls)
+    async with session(server.address, "/moved", OURS, subject) as old:
+        await old.create("/a", b"x")
+        async with session(address, "/moved", subject, OURS, tls=tls) as new:
+            assert await restrict_all(new, [subject], SkippingSleep()) == 2
+            assert (await new.get("/a")).value == b"x"
+        with pytest.raises(Unauthorized):
+            await old.get("/a")
+
+
+class SkippingSleep(SystemClock):
+    async def sleep(self, seconds: float) -> None:
+        pass
+
+
+async def test_a_certificate_is_a_login_only_for_zookeeper_with_tls(tmp_path: Path) -> None:
+    (tmp_path / "login").write_text("certificate CN=a b,O=c\ncertificate :x=y\n")
+    logins = read_logins(str(tmp_path / "login"))
+    assert logins == (Subject("CN=a b,O=c"), Login("certificate", "x=y"))
+    with pytest.raises(InvalidArgument, match="only ZooKeeper"):
+        passwords_only(logins)
+    with pytest.raises(InvalidArgument, match=r"zk\+tls://"):
+        await ZooKeeperStore.connect("127.0.0.1:1", logins=logins)
+
+
+async def test_a_chroot_opens_below_a_closed_node(server: ZooKeeperServer) -> None:
+    """Releases after 3.8.0 check the ACL for `exists` too."""
+    async with session(server.address, "/shared/ours", OURS) as store:
+        await store.create("/a", b"x")
+    async with session(server.address, "/shared", OTHER) as owner:
+        await owner.restrict("/", [OTHER.user])
+
+    async with session(server.address, "/shared/ours", OURS) as store:
+        await store.create("/b/c", (await store.get("/a")).value)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from magnetar.enums import TlsMode
 from magnetar.errors import ConnectionFailed, InvalidArgument
@@ -135,6 +136,9 @@ def test_unusable_files_stop_the_start_with_advice(authority: Authority, tmp_pat
 @pytest.mark.parametrize("saved", [
     lambda pem: codecs.BOM_UTF8 + pem.replace(b"\n", b"\r\n"),
     lambda pem: "Bag Attributes: Zürich\n".encode() + pem.rstrip(),
+    lambda pem: pem.replace(b"\n", b"\r"),
+    lambda pem: f"Zürich\r\n{pem.decode()}".encode("utf-16"),
+    lambda pem: pem.decode().encode("utf-16-be"),
 ])
 async def test_files_as_people_save_them(
     authority: Authority, saved: Callable[[bytes], bytes]
@@ -145,3 +149,46 @@ async def test_files_as_people_save_them(
 
     async with echo_server(files) as address:
         assert await exchange(address, files) == "encrypted"
+
+
+async def test_an_intermediate_authority_will_do(authority: Authority, tmp_path: Path) -> None:
+    files = Authority(tmp_path / "issuing", authority).issue("s", mutual=True)
+    async with echo_server(files) as address:
+        assert await exchange(address, files) == "encrypted"
+
+
+@pytest.mark.parametrize("name, key", [
+    ("P-521", ec.generate_private_key(ec.SECP521R1())),
+    ("Ed25519", ed25519.Ed25519PrivateKey.generate()),
+])
+def test_keys_that_grpc_cannot_use_are_refused_at_start_and_renewal(
+    authority: Authority, caplog: pytest.LogCaptureFixture, name: str, key: object
+) -> None:
+    for good in (rsa.generate_private_key(65537, 2048), ec.generate_private_key(ec.SECP384R1())):
+        running = Tls(authority.issue_for_servers("s", good), uses_grpc=True)
+    first = running.current()
+
+    files = authority.issue_for_servers("s", key)
+
+    assert running.current() is first and f"its {name} key" in caplog.text
+    with pytest.raises(InvalidArgument, match=f"its {name} key"):
+        Tls(files, uses_grpc=True)
+    Tls(files)  # as a bookie
+
+
+async def test_a_server_may_have_another_certificate_as_a_client(
+    authority: Authority, tmp_path: Path
+) -> None:
+    inner = Authority(tmp_path / "inner")
+    public = authority.issue_for_servers("s", ec.generate_private_key(ec.SECP256R1()))
+    public, own = replace(public, client_ca=inner.path), inner.issue("c")
+    with pytest.raises(InvalidArgument, match="--tls-client-certificate"):
+        Tls(public, calls_peers=True)
+
+    files = replace(public, client_certificate=own.certificate, client_key=own.key)
+    tls = Tls(files, calls_peers=True)
+    async with echo_server(files) as address:
+        assert await exchange(address, files) == "encrypted"
+    first = tls.current()
+    inner.issue("c")
+    assert tls.current().client_key_and_chain != first.client_key_and_chain

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import re
 import ssl
 import warnings
 from collections.abc import Iterator
@@ -20,6 +21,7 @@ from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
 from magnetar.identity import Credentials, Identity
 from magnetar.runtime.network import is_loopback
 from magnetar.runtime.small_files import text_of
+from magnetar.runtime.tls import TlsSettings, client_context
 
 with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # pyasn1's old names
     import ldap3
@@ -29,6 +31,9 @@ with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # p
 
 ROLE_PREFIX: Final = "ldap:"
 """Keeps a user of the directory who is called `root` from being the cluster's `root`."""
+_ACCOUNT_REFUSED: Final = (
+    exceptions.LDAPUnwillingToPerformResult, exceptions.LDAPConstraintViolationResult)
+"""Results 53 and 19: FreeIPA and 389 Directory Server answer so for disabled and locked users."""
 
 _log = logging.getLogger(__name__)
 
@@ -101,7 +106,12 @@ class LdapProvider:
         # Directories ignore case and spaces, so the role is spelt as the entry has it.
         entry, name = users[0]["dn"], min(users[0]["raw_attributes"][attribute]).decode()
         roles = {role for role, group in self._groups if _is_member(connection, group, entry, name)}
-        if not _bind(connection, entry, credentials.password):
+        try:
+            accepted = _bind(connection, entry, credentials.password)
+        except _ACCOUNT_REFUSED as error:
+            _log.warning("the directory refuses the account %r: %s", entry, error)
+            accepted = False
+        if not accepted:
             raise Unauthorized(WRONG_PASSWORD)
         return Identity(ROLE_PREFIX + name, groups=tuple(sorted(roles)))
 
@@ -117,9 +127,9 @@ class _VerifiedTls(ldap3.Tls):  # type: ignore[misc]
         super().__init__(validate=ssl.CERT_REQUIRED)
         try:
             self._context = ssl.create_default_context(cafile=trust_certs or None)
-        except OSError as error:
-            raise InvalidArgument(
-                f"cannot read PEM certificates from {trust_certs}: {error.strerror}") from error
+        except OSError:  # reads other encodings, or says what is wrong
+            self._context = client_context(TlsSettings(trust_certs=trust_certs))
+        self._context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
 
     def wrap_socket(self, connection: Any, do_handshake: bool = False) -> None:
         connection.socket = self._context.wrap_socket(
@@ -162,8 +172,10 @@ def _group(text: str) -> tuple[str, str]:
 
 
 def _name(text: str, option: str) -> str:
+    # ldap3 wants every `#` escaped, and RFC 4514 only one that begins a value.
+    escaped = re.sub(r"(\\.|=\s*#)|#", lambda found: found[1] or "\\#", text.strip())
     try:
-        parts = parse_dn(text.strip(), strip=True)
+        parts = parse_dn(escaped, strip=True)
     except exceptions.LDAPInvalidDnError:
         raise InvalidArgument(
             f"{option} needs a distinguished name such as ou=people,dc=example,dc=com, not {text!r}"

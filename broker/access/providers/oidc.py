@@ -5,17 +5,21 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import ssl
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 import jwt
 
 from broker.settings import AuthenticationLimits, OidcSettings
+from magnetar.authentication import AuthenticationToken
 from magnetar.concurrency.real_threads import in_thread
 from magnetar.errors import ConnectionFailed, InvalidArgument, MagnetarError
 from magnetar.identity import Credentials, Identity
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.openid import discover, fetch, secure_url
+from magnetar.runtime.openid import Throttle, discover, fetch, secure_url
+from magnetar.runtime.tls import TlsSettings, client_context
 from magnetar.tokens import Key, Verifier, WrongKey
 
 PAUSE_S: Final = 1.0
@@ -37,6 +41,13 @@ class OidcProvider:
                 " other service would be accepted")
         if settings.jwks_url and len(settings.issuers) > 1:
             raise InvalidArgument("--oidc-jwks-url goes with a single --oidc-issuer")
+        if settings.token_file and len(settings.issuers) > 1:
+            raise InvalidArgument(
+                "--oidc-token-file goes with a single --oidc-issuer; the others would get the token"
+                " too")
+        self._settings = settings
+        self._credentials()
+        self._throttle = Throttle(clock)
         self._jwks_url = settings.jwks_url and secure_url(settings.jwks_url, "--oidc-jwks-url")
         self._issuer = issuer if self._jwks_url else secure_url(issuer, "--oidc-issuer")
         self._verifier = Verifier(
@@ -77,11 +88,20 @@ class OidcProvider:
         assert self._download is not None
         await asyncio.shield(self._download)
 
+    def _credentials(self) -> tuple[str, ssl.SSLContext | None]:
+        """Read for each download, since Kubernetes replaces both files."""
+        file, trust_certs = self._settings.token_file, self._settings.trust_certs
+        return (
+            file and f"Bearer {AuthenticationToken(Path(file)).token()}",
+            client_context(TlsSettings(trust_certs=trust_certs)) if trust_certs else None)
+
     def _fetch(self) -> None:
-        timeout_s = self._limits.timeout_s
-        url = self._jwks_url or secure_url(
-            discover(self._issuer, timeout_s).get("jwks_uri"), f"the jwks_uri of {self._issuer}")
-        listed = fetch(url, timeout_s).get("keys")
+        timeout_s, credentials = self._limits.timeout_s, self._credentials()
+        with self._throttle.requests():
+            url = self._jwks_url or secure_url(
+                discover(self._issuer, timeout_s, *credentials).get("jwks_uri"),
+                f"the jwks_uri of {self._issuer}")
+            listed = fetch(url, timeout_s, None, *credentials).get("keys")
         keys = [*filter(None, map(Key.from_jwk, listed))] if isinstance(listed, list) else []
         if not 1 <= len(keys) <= MAX_KEYS:
             raise ConnectionFailed(

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+import math
+from collections import deque
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -10,11 +12,15 @@ from typing import Final
 from broker.settings import AccessSettings
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.identity import Credentials, Identity
+from magnetar.runtime.clock import Clock
 from magnetar.runtime.small_files import ReloadedFile
 from magnetar.tokens import Key, Verifier, WrongKey
 
 SUFFIXES: Final = (".key", ".pub", ".pem", ".der")
 """Any text is a valid secret, so a README in the folder must not count as one."""
+MAX_FORMER_KEYS: Final = 64
+REWRITE_S: Final = 1.0
+"""A key that is missing for less than this may be in a file that is being written again."""
 _MISNAMED: Final = f"is not named like a key ({', '.join(SUFFIXES)}); rename or remove it"
 
 _log = logging.getLogger(__name__)
@@ -23,7 +29,8 @@ _log = logging.getLogger(__name__)
 class TokenKeysProvider:
     """The key in a variable or a file, or all keys in a folder."""
 
-    def __init__(self, settings: AccessSettings) -> None:
+    def __init__(self, settings: AccessSettings, clock: Clock) -> None:
+        self._clock = clock
         where = settings.token_key
         self._read = partial(Key.read, algorithm=settings.token_algorithm)
         self._verifier = Verifier(settings.token_audience, settings.token_issuer)
@@ -31,6 +38,10 @@ class TokenKeysProvider:
         self._path = Path(where.removeprefix("file://"))
         self._files: dict[Path, ReloadedFile[Key]] = {}
         self._misnamed: set[Path] = set()
+        self._current: list[Key] = []
+        self._former: deque[Key] = deque(maxlen=MAX_FORMER_KEYS)
+        self._removed_s = -math.inf
+        self._problem = ""
         _, problem = self._keys()
         if self._misnamed:
             raise InvalidArgument(f"{min(self._misnamed)} {_MISNAMED}")
@@ -42,12 +53,21 @@ class TokenKeysProvider:
 
     async def identify(self, credentials: Credentials) -> Identity:
         keys, problem = self._keys()
+        if problem and (left_s := self._removed_s + REWRITE_S - self._clock.monotonic_s()) > 0:
+            await self._clock.sleep(left_s)
+            keys, problem = self._keys()
         if not self._files and not keys:  # removed on purpose, so this is no outage
             raise Unauthorized("the broker has no key for tokens; put one into its --token-key")
         try:
             return self._verifier.identity(credentials.token, keys)
         except WrongKey as error:
-            raise problem or error from None  # an unreadable key may be the right one
+            if problem is None:
+                raise
+            try:
+                self._verifier.identity(credentials.token, self._former)
+            except WrongKey:
+                raise problem from None  # an unreadable key may be the right one
+            raise Unauthorized("the key of this token was removed; get a new token") from error
 
     def _keys(self) -> tuple[list[Key], InvalidArgument | None]:
         """The keys that can be read now, and why another cannot."""
@@ -64,7 +84,16 @@ class TokenKeysProvider:
                 keys.append(file.read())
             except InvalidArgument as error:
                 problem = error
+        self._note(keys, problem)
         return keys, problem
+
+    def _note(self, keys: list[Key], problem: InvalidArgument | None) -> None:
+        if removed := [key for key in self._current if key not in keys]:
+            self._former.extend(key for key in removed if key not in self._former)
+            self._removed_s = self._clock.monotonic_s()
+        if problem and self._current and str(problem) != self._problem:
+            _log.error("a key of --token-key cannot be used: %s", problem)
+        self._current, self._problem = keys, str(problem)
 
     def _key_files(self) -> list[Path]:
         """Skips hidden files, which Kubernetes and editors leave in the folder."""

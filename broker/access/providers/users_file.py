@@ -18,12 +18,20 @@ class UsersFileProvider:
     """The role is the user's name."""
 
     def __init__(self, path: str, limits: AuthenticationLimits) -> None:
-        self._users = ReloadedFile(Path(path), read_users)
+        self._path = Path(path)
+        self._users = ReloadedFile(self._path, read_users)
         self._users.read()
         self._threads = ThreadPoolExecutor(limits.hashing_threads, "argon2")
 
     def accepts(self, credentials: Credentials) -> bool:
         return bool(credentials.password)
+
+    def version(self) -> object:
+        try:
+            status = self._path.stat()
+        except OSError:
+            return None
+        return status.st_mtime_ns, status.st_size, status.st_ino
 
     async def identify(self, credentials: Credentials) -> Identity | None:
         return await asyncio.wrap_future(self._threads.submit(self._check, credentials))

@@ -12,7 +12,7 @@ from magnetar.authentication.parameters import fields_of, path_of
 from magnetar.concurrency.real_threads import in_thread
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.runtime.clock import Clock, SystemClock
-from magnetar.runtime.openid import discover, fetch, secure_url
+from magnetar.runtime.openid import ClientRefused, Throttle, discover, fetch, secure_url
 from magnetar.runtime.small_files import text_of
 
 TIMEOUT_S: Final = 10.0
@@ -24,6 +24,8 @@ RENEW_AT: Final = 0.5
 DISCARD_AT: Final = 0.9
 """Fractions of a token's lifetime."""
 
+_POST: Final = "client_secret_post"
+_BASIC: Final = "client_secret_basic"
 _INLINE: Final = "data:application/json;base64,"
 
 
@@ -46,6 +48,8 @@ class AuthenticationOauth2:
         self._issuer = secure_url(self._parameters()["issuer_url"], "issuer_url")
         self._clock = clock or SystemClock()
         self._token = _Token()
+        self._throttle = Throttle(self._clock)
+        self._last_method = ""
         self._renewal: asyncio.Future[None] | None = None
 
     async def header(self) -> str:
@@ -67,7 +71,8 @@ class AuthenticationOauth2:
 
     def _fetch(self) -> None:
         began_ms = self._clock.wall_ms()
-        response = self._request(self._parameters(), discover(self._issuer, TIMEOUT_S))
+        with self._throttle.requests():
+            response = self._request(self._parameters(), discover(self._issuer, TIMEOUT_S))
         try:
             header = "Bearer " + response["access_token"]
             lifetime_ms = 1000 * float(response.get("expires_in") or DEFAULT_LIFETIME_S)
@@ -82,10 +87,21 @@ class AuthenticationOauth2:
         form = {name: parameters[name] for name in ("audience", "scope") if parameters.get(name)}
         form["grant_type"] = "client_credentials"
         client = {name: parameters[name] for name in ("client_id", "client_secret")}
-        # Pulsar's clients post the secret, so existing registrations allow that.
-        if "client_secret_post" in provider.get("token_endpoint_auth_methods_supported", ()):
-            return fetch(url, TIMEOUT_S, form | client)
-        return fetch(url, TIMEOUT_S, form, basic_header(*map(quote_plus, client.values())))
+        # Each client is registered for one method, and discovery does not say which. Pulsar's
+        # clients post the secret, so existing registrations allow that.
+        listed = provider.get("token_endpoint_auth_methods_supported")
+        methods = [one for one in (_POST, _BASIC) if one in (listed or ())] or [_BASIC, _POST]
+        refusals = []
+        for method in sorted(methods, key=lambda one: one != self._last_method):
+            try:
+                response = fetch(url, TIMEOUT_S, form | client) if method == _POST else fetch(
+                    url, TIMEOUT_S, form, basic_header(*map(quote_plus, client.values())))
+            except ClientRefused as error:
+                refusals.append(str(error))
+            else:
+                self._last_method = method
+                return response
+        raise Unauthorized("; ".join(dict.fromkeys(refusals)))
 
     def _parameters(self) -> dict[str, str]:
         location = self._given.get("private_key")

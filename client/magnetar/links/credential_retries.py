@@ -8,6 +8,7 @@ from typing import Final
 
 from magnetar.authentication import Authentication, AuthenticationToken
 from magnetar.errors import Unauthorized
+from magnetar.identity import check_token_size
 from magnetar.runtime.clock import Clock
 
 _NOTE: Final = "raised while the Magnetar client was getting its credentials"
@@ -21,11 +22,14 @@ _log = logging.getLogger(__name__)
 async def header_of(authentication: Authentication | None) -> str:
     """Return the `authorization` header. Errors are marked for `CredentialRetries`."""
     try:
-        return "" if authentication is None else await authentication.header()
+        header = "" if authentication is None else await authentication.header()
     except Exception as error:
         if _NOTE not in getattr(error, "__notes__", ()):
             error.add_note(_NOTE)
         raise
+    if header.startswith("Bearer "):  # gRPC's own refusal would look like an outage
+        check_token_size(header.removeprefix("Bearer "))
+    return header
 
 
 def says_out_of_date(error: Exception) -> bool:

@@ -1,13 +1,16 @@
 """HTTP requests to an OpenID Connect or OAuth 2.0 provider. They block, so make them in a thread.
 
-Certificates are checked against the system's authorities, or those in SSL_CERT_FILE.
+By default, certificates are checked against the system's authorities, or those in SSL_CERT_FILE.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
-from contextlib import suppress
+import math
+import ssl
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 from http.client import HTTPException
 from typing import Any, Final
@@ -16,9 +19,47 @@ from urllib.parse import urlencode, urlsplit
 
 from magnetar import __version__
 from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
+from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import is_loopback
 
 MAX_RESPONSE_BYTES: Final = 1 << 20
+MAX_RETRY_AFTER_S: Final = 300
+
+
+class ClientRefused(Unauthorized):
+    """The provider does not accept the client's id and secret, or the way they were sent."""
+
+
+class _Throttled(ConnectionFailed):
+    retry_after = ""
+
+
+class Throttle:
+    """Obeys the `Retry-After` header of one provider, up to MAX_RETRY_AFTER_S."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._until_s = -math.inf
+        self._reason = ""
+
+    @contextmanager
+    def requests(self) -> Iterator[None]:
+        """Wrap calls of `discover` and `fetch`. Raises ConnectionFailed while it is too early."""
+        if (left_s := self._until_s - self._clock.monotonic_s()) > 0:
+            raise ConnectionFailed(f"{self._reason}, and asks to wait {math.ceil(left_s)} s more")
+        try:
+            yield
+        except _Throttled as error:
+            wait_s = min(self._seconds(error.retry_after), MAX_RETRY_AFTER_S)
+            self._until_s, self._reason = self._clock.monotonic_s() + wait_s, str(error)
+            raise ConnectionFailed(self._reason) from None
+
+    def _seconds(self, retry_after: str) -> float:
+        with suppress(ValueError):
+            return int(retry_after)
+        with suppress(ValueError, OverflowError):
+            return parsedate_to_datetime(retry_after).timestamp() - self._clock.wall_ms() / 1000
+        return 0
 
 
 def secure_url(url: object, what: str) -> str:
@@ -32,50 +73,60 @@ def secure_url(url: object, what: str) -> str:
     raise InvalidArgument(f"{what} must be an https:// URL (http:// on loopback only), not {url!r}")
 
 
-def discover(issuer: str, timeout_s: float) -> dict[str, Any]:
+def discover(
+    issuer: str, timeout_s: float, authorization: str = "", tls: ssl.SSLContext | None = None
+) -> dict[str, Any]:
     """The issuer's discovery document. Raises ConnectionFailed and InvalidArgument."""
     url = f"{issuer.rstrip('/')}/.well-known/openid-configuration"
-    document = fetch(url, timeout_s)
+    document = fetch(url, timeout_s, None, authorization, tls)
     if str(document.get("issuer")).rstrip("/") != issuer.rstrip("/"):
         raise InvalidArgument(f"{url} is for the issuer {document.get('issuer')!r}, not {issuer!r}")
     return document
 
 
 def fetch(
-    url: str, timeout_s: float, form: Mapping[str, str] | None = None, authorization: str = ""
+    url: str, timeout_s: float, form: Mapping[str, str] | None = None, authorization: str = "",
+    tls: ssl.SSLContext | None = None,
 ) -> dict[str, Any]:
     """GET a JSON object, or POST `form` for one. Raises Unauthorized if the form is refused, and
     ConnectionFailed."""
-    headers = {"Accept": "application/json", "User-Agent": f"magnetar/{__version__}"}
+    accepted = "application/json" if form else "application/json, application/jwk-set+json"
+    headers = {"Accept": accepted, "User-Agent": f"magnetar/{__version__}"}
     if authorization:
         headers["Authorization"] = authorization
     sent = request.Request(url, None if form is None else urlencode(form).encode(), headers)
     try:
-        with _opener(url).open(sent, timeout=timeout_s) as response:
+        with _opener(url, tls).open(sent, timeout=timeout_s) as response:
             status, body = response.status, response.read(MAX_RESPONSE_BYTES)
     except (OSError, HTTPException, ValueError) as error:
         raise ConnectionFailed(f"cannot reach {url}: {error}") from error
+    if status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE):
+        throttled = _Throttled(f"{url} answered with status {status}")
+        throttled.retry_after = response.headers.get("Retry-After", "")
+        raise throttled
     try:
         document = json.loads(body)
     except ValueError:
-        document = None
+        document = {"error": "status 401"} if status == HTTPStatus.UNAUTHORIZED else None
     if not isinstance(document, dict):
         raise ConnectionFailed(
             f"{url} answered with status {status} and no JSON object of at most"
             f" {MAX_RESPONSE_BYTES:,} bytes")
     if form and status in (HTTPStatus.BAD_REQUEST, HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
         reason = document.get("error_description") or document.get("error")
-        raise Unauthorized(f"{url} refused to issue a token: {reason}")
+        is_client = status == HTTPStatus.UNAUTHORIZED or document.get("error") == "invalid_client"
+        refusal = ClientRefused if is_client else Unauthorized
+        raise refusal(f"{url} refused to issue a token: {reason}")
     if status != HTTPStatus.OK:
         raise ConnectionFailed(f"{url} answered with status {status}")
     return document
 
 
-def _opener(url: str) -> request.OpenerDirector:
+def _opener(url: str, tls: ssl.SSLContext | None) -> request.OpenerDirector:
     """Follows no redirects, which could take a secret to another host or off TLS."""
     opener = request.OpenerDirector()
     opener.add_handler(request.HTTPHandler())
-    opener.add_handler(request.HTTPSHandler())
+    opener.add_handler(request.HTTPSHandler(context=tls))
     if not is_loopback(urlsplit(url).hostname or ""):
         opener.add_handler(request.ProxyHandler())
     return opener

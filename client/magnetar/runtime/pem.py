@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 import ssl
+from base64 import b64decode
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 from magnetar.errors import InvalidArgument
@@ -14,25 +16,43 @@ CERTIFICATE: Final = re.compile(
 _PRIVATE_KEY: Final = re.compile(
     rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END \1-----", re.DOTALL)
 _DER_SEQUENCE: Final = b"\x30"
+_NOT_FOR_OPENSSL: Final = re.compile(rb"\0|\r(?!\n)")
+_KEY_KINDS: Final = {
+    "RSA": "06092a864886f70d010101", "P-256": "06082a8648ce3d030107", "P-384": "06052b81040022",
+    "P-521": "06052b81040023", "Ed25519": "06032b65700321", "Ed448": "06032b6571033a",
+}
+"""The DER bytes that mark a certificate's public key, and not its signature."""
+
+
+def as_ascii(content: bytes) -> bytes:
+    """Return PEM text with LF line ends, also from UTF-16 or UTF-32 with or without a byte-order
+    mark. Other characters than ASCII are garbled; they occur only outside the PEM blocks."""
+    return re.sub(rb"\r\n?", b"\n", content.replace(b"\0", b""))
+
+
+def key_kind(chain: bytes) -> str:
+    """Return the kind of the first certificate's key, such as `P-256`; empty for a rare kind."""
+    der = b64decode(chain.split(b"-----")[2])
+    return next((name for name, mark in _KEY_KINDS.items() if bytes.fromhex(mark) in der), "")
 
 
 def read_certificates(path: str) -> bytes:
     """The certificates of a PEM or DER file, as PEM."""
     content = _read(path)
-    if found := CERTIFICATE.findall(content):
+    if found := CERTIFICATE.findall(as_ascii(content)):
         return b"\n".join([*found, b""])
     if content.startswith(_DER_SEQUENCE):
         return ssl.DER_cert_to_PEM_cert(content).encode()
     raise InvalidArgument(
-        f"{path} has no certificate: give an ASCII file with `-----BEGIN CERTIFICATE-----`")
+        f"{path} has no certificate: give a PEM file with `-----BEGIN CERTIFICATE-----`")
 
 
 def read_private_key(path: str) -> bytes:
     """The private key of a PEM file."""
-    found = _PRIVATE_KEY.search(_read(path))
+    found = _PRIVATE_KEY.search(as_ascii(_read(path)))
     if found is None:
         raise InvalidArgument(
-            f"{path} has no private key: give an ASCII file with `-----BEGIN PRIVATE KEY-----`")
+            f"{path} has no private key: give a PEM file with `-----BEGIN PRIVATE KEY-----`")
     if b"ENCRYPTED" in found[0]:
         raise InvalidArgument(
             f"the key in {path} has a password; remove it with `openssl pkey -in {path} -out NEW`")
@@ -43,7 +63,13 @@ def load_pair(context: ssl.SSLContext, certificate_path: str, key_path: str) -> 
     """Load a certificate and its key into the context. Returns the key and the chain, for gRPC."""
     chain, key = read_certificates(certificate_path), read_private_key(key_path)
     try:
-        context.load_cert_chain(certificate_path, key_path, password="")
+        if any(_NOT_FOR_OPENSSL.search(_read(path)) for path in (certificate_path, key_path)):
+            with TemporaryDirectory() as folder:  # `ssl` loads keys only from files
+                both = Path(folder, "pair.pem")
+                both.write_bytes(key + chain)
+                context.load_cert_chain(both, password="")
+        else:
+            context.load_cert_chain(certificate_path, key_path, password="")
     except OSError as error:
         raise InvalidArgument(
             f"cannot use the certificate {certificate_path} with the key {key_path}: both must be"

@@ -16,13 +16,14 @@ from typing import Final
 
 from magnetar.enums import TlsMode
 from magnetar.errors import InvalidArgument
-from magnetar.runtime.pem import load_pair, read_certificates
+from magnetar.runtime.pem import key_kind, load_pair, read_certificates
 from magnetar.runtime.strangers import Strangers
 
 _OTHER_HOST: Final = (62, 64)
 _OUT_OF_DATE: Final = (9, 10)
 """OpenSSL's X509_V_ERR codes."""
 _ROUND_TRIPS: Final = 3
+_GRPC_KEY_KINDS: Final = ("RSA", "P-256", "P-384")
 
 _log = logging.getLogger(__name__)
 
@@ -37,6 +38,15 @@ class TlsSettings:
     trust_certs: str = ""
     client_ca: str = ""
     mode: TlsMode = TlsMode.REQUIRED
+    client_certificate: str = ""
+    client_key: str = ""
+
+    @property
+    def client_pair(self) -> tuple[str, str]:
+        """The certificate and the key for connections that this process opens."""
+        if self.client_certificate:
+            return self.client_certificate, self.client_key or self.client_certificate
+        return self.certificate, self.key
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,19 +58,25 @@ class Loaded:
     http_server: ssl.SSLContext
     """Also admits clients without a certificate, because health checks have none."""
     key_and_chain: tuple[bytes, bytes] = field(repr=False)
+    client_key_and_chain: tuple[bytes, bytes] = field(repr=False)
     trust_certs: bytes | None
     client_ca: bytes | None
 
 
 class Tls:
     """`host` is the name that others connect to, if it is known. A process that `calls_peers` must
-    accept its own certificate from a client. Raises InvalidArgument. Safe to use from threads."""
+    accept its own client certificate, and one that `uses_grpc` needs keys that gRPC supports.
+    Raises InvalidArgument. Safe to use from threads."""
 
-    def __init__(self, settings: TlsSettings, host: str = "", *, calls_peers: bool = False) -> None:
+    def __init__(
+        self, settings: TlsSettings, host: str = "", *, calls_peers: bool = False,
+        uses_grpc: bool = False,
+    ) -> None:
         self.settings = settings
         self.required = settings.mode is TlsMode.REQUIRED
         self._host = host
         self._calls_peers = calls_peers
+        self._uses_grpc = uses_grpc
         self._unencrypted = Strangers()
         self._failures = Strangers()
         self._lock = threading.Lock()
@@ -89,7 +105,8 @@ class Tls:
 
     def _contents(self) -> dict[str, bytes]:
         files, found = self.settings, {}
-        for path in {files.certificate, files.key, files.trust_certs, files.client_ca} - {""}:
+        paths = {files.certificate, files.key, *files.client_pair}
+        for path in {*paths, files.trust_certs, files.client_ca} - {""}:
             with suppress(OSError):  # loading reports it
                 found[path] = Path(path).read_bytes()
         return found
@@ -105,9 +122,14 @@ class Tls:
         authorities = [
             read_certificates(path) if path else None
             for path in (files.trust_certs, files.client_ca)]
+        as_client = load_pair(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), *files.client_pair)
+        if self._uses_grpc:
+            _check_for_grpc(files.certificate, key_and_chain[1])
+            _check_for_grpc(files.client_pair[0], as_client[1])
         expiry = self._try_out(http_server)
         _log.info("using the TLS certificate %s, valid until %s", files.certificate, expiry)
-        return Loaded(client_context(files), server, http_server, key_and_chain, *authorities)
+        return Loaded(
+            client_context(files), server, http_server, key_and_chain, as_client, *authorities)
 
     def _try_out(self, context: ssl.SSLContext) -> str:
         """Connect to `context` in memory as another process would, and return the expiry date."""
@@ -123,10 +145,14 @@ class Tls:
                 with suppress(ssl.SSLWantReadError):
                     side.do_handshake()
             except ssl.SSLError as error:
-                problem = explain(error, self._host) if side is client else (
-                    "servers also present it to each other as clients, so it must allow client"
-                    f" authentication and come from an authority in --tls-client-ca ({error})")
-                raise InvalidArgument(f"cannot use {files.certificate}: {problem}") from error
+                if side is client:
+                    raise InvalidArgument(
+                        f"cannot use {files.certificate}: {explain(error, self._host)}") from error
+                raise InvalidArgument(
+                    f"cannot use {files.client_pair[0]}: servers present it to each other as"
+                    " clients, so it must allow client authentication and come from an authority"
+                    " in --tls-client-ca; name one that does with --tls-client-certificate"
+                    f" ({error})") from error
         return str((client.getpeercert() or {})["notAfter"])
 
 
@@ -138,7 +164,7 @@ def client_context(settings: TlsSettings) -> ssl.SSLContext:
     else:
         context.load_default_certs()
     if settings.certificate:
-        load_pair(context, settings.certificate, settings.key)
+        load_pair(context, *settings.client_pair)
     return context
 
 
@@ -157,7 +183,16 @@ def explain(error: OSError, host: str) -> str:
         " it with --tls-trust-certs")
 
 
+def _check_for_grpc(path: str, chain: bytes) -> None:
+    """gRPC has its own TLS library, which supports fewer keys than OpenSSL."""
+    if (kind := key_kind(chain)) not in _GRPC_KEY_KINDS:
+        raise InvalidArgument(
+            f"cannot use {path}: gRPC does not support its {kind or 'kind of'} key; get a"
+            f" certificate with one of these keys: {', '.join(_GRPC_KEY_KINDS)}")
+
+
 def _trust(context: ssl.SSLContext, path: str) -> None:
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate will do, as in gRPC
     try:
         context.load_verify_locations(cadata=read_certificates(path).decode("ascii"))
     except (ssl.SSLError, UnicodeDecodeError) as error:

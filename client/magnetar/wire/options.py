@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from magnetar.errors import InvalidArgument
+from magnetar.identity import MAX_TOKEN_CHARACTERS
 
 MAX_FRAME_BYTES: Final = 64 << 20
 KEEPALIVE_TIME_MS: Final = 3_000
@@ -53,6 +54,9 @@ def through_proxy(proxy: str) -> ChannelOptions:
 SERVER_OPTIONS: Final[ChannelOptions] = (
     *_COMMON,
     ("grpc.so_reuseport", 0),
+    # A broker passes a token's roles on to another in JSON, where they can take more room.
+    ("grpc.max_metadata_size", 4 * MAX_TOKEN_CHARACTERS),
+    ("grpc.absolute_max_metadata_size", 4 * MAX_TOKEN_CHARACTERS + 1),
     # Clients find a silent broker by pinging; more often than gRPC takes for friendly.
     ("grpc.http2.min_ping_interval_without_data_ms", KEEPALIVE_TIME_MS // 3),
     ("grpc.http2.max_ping_strikes", 0),

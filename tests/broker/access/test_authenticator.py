@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from argon2 import PasswordHasher
 
 from broker.access.authenticator import Authenticator
 from broker.access.control import AccessControl
+from broker.access.providers.users_file import UsersFileProvider
 from broker.conversation import Principal
 from broker.settings import AuthenticationLimits
 from magnetar.enums import AccessControlMode
-from magnetar.errors import ConnectionFailed
+from magnetar.errors import ConnectionFailed, Unauthorized
 from magnetar.identity import Credentials, Identity
 from tests.identity_provider import SkippingClock
 
@@ -70,3 +72,93 @@ async def test_a_silent_provider_admits_nobody_and_ends_no_stream() -> None:
     assert not await access.has_changed(connected)
     provider.gate.set()
     assert await access.has_changed(connected)  # it is no longer in the group
+
+
+class Passwords:
+    def __init__(self) -> None:
+        self.right, self.calls, self.down = "right", 0, False
+
+    def accepts(self, credentials: Credentials) -> bool:
+        return True
+
+    async def identify(self, credentials: Credentials) -> Identity:
+        self.calls += 1
+        if self.down:
+            raise ConnectionFailed("down")
+        if credentials.password != self.right:
+            raise Unauthorized("wrong")
+        return Identity(credentials.username)
+
+
+class CountingClock(SkippingClock):
+    slept_s = 0.0
+
+    async def sleep(self, seconds: float) -> None:
+        self.slept_s += seconds
+
+
+async def admits(checks: Authenticator, password: str, name: str = "alice", peer: str = "") -> bool:
+    try:
+        return bool(await checks.identify(Credentials(username=name, password=password), peer))
+    except Unauthorized:
+        return False
+
+
+async def test_refused_passwords_are_remembered_within_bounds() -> None:
+    provider, clock = Passwords(), CountingClock()
+    checks = Authenticator({"p": provider}, AuthenticationLimits(refused_s=600, cached=2), clock)
+    for password, calls in (("a", 1), ("a", 1), ("b", 2), ("a", 2), ("c", 3), ("a", 4)):
+        assert not await admits(checks, password)
+        assert provider.calls == calls
+
+    provider.right = "a"
+    assert not await admits(checks, "a")
+    clock.skip(600)
+    assert await admits(checks, "a")
+
+
+async def test_one_more_connection_has_a_refused_password_checked_again() -> None:
+    provider, clock = Passwords(), CountingClock()
+    checks = Authenticator({"p": provider}, AuthenticationLimits(refused_s=600), clock)
+    for peer in "aabcd":
+        assert not await admits(checks, "outdated", peer=peer)
+    assert provider.calls == 2
+
+    assert not await admits(checks, "locked", peer="a")
+    provider.right = "locked"
+    assert await admits(checks, "locked", peer="b")
+    clock.skip(60)  # it is no longer cached as accepted
+    assert await admits(checks, "locked", peer="a")
+
+
+async def test_guesses_are_slowed_down_and_lock_nobody_out() -> None:
+    clock = CountingClock()
+    checks = Authenticator({"p": Passwords()}, AuthenticationLimits(refused_s=600), clock)
+    for guess in range(8):
+        assert not await admits(checks, str(guess))
+    assert clock.slept_s == 3
+
+    assert await admits(checks, "right")
+    assert not await admits(checks, "typo", "bob")
+    assert clock.slept_s == 3
+
+
+async def test_an_outage_is_not_remembered_as_a_refusal() -> None:
+    provider = Passwords()
+    checks = Authenticator({"p": provider}, AuthenticationLimits(), SkippingClock())
+    provider.down = True
+    with pytest.raises(ConnectionFailed):
+        await admits(checks, "right")
+    provider.down = False
+    assert await admits(checks, "right")
+
+
+async def test_a_change_of_the_users_file_counts_at_once(tmp_path) -> None:
+    file, limits = tmp_path / "users", AuthenticationLimits(timeout_s=60, refused_s=600)
+    cheap = PasswordHasher(time_cost=1, memory_cost=8, parallelism=1)
+    file.write_text(f"alice:{cheap.hash('old')}\n")
+    checks = Authenticator({"p": UsersFileProvider(str(file), limits)}, limits, SkippingClock())
+    assert not await admits(checks, "new")
+
+    file.write_text(f"# changed\nalice:{cheap.hash('new')}\n")
+    assert await admits(checks, "new")

@@ -60,6 +60,7 @@ ENTRIES = "\n\n".join([
     *(f"dn: {dn}\nobjectClass: inetOrgPerson\nsn: x\nuid: {uid}\nuserPassword: {PASSWORD}"
       for uid, dn in USERS.items()),
     f"dn: cn=Shop Admins,o=shop\nobjectClass: groupOfNames\nmember: {USERS['alice']}",
+    f"dn: cn=C# Devs,o=shop\nobjectClass: groupOfNames\nmember: {USERS['alice']}",
     "dn: cn=unix,o=shop\nobjectClass: posixGroup\ngidNumber: 1\nmemberUid: alice\n",
 ])
 
@@ -101,6 +102,17 @@ async def test_groups_become_roles_over_starttls_and_ldaps(directory: LdapSettin
         found = await identify(directory, " ALICE", urls=(url,))
         assert found == Identity("ldap:alice", groups=("boss", "unix"))
     assert await identify(directory, "root") == Identity("ldap:root")
+
+
+async def test_a_group_may_have_a_number_sign(directory: LdapSettings) -> None:
+    roles = ("a=CN=C# Devs,o=shop", "b=CN=C\\# Devs,o=shop")
+    assert (await identify(directory, group_roles=roles)).groups == ("a", "b")
+
+
+async def test_the_authority_may_be_in_utf_16(directory: LdapSettings) -> None:
+    file = Path(directory.trust_certs)
+    file.write_text(file.read_text(), "utf-16")
+    assert await identify(directory)
 
 
 async def test_a_name_is_not_a_filter(directory: LdapSettings) -> None:

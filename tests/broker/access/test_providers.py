@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
+import ssl
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from typer.testing import CliRunner
 
 from broker.access.opening import providers_of
 from broker.access.providers.oidc import OidcProvider
+from broker.access.providers.token_keys import TokenKeysProvider
 from broker.settings import AccessSettings, AuthenticationLimits, LdapSettings, OidcSettings
 from magnetar import (
     AuthenticationBasic,
@@ -91,6 +93,98 @@ async def test_removing_the_last_key_ends_its_streams(made: Machine, tmp_path: P
 
         with pytest.raises(Unauthorized, match="has no key"):
             await consumer.receive(WAIT_MS)
+
+
+class WritingClock(SkippingClock):
+    """Calls `meanwhile` instead of sleeping."""
+
+    def __init__(self, meanwhile) -> None:
+        self._meanwhile = meanwhile
+
+    def monotonic_s(self) -> float:
+        return self._skipped_s
+
+    async def sleep(self, seconds: float) -> None:
+        self._meanwhile()
+        self.skip(seconds)
+
+
+@pytest.mark.parametrize("in_folder", [True, False])
+@pytest.mark.parametrize("remove", [Path.unlink, lambda file: file.write_text("")])
+async def test_an_unreadable_file_keeps_no_removed_key_valid(
+    tmp_path: Path, remove: Any, in_folder: bool
+) -> None:
+    leaked, token = tmp_path / "leaked.key", Credentials(KEY.sign({"sub": "app"}))
+    leaked.write_bytes(KEY.material)
+    settings = AccessSettings(token_key=str(tmp_path if in_folder else leaked))
+    provider = TokenKeysProvider(settings, WritingClock(lambda: None))
+    (tmp_path / "next.key").touch()
+    assert await provider.identify(token)
+
+    remove(leaked)
+
+    with pytest.raises(Unauthorized, match="was removed"):
+        await provider.identify(token)
+
+
+async def test_a_key_that_is_written_again_refuses_nobody(tmp_path: Path) -> None:
+    file = tmp_path / "cluster.key"
+    file.write_bytes(KEY.material)
+    clock = WritingClock(lambda: file.write_bytes(KEY.material))
+    provider = TokenKeysProvider(AccessSettings(token_key=str(file)), clock)
+
+    file.write_text("")
+
+    assert await provider.identify(Credentials(KEY.sign({"sub": "app"})))
+
+
+async def test_large_tokens_work_or_are_refused_by_their_size(
+    made: Machine, caplog: pytest.LogCaptureFixture
+) -> None:
+    large, above, huge = (
+        KEY.sign({"sub": "root", "filler": "x" * size}) for size in (24_000, 26_000, 200_000))
+    async with made.broker("b1", access=access()) as node:
+        assert (await get(node, TENANTS, f"Bearer {large}"))[0] == 200
+        async with client(node, authentication=AuthenticationToken(large)) as one:
+            await one.admin.tenants.list()
+
+        status, text = await get(node, TENANTS, f"Bearer {above}")
+        assert status == 401 and "above 32768" in text
+        async with client(node, authentication=AuthenticationToken(huge)) as one:
+            with pytest.raises(Unauthorized, match="above 32768"):
+                await one.admin.tenants.list()
+        assert (await get(node, TENANTS, f"Bearer {huge[:45_000]}"))[0] == 400
+        assert "header that is too long" in caplog.text and "HTTP/1 on" not in caplog.text
+
+
+async def test_the_keys_of_a_kubernetes_api_server(tmp_path: Path) -> None:
+    files, context = Authority(tmp_path).issue("api"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.certificate, files.key)
+    file, clock = tmp_path / "token", SkippingClock()
+    file.write_text("first")
+    async with IdentityProvider(tls=context) as api:
+        settings = OidcSettings(
+            (api.url,), AUDIENCE, token_file=str(file), trust_certs=files.trust_certs)
+        provider = OidcProvider(api.url, settings, AuthenticationLimits(timeout_s=60), clock)
+        for token in ("first", "second"):
+            file.write_text(token)
+            api.reader_token = token
+            api.add_key(token)
+            assert (await provider.identify(Credentials(api.token()))).role == "app"
+            clock.skip(1)
+
+
+async def test_key_downloads_obey_retry_after() -> None:
+    clock = SkippingClock()
+    async with IdentityProvider() as idp:
+        idp.retry_after = "300"
+        provider = OidcProvider(
+            idp.url, OidcSettings((idp.url,), AUDIENCE), AuthenticationLimits(timeout_s=60), clock)
+        for _ in range(3):
+            with pytest.raises(ConnectionFailed, match="status 429"):
+                await provider.identify(Credentials(idp.token()))
+            clock.skip(1)
+        assert len(idp.requests) == 1
 
 
 async def test_tokens_of_an_identity_provider(made: Machine) -> None:
@@ -246,6 +340,9 @@ async def test_malformed_credentials_get_401(made: Machine) -> None:
 @pytest.mark.parametrize("settings, says", [
     ({"oidc": OidcSettings(("https://login.invalid",))}, "needs --oidc-audience"),
     ({"oidc": OidcSettings(("http://login.invalid",), "a")}, "must be an https:// URL"),
+    ({"oidc": OidcSettings(("https://a.invalid", "https://b.invalid"), "a", token_file="t")},
+     "--oidc-token-file goes with a single"),
+    ({"oidc": OidcSettings(("https://a.invalid",), "a", trust_certs="none")}, "cannot read none"),
     ({"token_key": str(MANUAL.parent)}, "is not named like a key"),
     ({"certificate_role": "ou"}, "is cn, dns, uri or email"),
     ({"users_file": "missing"}, "cannot read missing"),

@@ -2,10 +2,22 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
+import typer
+
 from magnetar.cli.operating.option_groups import option, text, texts
+from magnetar.cli.parsing.option_sources import source_of
 from magnetar.enums import AccessControlMode
+
+
+def _whole_group_roles(context: typer.Context, values: list[str] | None) -> list[str] | None:
+    """A variable is split at white space, which names of groups have too."""
+    if not values or source_of(context, "ldap_group_role") != "ENVIRONMENT":
+        return values
+    return re.split(r" (?=[^=, ]+=[^=, ]+=)", " ".join(values))
+
 
 ACCESS_OPTIONS: Final = (
     option(
@@ -29,6 +41,8 @@ ACCESS_OPTIONS: Final = (
     text("oidc-jwks-url", "URL", "Its keys, if it offers no discovery."),
     text("oidc-role-claim", "CLAIM", "The claim that has the role.", "sub"),
     text("oidc-groups-claim", "CLAIM", "A claim with more roles, such as realm_access.roles."),
+    text("oidc-token-file", "FILE", "A bearer token for downloading its keys."),
+    text("oidc-trust-certs", "FILE", "Certificate authorities for it instead of the system's."),
     text("certificate-role", "cn|dns|uri|email",
          "Accept client certificates; this name in them is the role."),
     text("users-file", "FILE", "Accept the passwords in this file of `magnetar users`."),
@@ -37,7 +51,9 @@ ACCESS_OPTIONS: Final = (
     text("ldap-user-attribute", "NAME", "The attribute that has the user name.", "uid"),
     text("ldap-bind-dn", "DN", "The account that searches; without one, searches are anonymous."),
     text("ldap-bind-password-file", "FILE", "The password of that account."),
-    texts("ldap-group-role", "ROLE=DN", "Members of this group have the role"),
+    option(
+        "ldap-group-role", list[str] | None, None, metavar="ROLE=DN", callback=_whole_group_roles,
+        help="Members of this group have the role; may be repeated."),
     text("ldap-trust-certs", "FILE", "Certificate authorities for LDAP instead of the system's."),
     texts("authentication-provider", "NAME[=ARGUMENT]", "Also ask this installed plug-in"),
 )

@@ -8,7 +8,9 @@ from magnetar.cli.operating.option_groups import option, text
 from magnetar.enums import TlsMode
 
 METADATA_CREDENTIALS: Final = text(
-    "metadata-credentials", "FILE", "Has USER:PASSWORD for ZooKeeper or `magnetar metadata`.")
+    "metadata-credentials", "FILE",
+    "Has USER:PASSWORD for ZooKeeper or `magnetar metadata`, or `certificate SUBJECT` for"
+    " ZooKeeper.")
 CERTIFICATE_OPTIONS: Final = (
     text("tls-certificate", "FILE", "Use TLS with this PEM certificate and its chain."),
     text("tls-key", "FILE", "Its private key, unless that is in the same file."),
@@ -17,6 +19,9 @@ CERTIFICATE_OPTIONS: Final = (
 TLS_OPTIONS: Final = (
     *CERTIFICATE_OPTIONS,
     text("tls-client-ca", "FILE", "Mutual TLS: clients need a certificate of these authorities."),
+    text("tls-client-certificate", "FILE",
+         "Present this to other servers instead of --tls-certificate."),
+    text("tls-client-key", "FILE", "Its private key, unless that is in the same file."),
     option(
         "tls-mode", TlsMode | None, None, case_sensitive=False,
         help="With a certificate TLS is required; permissive also allows plain connections."),

@@ -1,0 +1,83 @@
+"""Remembers refused passwords, so that repeating one costs no hash and no LDAP bind.
+
+Only the same name with the same password is refused again, so no guess can lock a user out.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import OrderedDict
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from broker.access.providers import Versioned
+from broker.settings import AuthenticationLimits
+from magnetar.identity import Credentials, Provider
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.recent import Recent
+
+MAX_CHECKS: Final = 2
+"""A second connection has the password checked again, since its account may have been unlocked."""
+PROMPT_REFUSALS: Final = 5
+DELAY_S: Final = 1.0
+"""Further wrong passwords of a user within `refused_s` are answered this much later."""
+MAX_REASON_CHARACTERS: Final = 1_000
+
+
+class _Refusal(NamedTuple):
+    until_s: float
+    reason: str
+    peers: tuple[str, ...]
+    """The connections for which it was checked."""
+
+
+class WrongPasswords:
+    """Keeps at most `limits.cached` digests, each for `limits.refused_s`."""
+
+    def __init__(
+        self, providers: Iterable[Provider], limits: AuthenticationLimits, clock: Clock
+    ) -> None:
+        self._versioned = [one for one in providers if isinstance(one, Versioned)]
+        self._limits = limits
+        self._clock = clock
+        self._refusals: OrderedDict[str, _Refusal] = OrderedDict()
+        self._failures = Recent(clock, limits.refused_s, limits.cached)
+
+    def key(self, credentials: Credentials) -> str:
+        """Take it before the check, since the passwords may change during it. It is empty for
+        other credentials than a password."""
+        if not credentials.password:
+            return ""
+        versions = [one.version() for one in self._versioned]
+        return _digest(credentials.username, credentials.password, versions)
+
+    def reason(self, key: str, peer: str) -> str | None:
+        """Return why the password was refused, or None if it must be checked."""
+        last = self._refusals.get(key)
+        if last is None or last.until_s <= self._clock.monotonic_s():
+            return None
+        return last.reason if peer in last.peers or len(last.peers) >= MAX_CHECKS else None
+
+    def forget(self, key: str) -> None:
+        self._refusals.pop(key, None)
+
+    async def add(self, key: str, peer: str, username: str, reason: str) -> None:
+        """Remember a refusal, and wait if the user has had many."""
+        refusals, now_s = self._refusals, self._clock.monotonic_s()
+        last = refusals.pop(key, None)
+        while refusals and (
+            len(refusals) >= self._limits.cached or next(iter(refusals.values())).until_s <= now_s
+        ):
+            refusals.popitem(last=False)
+        peers = last.peers if last and last.until_s > now_s else ()
+        refusals[key] = _Refusal(
+            now_s + self._limits.refused_s, reason[:MAX_REASON_CHARACTERS], (*peers, peer))
+        for number in range(PROMPT_REFUSALS):
+            if (failure := _digest(username, number)) not in self._failures:
+                self._failures.add(failure)
+                return
+        await self._clock.sleep(DELAY_S)
+
+
+def _digest(*parts: object) -> str:
+    return hashlib.sha256(ascii(parts).encode()).hexdigest()
