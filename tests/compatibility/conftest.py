@@ -20,7 +20,8 @@ SINCE_0_2 = pytest.mark.parametrize("release", RELEASES[1:], indirect=True)
 def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """A folder with `data` (a standalone's), `expected.json`, `offer.json` and `sites`."""
     with tarfile.open(HERE / f"{request.param}.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+        archive.extractall(tmp_path)
     return tmp_path
 
 
