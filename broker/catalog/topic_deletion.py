@@ -39,6 +39,8 @@ from tenants.topic_settings import delete_topic_settings
 DELETED_AT_ONCE = 16
 """Ledgers whose records are deleted at the same time."""
 
+MAX_MARK_ATTEMPTS = 5
+
 _log = logging.getLogger(__name__)
 
 
@@ -67,10 +69,14 @@ class TopicDeletion:
 
     async def by_force(self, name: str, reason: MagnetarError) -> None:
         """Delete a topic that cannot be loaded, even if its former owner cannot be fenced."""
-        record, version = await self._topics.get(name)
         _log.warning("deleting %s by force although it cannot be loaded: %s", name, reason)
-        with contextlib.suppress(BadVersion):  # it changed meanwhile, or is being deleted
-            await self._topics.update(replace(record, deleting=True), version)
+        for _ in range(MAX_MARK_ATTEMPTS):  # each attempt to load the topic changes its record
+            record, version = await self._topics.get(name)
+            with contextlib.suppress(BadVersion):
+                await self._topics.update(replace(record, deleting=True), version)
+                break
+        else:
+            raise ConnectionFailed(f"{name} was not deleted, since it keeps changing; try again")
         self._forced.add(name)
         try:
             await self.finish(name)

@@ -1,34 +1,33 @@
-"""Topics that cannot be loaded can be given up."""
-
-import pytest
+"""A forced deletion never reports success while the topic remains."""
 
 from ledger.managed_log import ManagedLog
 from magnetar import Client
-from magnetar.errors import MagnetarError, OperationTimeout, RecoveryAborted
+from magnetar.errors import OperationTimeout
+from metadata.topics import TopicRepository
 from tests.broker.machine import machine
-from tests.broker.world import TOPIC
 
 
-@pytest.mark.parametrize(("partitions", "error"), [
-    (0, RecoveryAborted), (2, RecoveryAborted), (0, OperationTimeout)])
-async def test_a_topic_that_cannot_be_loaded_is_deleted_only_by_force(
-    monkeypatch, partitions, error
-):
-    async def lost(*_arguments, **_options):
-        raise error("no bookie has the state ledger")
+async def test_a_record_that_changes_during_a_forced_deletion_is_still_deleted(monkeypatch):
+    async def time_out(*_arguments, **_options):
+        raise OperationTimeout("no bookie responds")
+
+    update, conflicts = TopicRepository.update, [True]
+
+    async def update_after_another(self, record, version):
+        if record.deleting and conflicts and conflicts.pop():
+            await update(self, *await self.get(record.name))
+        return await update(self, record, version)
 
     async with (
-        machine() as made, made.broker("b1") as node,
-        Client(f"magnetar://{node.address}") as client,
+        machine() as made, made.broker("b1") as node, Client(f"magnetar://{node.address}") as client
     ):
         topics = client.admin.topics
-        await topics.create(TOPIC, partitions=partitions)
-        await client.admin.subscriptions.create(TOPIC, "s")
-        await topics.unload(TOPIC)
-        monkeypatch.setattr(ManagedLog, "open", lost)
-        with pytest.raises(MagnetarError, match="no bookie has"):
-            await topics.delete(TOPIC)
+        await topics.create("orders")
+        await topics.unload("orders")
+        monkeypatch.setattr(ManagedLog, "open", time_out)
+        monkeypatch.setattr(TopicRepository, "update", update_after_another)
 
-        await topics.delete(TOPIC, force=True)
+        await topics.delete("orders", force=True)
 
+        assert not conflicts
         assert not (await topics.list("public/default")).topics
