@@ -31,6 +31,7 @@ from magnetar.entry import Origin, SchedulePlace, check, parse_header
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 from tenants.clusters import peer_of
+from tenants.policies import UNLIMITED
 
 UNCONFIRMED_FRAMES: Final = 1_024
 """The link is not read while this many frames are being stored."""
@@ -200,6 +201,9 @@ class Receiver:
             self._topic.schedule.append(batch, delivery_times(batch), self._record_stored, copied)
             self._records += 1
         else:
+            policies = self._topic.policies
+            if policies.message_ttl_ms > 0 or policies.backlog_quota_age_ms != UNLIMITED:
+                time_ms = 0  # an outage or a wrong clock must not make copies expire on arrival
             self._topic.log.append(
                 batch, header.count, self._entry_stored, copied=copied, origin_time_ms=time_ms)
             self._entries += 1

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Iterator
 from typing import Final, Protocol
 
+from broker.replication.topic_replication import TopicReplication
 from broker.subscriptions.subscription import Subscription
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
@@ -28,6 +29,9 @@ class ExpiringTopic(Protocol):
 
     @property
     def name(self) -> str: ...
+
+    @property
+    def replication(self) -> TopicReplication: ...
 
     def durable_subscriptions(self) -> Iterator[Subscription]: ...
 
@@ -90,6 +94,8 @@ class ExpiryTimer:
             return None
         if subscription.consumers or subscription.deleted:
             return None
+        if subscription.name in topic.replication.subscriptions:
+            return None  # a consumer in another cluster may be handling the message
         try:
             return await subscription.backlog_expiry.run_without_consumers()
         except MagnetarError as error:  # maintenance retries, and warns
