@@ -125,6 +125,7 @@ async def test_an_owner_killed_between_dead_letter_and_acknowledgement_repeats_n
     async with world() as made, served(made, "b2") as other:
         async with served(made, "b1") as owner:
             await other.node.topic(DEAD)
+            await owner.node.topic()
             async with Client(owner.url, operation_timeout_seconds=2) as client:
                 await publish(client, {b"poison": "k", b"order": "k"})
                 handler = await subscribed(client)

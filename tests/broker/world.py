@@ -34,6 +34,7 @@ from magnetar.errors import MagnetarError
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
+from magnetar.topic import TopicName
 from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.cluster import initialize_cluster
 from metadata.embedded import EmbeddedSession
@@ -95,6 +96,8 @@ class Node:
     async def topic(self, name: str = TOPIC) -> Topic:
         """Loaded here, at once."""
         await self.broker.lookup(ITSELF, name)
+        if self.broker.registry.get(name) is None:  # the hash prefers another broker
+            await self.broker._open(TopicName.parse(name))
         topic = self.broker.registry.get(name)
         assert topic is not None
         return topic

@@ -6,12 +6,14 @@ What memory of their broker they take is measured by `make bench`.
 from __future__ import annotations
 
 import asyncio
+import resource
 from collections import Counter
 from contextlib import AsyncExitStack
 
 import pytest
 
 from magnetar import Client, Consumer, InitialPosition, Producer
+from server.process import raise_file_limit
 from tests.features.cluster import FeatureCluster
 
 pytestmark = pytest.mark.timeout(300)
@@ -21,6 +23,7 @@ PAIRS_IN_PROCESS = 300
 """Here the clients share one interpreter with the whole cluster."""
 MESSAGES_EACH = 3
 OPENED_TOGETHER = 50
+OPEN_FILES = 4_096
 
 
 async def _opened(
@@ -50,6 +53,9 @@ async def _received(consumer: Consumer, messages: int) -> int:
 
 
 async def test_two_thousand_clients_at_once(cluster: FeatureCluster, topic: str) -> None:
+    raise_file_limit()
+    if resource.getrlimit(resource.RLIMIT_NOFILE)[0] < OPEN_FILES:
+        pytest.skip(f"needs a hard limit of {OPEN_FILES} open files (ulimit -Hn)")
     count = PAIRS_IN_PROCESS if cluster.in_process else PAIRS
     messages = count // TOPICS * MESSAGES_EACH
     for name in cluster.broker_names[1:]:

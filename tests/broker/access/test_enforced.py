@@ -21,6 +21,7 @@ from magnetar import AuthenticationToken, ConsumerType, DeadLetterPolicy
 from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument, MagnetarError, Unauthorized
 from magnetar.runtime.clock import SystemClock
+from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from tests.broker.access.guarded import KEY, ORDERS, access, client, prepare
 from tests.broker.machine import Machine
@@ -108,6 +109,7 @@ async def test_brokers_pass_on_who_asks_and_not_the_token(made: Machine) -> None
 async def test_a_relay_says_who_asks(made: Machine, caplog: pytest.LogCaptureFixture) -> None:
     async with made.broker("b1", access=access()) as one, made.broker("b2", access=access()) as two:
         await prepare(one)
+        await one.broker._open(TopicName.parse(ORDERS))
         async with client(one, "app") as app:
             await (await app.create_producer(ORDERS)).send(b"1")
         credentials = (("authorization", f"Bearer {KEY.sign({'sub': 'app'})}"),)

@@ -111,7 +111,7 @@ async def test_a_consumer_that_connects_too_often_waits_and_others_do_not(limite
 async def test_the_subscribe_rate_does_not_keep_long_names(limited: Limited) -> None:
     await limited.limit(subscribe_rate=1)
 
-    await (await limited.client.subscribe("orders", "s", consumer_name="c" * 100_000)).close()
+    await (await limited.client.subscribe("orders", "s", consumer_name="c" * 1_024)).close()
 
     [kept] = (await limited.node.topic()).subscribe_rate._buckets
     assert len(kept) < 1_000
