@@ -120,12 +120,14 @@ class CursorChanges:
         if self.ignored:
             return
         for shared, subscription, told in self._all():
+            if subscription is None and not shared.generation:
+                continue  # deleted only here; the peer may bring it back with this generation
             update = pb.SubscriptionUpdate(
                 name=shared.name, generation=shared.generation, deleted=subscription is None)
             is_new = told.sent is None
             sent = told.sent = told.sent or Cursor()
             if subscription is None:
-                if is_new and shared.generation:
+                if is_new:
                     yield update, lambda: None
                 continue
             update.type = pb.SubscriptionType.ValueType(subscription.kind)
