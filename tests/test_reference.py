@@ -55,7 +55,7 @@ def test_the_schema_compiles_with_its_folder_as_the_only_include_path(tmp_path: 
 
     subprocess.run(
         [sys.executable, "-m", "grpc_tools.protoc", "-Iproto", f"--descriptor_set_out={made}",
-         *(str(one.relative_to(REPOSITORY)) for one in (REPOSITORY / "proto").rglob("*.proto"))],
+         *(str(one.relative_to(REPOSITORY)) for one in (REPOSITORY / "proto").glob("*/*/*.proto"))],
         cwd=REPOSITORY, check=True, timeout=60)
 
     files = FileDescriptorSet.FromString(made.read_bytes()).file
