@@ -94,7 +94,6 @@ from magnetar.errors import (
     LedgerError,
     LedgerFenced,
     MagnetarError,
-    MetadataError,
     NotFound,
     NotOwner,
     TopicNotFound,
@@ -117,8 +116,6 @@ from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
 
 REDRIVES_AT_ONCE = 64
-RELEASED = ""
-"""As an owner's incarnation: nobody's."""
 
 _log = logging.getLogger(__name__)
 
@@ -198,10 +195,6 @@ class Broker:
         self.lifecycle = TopicLifecycle(
             self.catalog, self.registry, self._deletion, self._topic
         )
-        self.rounds = TopicRounds(
-            store, resolver, self.registry, self.ownership, self.directory, settings.broker_id,
-            self.existing_topic, self._deletion.finish, clock, settings.limits,
-        )
         self.schedule_rounds = ScheduleRounds(
             store, self.registry, self.ownership, self.directory, settings.broker_id,
             lambda: self.serving, self.existing_topic, clock, settings.limits,
@@ -210,11 +203,14 @@ class Broker:
             store, self._gate, self.registry, self._memory, resolver, clock, settings.limits,
             self.unload, self.peers,
         )
-        self._claims = Claims(
-            self._me, self._topics, self.registry, self.rounds, self.schedule_rounds)
+        self.claims = Claims(self._me, self._topics, self.registry, self.schedule_rounds.released)
+        self.rounds = TopicRounds(
+            store, resolver, self.registry, self.ownership, self.directory, settings.broker_id,
+            self.existing_topic, self._deletion.finish, clock, settings.limits, self.claims,
+        )
         self.balancer = Balancer(
             self._membership, self.directory, placement, self.registry, self._topics, ledgers,
-            resolver, self.unload, connect, clock, settings, self._claims,
+            resolver, self.unload, connect, clock, settings, self.claims,
         )
 
     @cached_property
@@ -320,7 +316,7 @@ class Broker:
         for error in await self.registry.unload_all():
             _log.warning("a topic did not close cleanly: %s", error)
         await self._deletion.stop()
-        await asyncio.gather(*(self._release(name, owner) for name, owner in owned))
+        await asyncio.gather(*(self.claims.release(name, owner) for name, owner in owned))
 
     def crash(self) -> None:
         """Stop at once, as a killed process would: for tests and the simulator."""
@@ -372,7 +368,7 @@ class Broker:
         """Close it in good order and give it up, so that any broker may load it."""
         await self.registry.unload(topic)
         if topic.memory is None:
-            await self._release(topic.name, topic.log.managed.owner)
+            await self.claims.release(topic.name, topic.log.managed.owner)
 
     # --- what clients ask
 
@@ -650,7 +646,7 @@ class Broker:
         if not parsed.persistent:
             async with self.catalog.room_for(parsed, unrecorded=self._memory.count_beside):
                 return await self._memory.load(parsed, log_policy)
-        if self._membership.draining and await self._claims.release_before_load(name):
+        if self._membership.draining and await self.claims.release_before_load(name):
             raise NotOwner(f"this broker is draining and has released {name}; look it up again")
         policy_changes = self.upkeep.policy_changes
         policies = await self.resolver.resolve(parsed)
@@ -666,7 +662,7 @@ class Broker:
             if topic is not None:
                 topic.fail(error)
 
-        self.rounds.took(name)
+        self.claims.names.add(name)
         try:
             log = await ManagedLog.open(
                 name, me.broker_id, me.incarnation, topics=self._topics, ledgers=self.ledgers,
@@ -712,21 +708,12 @@ class Broker:
         chosen = preferred(name, self.directory.all())
         is_mine = chosen is not None and chosen.broker_id == self.settings.broker_id
         return self.serving and self.registry.get(name) is None and (
-            is_mine or self.rounds.has_taken(name))
+            is_mine or name in self.claims.names)
 
     def _common_level(self) -> int:
         brokers, me = self.directory.all(), self._membership.registration
         # The directory may not show this broker yet, and an empty one means the first level.
         return self._level.look(brokers if brokers or me is None else (me,))
-
-    async def _release(self, name: str, mine: Owner) -> None:
-        """Give up the owner field, so that the next owner need not wait for our end. The epoch
-        stays, for the next one to be above it."""
-        with contextlib.suppress(MetadataError):
-            record, version = await self._topics.get(name)
-            if record.owner == mine and self.registry.get(name) is None:
-                released = Owner(mine.broker_id, RELEASED, mine.epoch)
-                await self._topics.update(replace(record, owner=released), version)
 
     def _let_go(self, name: str) -> None:
         self._held_back.pop(name, None)

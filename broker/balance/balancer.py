@@ -129,7 +129,7 @@ class Balancer:
         return self._topics_left()
 
     def _topics_left(self) -> int:
-        claimed = self._claims.count if self._membership.draining else 0
+        claimed = len(self._claims.names) if self._membership.draining else 0
         return max(len(self._registry), self._eviction.moving, claimed)
 
     def _peer(self, broker: BrokerRegistration) -> Peer:

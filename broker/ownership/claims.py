@@ -1,7 +1,7 @@
-"""Releases topics whose records name this broker although it has not loaded them.
+"""Tracks the topics whose records may name this broker, and releases them.
 
-Such a topic failed here, or did not load or close. Lookups send its clients to this broker for as
-long as the record names it, so a draining broker must release it.
+A record also names this broker after the topic failed here, or did not load or close. Lookups send
+its clients here for as long as it does, so a draining broker must release those topics too.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from broker.ownership.schedule_rounds import ScheduleRounds
 from broker.ownership.topic_registry import TopicRegistry
-from broker.ownership.topic_rounds import TopicRounds
 from magnetar.concurrency.together import all_done
-from magnetar.errors import BadVersion, InvalidArgument, NotFound
+from magnetar.errors import BadVersion, InvalidArgument, MetadataError, NotFound
 from metadata.brokers import BrokerRegistration
-from metadata.topics import TopicRepository
+from metadata.topics import Owner, TopicRepository
 
+RELEASED: Final = ""
+"""The owner's incarnation in the record of a topic that was closed cleanly."""
 ABANDONED: Final = "abandoned"
 """An incarnation that never lives, so other brokers resume the topic's work as after a crash."""
 RELEASED_AT_ONCE: Final = 64
@@ -27,50 +27,65 @@ RELEASED_AT_ONCE: Final = 64
 class Claims:
     def __init__(
         self, me: Callable[[], BrokerRegistration], topics: TopicRepository,
-        registry: TopicRegistry, rounds: TopicRounds, schedule_rounds: ScheduleRounds,
+        registry: TopicRegistry, on_abandoned: Callable[[str], None],
     ) -> None:
         self._me = me
         self._topics = topics
         self._registry = registry
-        self._rounds = rounds
-        self._schedule_rounds = schedule_rounds
+        self._on_abandoned = on_abandoned
+        self.names: set[str] = set()
+        """Other brokers skip these topics while their records name this one."""
 
-    @property
-    def count(self) -> int:
-        """The number of records that may name this broker."""
-        return len(self._rounds.taken)
+    async def release(self, name: str, mine: Owner) -> None:
+        """Release a cleanly closed topic, so that its next owner need not wait for this session to
+        end. The epoch stays, and the next owner raises it."""
+
+        def released(owner: Owner) -> Owner | None:
+            is_closed = owner == mine and self._registry.get(name) is None
+            return replace(owner, incarnation=RELEASED) if is_closed else None
+
+        with suppress(MetadataError):
+            await self._replace_owner(name, released)
 
     async def release_unloaded(self) -> None:
         """Raises MetadataError, NotServing."""
 
         async def release(name: str) -> None:
-            await self._release(name, self._is_unused)
+            await self._abandon(name, self._is_unused)
 
-        names = sorted(filter(self._is_unused, self._rounds.taken))
+        names = sorted(filter(self._is_unused, self.names))
         for start in range(0, len(names), RELEASED_AT_ONCE):
             await all_done(map(release, names[start:start + RELEASED_AT_ONCE]))
 
     async def release_before_load(self, name: str) -> bool:
         """Return whether an earlier load had left the record naming this broker. Clients that retry
         can keep a topic loading all the time, so `release_unloaded` may never reach it."""
-        return self._rounds.has_taken(name) and await self._release(name, lambda _name: True)
+        return name in self.names and await self._abandon(name, lambda _name: True)
 
     def _is_unused(self, name: str) -> bool:
         return self._registry.get(name) is None and not self._registry.is_busy_with(name)
 
-    async def _release(self, name: str, may_release: Callable[[str], bool]) -> bool:
-        me, released = self._me(), False
+    async def _abandon(self, name: str, may_release: Callable[[str], bool]) -> bool:
+        me, changed = self._me(), False
+
+        def abandoned(owner: Owner) -> Owner | None:
+            if owner.incarnation != me.incarnation or not may_release(name):
+                return None
+            return Owner(owner.broker_id, ABANDONED, owner.epoch + 1)
+
         try:
             with suppress(NotFound, InvalidArgument):  # deleted, or the name is partitioned now
-                record, version = await self._topics.get(name)
-                owner = record.owner
-                if owner and owner.incarnation == me.incarnation and may_release(name):
-                    abandoned = replace(owner, incarnation=ABANDONED)
-                    await self._topics.update(replace(record, owner=abandoned), version)
-                    released = True
+                changed = await self._replace_owner(name, abandoned)
         except BadVersion:
             return False
         if may_release(name):
-            self._rounds.taken.discard(name)
-            self._schedule_rounds.released(name)
-        return released
+            self.names.discard(name)
+            self._on_abandoned(name)
+        return changed
+
+    async def _replace_owner(self, name: str, change: Callable[[Owner], Owner | None]) -> bool:
+        record, version = await self._topics.get(name)
+        owner = record.owner and change(record.owner)
+        if owner is not None:
+            await self._topics.update(replace(record, owner=owner), version)
+        return owner is not None

@@ -12,6 +12,7 @@ import math
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable
 
+from broker.ownership.claims import RELEASED, Claims
 from broker.ownership.ownership import Ownership, preferred
 from broker.ownership.topic_registry import TopicRegistry
 from broker.settings import BrokerLimits
@@ -28,8 +29,6 @@ from tenants.resolver import PolicyResolver
 
 VISIT_AGAIN_MS = 24 * 3_600_000
 """If a visit freed nothing, the topic is visited again after this time at the latest."""
-RELEASED = ""
-"""The owner's incarnation in the record of a released topic."""
 
 _log = logging.getLogger(__name__)
 
@@ -42,7 +41,7 @@ class TopicRounds:
         self, store: MetadataStore, resolver: PolicyResolver,
         registry: TopicRegistry, ownership: Ownership, directory: BrokerDirectory,
         broker_id: str, open_topic: Visit, finish_deletion: Visit, clock: Clock,
-        limits: BrokerLimits,
+        limits: BrokerLimits, claims: Claims,
     ) -> None:
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
@@ -56,25 +55,15 @@ class TopicRounds:
         self._finish_deletion = finish_deletion
         self._clock = clock
         self._limits = limits
+        self._claims = claims
         self._partitioned = PartitionedTopicRepository(store)
         self._ending: set[str] = set()
         """Partitioned topics whose deletion was under way in the last round."""
         self.finish_partitioned: Visit = _nobody_can
         """Resumes such a deletion. Injected, because it involves other brokers."""
-        self.taken: set[str] = set()
-        """Topics that this broker claimed. Other brokers skip them while their records name this
-        one, even if it has dropped them."""
         self._visited: OrderedDict[str, tuple[int, int]] = OrderedDict()
         self.visits = 0
         """Number of topics loaded only for maintenance."""
-
-    def took(self, name: str) -> None:
-        """Record that this broker is about to claim the topic."""
-        self.taken.add(name)
-
-    def has_taken(self, name: str) -> bool:
-        """Whether the topic's record may still name this broker."""
-        return name in self.taken
 
     async def run(self) -> None:
         """Run rounds until cancelled."""
@@ -121,15 +110,15 @@ class TopicRounds:
 
     async def _mine(self) -> AsyncIterator[TopicName]:
         """The unloaded topics that are in this broker's share or were claimed by it."""
-        gone = set(self.taken)
+        gone = set(self._claims.names)
         for tenant in await self._tenants.list():
             for namespace in await self._namespaces.list(tenant):
                 for full in await self._topics.list(tenant, namespace):
                     gone.discard(full)
-                    mine = full in self.taken or self._is_preferred(full)
+                    mine = full in self._claims.names or self._is_preferred(full)
                     if mine and self._registry.get(full) is None:
                         yield TopicName.parse(full)
-        self.taken -= gone
+        self._claims.names -= gone
 
     def _is_preferred(self, full: str) -> bool:
         chosen = preferred(full, self._directory.all())
@@ -146,7 +135,7 @@ class TopicRounds:
         if alive is not None and alive.broker_id == self._broker_id:
             # It failed here, or could not be released: nobody else looks after it.
             return bool(record.deleting or has_ledgers)
-        self.taken.discard(name.full)
+        self._claims.names.discard(name.full)
         if alive is not None or not self._is_preferred(name.full):
             return False
         if owner is not None and has_ledgers:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from broker.broker import RELEASED
+from broker.ownership.claims import RELEASED
 from metadata.ledger_pages import LedgerInfo, decode_page
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerState, decode_ledger
 from metadata.paths import LEDGERS, NEXT_LEDGER, ledger_page
