@@ -25,6 +25,7 @@ from ledger.writer import LedgerWriter
 from ledger.writer_handle import LedgerWriterHandle
 from magnetar.errors import (
     AlreadyExists,
+    ConnectionLoss,
     EntryNotFound,
     EntryUnknown,
     LedgerNotFound,
@@ -144,7 +145,13 @@ class LedgerStore:
         if reserved is not None and reserved.connection == self._fresh_ids.connection:
             ledger_id = reserved.ledger_id
         metadata = await self._planned(quorums, properties, ledger_id)
-        version = await self._records.repository.create(metadata)
+        try:
+            version = await self._records.repository.create(metadata)
+        except AlreadyExists as error:
+            # Repair may change the record between a lost response and the retry.
+            raise ConnectionLoss(
+                f"ledger {metadata.ledger_id} changed while it was created; create another"
+            ) from error
         core = LedgerWriter(metadata, version, self._placement, self.limits.slow_bookie_bytes)
         return LedgerWriterHandle(
             core, self._client, self._records, self.reading, self._health, self.bookies,

@@ -144,6 +144,30 @@ async def test_a_lost_roll_cas_leaves_no_ledger_behind() -> None:
         assert [one async for one in made.ledgers.list()] == []
 
 
+async def test_a_ledger_changed_after_its_creation_was_lost_is_replaced(monkeypatch) -> None:
+    async with cluster("k1", "k2", "k3") as made:
+        await made.create_topic()
+        log, fenced = await made.open_log("b1")
+        store = made.ledgers.store
+        create = store.create
+
+        async def lose_the_response(path, value, **options):
+            version = await create(path, value, **options)
+            if not path.startswith("/ledgers/by-id/"):
+                return version
+            monkeypatch.undo()
+            await store.put(path, value, version)  # as repair does
+            raise ConnectionLoss("lost")
+
+        monkeypatch.setattr(store, "create", lose_the_response)
+        results = Results()
+        log.append(b"entry 0", results)
+        await results.wait(1)
+
+        assert not fenced and await read_all(log) == numbered(1)
+        assert len([one async for one in made.ledgers.list()]) == 2
+
+
 async def test_an_empty_ledger_is_dropped_at_takeover() -> None:
     async with cluster("k1", "k2", "k3") as made:
         await made.create_topic()
