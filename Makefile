@@ -5,7 +5,7 @@ SHELL := bash
 .PHONY: bytecode zookeeper help setup demo test test-all lint types sim sim-mutants lifecycle lifecycle-mutants chaos bench proto reference packages images clean
 
 python := .venv/bin/python
-rooms := client/magnetar metadata ledger bookie tenants broker server
+rooms := client/magnetar serverlib metadata ledger bookie tenants broker server
 installed := .venv/.set-up
 
 help: ## Show this list

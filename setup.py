@@ -1,4 +1,4 @@
-"""Puts the servers' rooms into the built package, where `magnetar.cli.rooms` finds them.
+"""Puts the servers' rooms into the built package, where `magnetar.cli.server_packages` finds them.
 
 All else is in pyproject.toml. An editable installation uses the rooms where they are.
 """
@@ -12,7 +12,7 @@ from setuptools.command.build_py import build_py
 
 sys.path.insert(0, str(Path(__file__).resolve().parent / "client"))
 
-from magnetar.cli.rooms import INSTALLED, ROOMS
+from magnetar.cli.server_packages import INSTALLED, ROOMS
 
 
 class BuildWithRooms(build_py):

@@ -6,8 +6,8 @@ from typing import Final
 
 from bookie.server import BookieServer
 from magnetar.cluster_names import DEFAULT_CLUSTER
-from metadata.histogram import quantiles_ms
-from metadata.metric_table import MetricTable, Value
+from serverlib.histogram import quantiles_ms
+from serverlib.metric_table import MetricTable, Value
 
 _LATENCIES: Final = {
     "bookkeeper_server_ADD_ENTRY": "add", "bookkeeper_server_ADD_ENTRY_REQUEST": "add",

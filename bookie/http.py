@@ -23,8 +23,8 @@ from bookie.node import BookieNode
 from magnetar.errors import StorageError
 from magnetar.ids import LedgerId
 from magnetar.runtime.network import Address
-from metadata.admin_port import UNGUARDED, PortGuard, admin_runner, open_admin_port
-from metadata.operator_pages import add_operator_pages
+from serverlib.http_server import UNGUARDED, PortGuard, admin_runner, open_admin_port
+from serverlib.operator_pages import add_operator_pages
 
 _MAX_BODY_BYTES = 64 << 10
 _INVALID, _UNAVAILABLE = web.HTTPBadRequest, web.HTTPServiceUnavailable

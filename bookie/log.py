@@ -39,7 +39,7 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.disk import AppendFile, DiskFull
 from magnetar.runtime.network import Buffer
-from metadata.histogram import SECONDS, Histogram
+from serverlib.histogram import SECONDS, Histogram
 
 _NOBODY = LedgerId(0)
 

@@ -11,7 +11,7 @@ from prometheus_client.registry import Collector
 
 from bookie.bookkeeper_metrics import BOOKKEEPER_METRICS, bookkeeper_values
 from bookie.node import BookieNode
-from metadata.metric_table import MetricTable
+from serverlib.metric_table import MetricTable
 
 BOOKIE_METRICS: Final = MetricTable("magnetar_bookie_", {
     "State": {

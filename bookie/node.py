@@ -36,8 +36,8 @@ from magnetar.runtime.network import Address, Network, announced
 from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
-from metadata.patience import withdrawn
 from metadata.restorations import Restorations
+from metadata.shutdown import withdrawn
 from metadata.store import MetadataStore, SessionState
 from metadata.unclaimed_ledgers import Claim, UnclaimedLedgers
 

@@ -36,7 +36,7 @@ from magnetar.request_id import of_entry
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, FrameLink, Listener, Network, OnClosed, OnFrame
 from metadata.cluster import ClusterKeys
-from metadata.histogram import SECONDS, Histogram
+from serverlib.histogram import SECONDS, Histogram
 
 _MAX_HANDSHAKE_FRAME_BYTES: Final = 4096
 _ADD_KIND: Final = bytes([Kind.ADD])

@@ -21,18 +21,11 @@ from dataclasses import replace
 from functools import cached_property
 from random import Random
 
-from broker.access.admissions import Admissions, Ending
 from broker.access.audit import audited
 from broker.access.control import AccessControl
+from broker.access.reauthorization import Admissions, Ending
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, WATCH, Resource
-from broker.balance.balancer import Balancer
-from broker.balance.peer import Connect, unreachable
-from broker.catalog.topic_catalog import TopicCatalog
-from broker.catalog.topic_deletion import TopicDeletion
-from broker.catalog.topic_lifecycle import TopicLifecycle
-from broker.catalog.topic_subscriptions import TopicSubscriptions
-from broker.catalog.topic_watches import TopicWatches, namespace_of
-from broker.conversation import (
+from broker.api import (
     ITSELF,
     SHARED_ACCESS,
     Access,
@@ -53,14 +46,22 @@ from broker.conversation import (
     Settlement,
     found_here,
 )
+from broker.balance.balancer import Balancer
+from broker.balance.peer import Connect, unreachable
+from broker.catalog.topic_catalog import TopicCatalog
+from broker.catalog.topic_deletion import TopicDeletion
+from broker.catalog.topic_lifecycle import TopicLifecycle
+from broker.catalog.topic_subscriptions import TopicSubscriptions
+from broker.catalog.topic_watches import TopicWatches, namespace_of
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.forwarding.byte_budget import ByteBudget
-from broker.forwarding.lane import ForwardCounters, LaneOffice, is_forwarding
+from broker.forwarding.forward_queue import ForwardCounters, LaneOffice, is_forwarding
 from broker.forwarding.port import Forwarder, NoForwarder
 from broker.forwarding.redrive import Redrive
 from broker.lag_report import report_lag
 from broker.log.tail_cache import TailCache
 from broker.log.topic_log import TopicLog
+from broker.maintenance import SessionGate, Upkeep, log_policy
 from broker.meters import MeterRegistry
 from broker.ownership.claims import Claims
 from broker.ownership.cut_off import CutOffWatch
@@ -69,10 +70,10 @@ from broker.ownership.memory_ownership import MemoryOwnership
 from broker.ownership.memory_topics import MemoryTopics
 from broker.ownership.ownership import Decision, Ownership, Probe, Verdict, preferred
 from broker.ownership.placement import Placement
-from broker.ownership.replication_rounds import ReplicationRounds
-from broker.ownership.schedule_rounds import ScheduleRounds
+from broker.ownership.replication_scanner import ReplicationRounds
+from broker.ownership.schedule_scanner import ScheduleRounds
 from broker.ownership.topic_registry import TopicRegistry
-from broker.ownership.topic_rounds import TopicRounds
+from broker.ownership.topic_scanner import TopicRounds
 from broker.peers.directory import PeerDirectory
 from broker.peers.sharing import Sharing
 from broker.publishing.producer_session import ProducerSession
@@ -85,7 +86,6 @@ from broker.schedule.memory import ScheduleMemory
 from broker.settings import BrokerSettings, LaneLimits
 from broker.subscriptions.subscription_options import dead_letter_name
 from broker.topic.topic import Topic
-from broker.upkeep import SessionGate, Upkeep, log_policy
 from ledger.driver import LedgerStore
 from ledger.managed_log import ManagedLog
 from magnetar.errors import (
@@ -108,8 +108,8 @@ from metadata.deletion_marks import DeletionMarks
 from metadata.held_level import HeldLevel
 from metadata.levels import SteadyLevel
 from metadata.partitioned_topics import AnyTopicRecord, PartitionedTopicRecord
-from metadata.patience import while_answering, withdrawn
 from metadata.replication_lag import LagReports
+from metadata.shutdown import while_answering, withdrawn
 from metadata.store import Cancel, MetadataStore, SessionState
 from metadata.topics import Owner, TopicRecord, TopicRepository
 from tenants.policies import TopicPolicies

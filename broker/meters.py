@@ -11,7 +11,7 @@ from broker.settings import MetricLimits
 from broker.traffic import TrafficCounter
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
-from metadata.histogram import BYTES, SECONDS, Histogram
+from serverlib.histogram import BYTES, SECONDS, Histogram
 
 
 class Meters:

@@ -15,23 +15,23 @@ from random import Random
 
 from prometheus_client.registry import Collector
 
-from broker.access.asking import OnBehalf
+from broker.access.context import OnBehalf
 from broker.access.control import AccessControl
 from broker.access.opening import access_control, exposure_warning
 from broker.administration.assembly import administration_of
+from broker.api import Principal
 from broker.broker import Broker
-from broker.conversation import Principal
-from broker.door import Door, Served
 from broker.forwarding.sdk_forwarder import SdkForwarder
 from broker.health import BrokerHealth
 from broker.http.server import BrokerHttp
 from broker.peers.links import PeerLinks
+from broker.protocol_handler import Door, Served
 from broker.replication.sdk_dialer import SdkDialer
 from broker.rpc.administration.balance_calls import GrpcPeer
 from broker.rpc.administration.peers import Peers
-from broker.rpc.door import GrpcDoor
 from broker.rpc.peer_channels import plain_channel, tls_channels
 from broker.rpc.probe import GrpcProbe
+from broker.rpc.server import GrpcDoor
 from broker.settings import BrokerSettings
 from ledger.bookie_client import FramedBookieClient
 from ledger.driver import LedgerStore

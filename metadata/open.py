@@ -10,7 +10,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network
 from metadata.credentials import ZooKeeperLogins, passwords_only
-from metadata.embedded import DEFAULT_SESSION_TIMEOUT_S
+from metadata.embedded.store import DEFAULT_SESSION_TIMEOUT_S
 from metadata.store import MetadataStore
 
 ZOOKEEPER_PREFIX: Final = "zk://"
@@ -35,14 +35,14 @@ async def open_store(
     if url.startswith((ZOOKEEPER_PREFIX, ZOOKEEPER_TLS_PREFIX)):
         hosts, separator, chroot = url.partition("://")[2].partition("/")
         servers = [_address(url, host, ZOOKEEPER_PORT) for host in hosts.split(",")]
-        from metadata.zookeeper import ZooKeeperStore
+        from metadata.zookeeper.store import ZooKeeperStore
 
         chroot = (separator + chroot).rstrip("/")
         return await ZooKeeperStore.connect(
             ",".join(map(str, servers)), chroot, session_timeout_s, clock=clock, logins=logins,
             tls=tls if url.startswith(ZOOKEEPER_TLS_PREFIX) else None)
     if url.startswith(SERVED_PREFIX):
-        from metadata.served import ServedStore
+        from metadata.served.client import ServedStore
 
         address = _address(url, url.removeprefix(SERVED_PREFIX).rstrip("/"), SERVED_PORT)
         return await ServedStore.connect(

@@ -39,8 +39,8 @@ async def rotate_cluster_key(url: str, security: Security, timeout_s: float) -> 
 
 async def protect_metadata(url: str, security: Security, *, undo: bool, dedicated: bool) -> int:
     """Set the ACLs of the cluster's nodes in ZooKeeper. Returns how many changed."""
-    from metadata.zookeeper import ZooKeeperStore
-    from metadata.zookeeper_acls import restrict_all
+    from metadata.zookeeper.acls import restrict_all
+    from metadata.zookeeper.store import ZooKeeperStore
 
     if not security.logins:
         raise InvalidArgument("name the users that keep access with --metadata-credentials FILE")

@@ -15,10 +15,10 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 from magnetar.runtime.network import Address
-from metadata.admin_port import PortGuard, admin_runner, open_admin_port
-from metadata.embedded import EmbeddedStore
-from metadata.metric_table import MetricTable
-from metadata.operator_pages import add_operator_pages
+from metadata.embedded.store import EmbeddedStore
+from serverlib.http_server import PortGuard, admin_runner, open_admin_port
+from serverlib.metric_table import MetricTable
+from serverlib.operator_pages import add_operator_pages
 
 METADATA_METRICS: Final = MetricTable("magnetar_metadata_", {"State": {
     "nodes": "Records stored.",

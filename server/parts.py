@@ -33,14 +33,13 @@ from magnetar.runtime.network import Address, Network
 from magnetar.runtime.tcp import TcpNetwork
 from magnetar.runtime.tls import Tls
 from magnetar.setting import Number, with_settings
-from metadata.admin_port import UNGUARDED, PortGuard
 from metadata.bookies import BookieRepository
 from metadata.cluster import initialize_cluster
 from metadata.credentials import passwords_only
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.key_rotation import following_keys
 from metadata.limits import MetadataLimits
-from metadata.served import MetadataServer
+from metadata.served.client import MetadataServer
 from metadata.store import MetadataStore
 from server.advertised import say_if_hidden
 from server.configuration import BOOKIE_IN_STANDALONE
@@ -49,6 +48,7 @@ from server.metadata_http import MetadataHttp
 from server.process import end_process
 from server.security import Security
 from server.waiting import session_when_available
+from serverlib.http_server import UNGUARDED, PortGuard
 from tenants.policies import TopicPolicies
 
 STANDALONE_POLICIES: Final = TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1)

@@ -13,8 +13,8 @@ from magnetar.errors import ConnectionFailed
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
 from magnetar.runtime.tls import Tls
-from metadata.admin_port import open_admin_port
 from metadata.store import MetadataStore
+from serverlib.http_server import open_admin_port
 
 RETRY_S: Final = 0.5
 

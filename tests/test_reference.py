@@ -27,7 +27,7 @@ def test_errors_that_troubleshooting_explains_are_those_of_the_code() -> None:
     page = (REPOSITORY / "docs/operating/troubleshooting.md").read_text()
     first_cells = re.findall(r"^\| (`.+?`) \| ", page, re.MULTILINE)
     quoted = [text for cell in first_cells for text in re.findall(r"`([^`]+)`", cell)]
-    rooms = ("client/magnetar", "metadata", "ledger", "bookie", "tenants", "broker", "server")
+    rooms = ("client/magnetar", "serverlib", "metadata", "ledger", "bookie", "tenants", "broker", "server")
     code = "\n".join(
         path.read_text() for room in rooms for path in (REPOSITORY / room).rglob("*.py"))
     code = re.sub(r"\{[^{}]*\}", "…", re.sub(r'"\s*\n\s*f?"', "", code))

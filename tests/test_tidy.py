@@ -20,13 +20,13 @@ from pathlib import Path
 import pytest
 
 REPOSITORY = Path(__file__).resolve().parent.parent
-ROOMS = ("client/magnetar", "metadata", "ledger", "bookie", "tenants", "broker", "server")
+ROOMS = ("client/magnetar", "serverlib", "metadata", "ledger", "bookie", "tenants", "broker", "server")
 FUNCTION_LINES_MAX = 70
 
 EDGES = (
     "client/magnetar/runtime/", "client/magnetar/cli/", "server/",
-    "metadata/kazoo_lookups.py",
-    "metadata/zookeeper.py", "metadata/rocks_backend.py", "bookie/rocks_index.py",
+    "metadata/zookeeper/kazoo_lookups.py",
+    "metadata/zookeeper/store.py", "metadata/embedded/rocks_backend.py", "bookie/rocks_index.py",
 )
 BANNED = {
     "time.time": "Clock.wall_ms", "time.time_ns": "Clock.wall_ms",

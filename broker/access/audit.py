@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from broker.conversation import Principal
+from broker.api import Principal
 
 SHOWN_CHARACTERS: Final = 600
 

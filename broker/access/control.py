@@ -17,7 +17,7 @@ from broker.access.rules import (
     Need,
     Resource,
 )
-from broker.conversation import ITSELF, NotPermitted, Principal
+from broker.api import ITSELF, NotPermitted, Principal
 from magnetar.enums import AccessControlMode
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
 from magnetar.identity import token_id

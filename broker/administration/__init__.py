@@ -1,4 +1,4 @@
-"""Administration of topics on brokers: implements the port `tenants.topic_administration`.
+"""Administration of topics on brokers: implements the port `broker.administration.interface`.
 
     AdminService (gRPC) ─▶ RoutedAdministration ─▶ Routing ─▶ LocalAdministration   served here
                                     │                └──────▶ Peers ─▶ the owner's AdminService

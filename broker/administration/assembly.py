@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from broker.access.asking import asking
+from broker.access.context import asking
 from broker.access.rules import (
     ISOLATION_POLICIES,
     LIMIT_POLICIES,
@@ -16,7 +16,7 @@ from broker.access.rules import (
     Resource,
 )
 from broker.administration.access import AccessAdministration
-from broker.administration.admission import Admission
+from broker.administration.call_limiter import Admission
 from broker.administration.catalog import AdministeredCatalog
 from broker.administration.failover import Failover
 from broker.administration.local import LocalAdministration

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from broker.administration.backlog_comparison import left_behind
+from broker.administration.interface import TopicOperations
 from broker.broker import Broker
 from broker.peers.sharing import Sharing
 from broker.replication.replicator import connecting_to
@@ -24,7 +25,6 @@ from magnetar.errors import InvalidArgument, MagnetarError, TopicNotFound
 from magnetar.topic import TopicName
 from tenants.administration import TenantAdministration
 from tenants.shared_settings import POLICY
-from tenants.topic_administration import TopicOperations
 
 MAX_GAPS: Final = 100
 TOPICS_AT_ONCE: Final = 64

@@ -12,8 +12,8 @@ from broker.administration.local_subscriptions import (
     refuse_if_consumed,
 )
 from broker.administration.operation_values import PartitionSubscription, Prepared, Proposal
+from broker.api import InitialPosition
 from broker.broker import Broker
-from broker.conversation import InitialPosition
 from broker.state.subscription_name import group_of, member_of
 from broker.subscriptions import broadcast_groups
 from broker.subscriptions.agreement import agreed_settings

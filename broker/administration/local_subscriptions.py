@@ -10,8 +10,8 @@ from broker.administration.limits import PEEK_MESSAGES_MAX
 from broker.administration.places import place_of, position_of
 from broker.administration.stats import stats_of
 from broker.administration.stored_messages import peek, refuse_foreign
+from broker.api import OpenConsumer
 from broker.broker import Broker
-from broker.conversation import OpenConsumer
 from broker.state.subscription_name import group_of
 from broker.subscriptions.backlog import clear_backlog, expire_messages, skip_messages
 from broker.subscriptions.subscription import Subscription

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from broker.conversation import InitialPosition, Joining, SubscriptionKind
+from broker.api import InitialPosition, Joining, SubscriptionKind
 from magnetar.admin.admin import Admin
 from magnetar.admin.transport import Transport
 from metadata.operations import OperationKind, Targets

@@ -20,11 +20,11 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from broker.access.asking import asking
+from broker.access.context import asking
 from broker.administration.operation_values import Prepared, Proposal
 from broker.administration.routing import Owner, Routing
+from broker.api import ITSELF
 from broker.broker import Broker
-from broker.conversation import ITSELF
 from broker.state.subscription_name import SEPARATOR, group_of
 from magnetar.errors import (
     AlreadyExists,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from broker.conversation import InitialPosition, MessagePosition
+from broker.api import InitialPosition, MessagePosition
 from magnetar import enums
 from magnetar.admin.topic_values import Where
 from magnetar.errors import InvalidArgument

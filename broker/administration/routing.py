@@ -6,6 +6,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, TypeVar
 
+from broker.administration.interface import (
+    MessageOperations,
+    ScheduleOperations,
+    SubscriptionOperations,
+)
 from broker.administration.limits import (
     EVERY_BROKER_S,
     OWNER_ATTEMPTS,
@@ -14,8 +19,8 @@ from broker.administration.limits import (
     PARTITIONS_AT_ONCE,
 )
 from broker.administration.operation_values import PartitionOperations
+from broker.api import ITSELF, NotServing
 from broker.broker import Broker
-from broker.conversation import ITSELF, NotServing
 from magnetar.admin.topic_values import SpaceReport, TopicPage, TopicStats
 from magnetar.errors import (
     ConnectionFailed,
@@ -30,11 +35,6 @@ from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
-from tenants.topic_administration import (
-    MessageOperations,
-    ScheduleOperations,
-    SubscriptionOperations,
-)
 
 Result = TypeVar("Result")
 

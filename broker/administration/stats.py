@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from broker.administration.merging import group_of_members
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 from broker.state.subscription_name import group_of
 from broker.subscriptions.subscription import Subscription
 from broker.subscriptions.subscription_report import snapshot_of, some_of

@@ -10,7 +10,7 @@ from broker.administration.limits import (
     PEEK_ENTRIES,
     PEEK_READ_BYTES,
 )
-from broker.conversation import MessagePosition
+from broker.api import MessagePosition
 from broker.log.stored_entry import StoredEntry
 from broker.state.cursor import full_mask
 from broker.subscriptions.subscription import Subscription

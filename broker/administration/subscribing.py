@@ -9,8 +9,8 @@ from functools import partial
 
 from broker.administration.operation_values import PartitionSubscription, Prepared, Proposal
 from broker.administration.partitioned_operations import PartitionedOperations, Plan
+from broker.api import InitialPosition, Joining, OpenConsumer
 from broker.catalog.topic_subscriptions import TopicSubscriptions
-from broker.conversation import InitialPosition, Joining, OpenConsumer
 from broker.state.subscription_name import check_name, group_of, member_name
 from broker.subscriptions.agreement import settings_of
 from broker.subscriptions.start import missing_subscription, start_of

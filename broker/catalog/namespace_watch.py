@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from broker.api import CatalogTopic, OnEnded, OnTopics
 from broker.catalog.topic_catalog import TopicCatalog
 from broker.catalog.topic_pattern import TopicPattern
-from broker.conversation import CatalogTopic, OnEnded, OnTopics
 from broker.settings import BrokerLimits
 from magnetar.errors import ConnectionFailed, InvalidArgument, MetadataError
 from magnetar.runtime.clock import Clock

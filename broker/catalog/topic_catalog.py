@@ -16,8 +16,8 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Final
 from weakref import WeakValueDictionary
 
+from broker.api import CatalogTopic
 from broker.catalog.topic_pattern import TopicPattern
-from broker.conversation import CatalogTopic
 from magnetar.errors import (
     AlreadyExists,
     BadVersion,

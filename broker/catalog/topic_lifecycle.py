@@ -8,9 +8,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from broker.api import MessagePosition
 from broker.catalog.topic_catalog import TopicCatalog
 from broker.catalog.topic_deletion import TopicDeletion
-from broker.conversation import MessagePosition
 from broker.ownership.topic_registry import TopicRegistry
 from broker.topic.topic import Topic
 from magnetar.errors import (

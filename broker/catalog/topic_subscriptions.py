@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 
+from broker.api import InitialPosition, Joining, OpenConsumer, SubscriptionKind
 from broker.catalog.topic_catalog import TopicCatalog
-from broker.conversation import InitialPosition, Joining, OpenConsumer, SubscriptionKind
 from broker.subscriptions import broadcast_groups
 from broker.subscriptions.agreement import agreed_settings, settings_of
 from broker.subscriptions.subscription import Subscription

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from broker.api import NotServing, OnEnded, OnTopics
 from broker.catalog.namespace_watch import NamespaceWatch, TopicWatcher
 from broker.catalog.topic_catalog import TopicCatalog
-from broker.conversation import NotServing, OnEnded, OnTopics
 from broker.settings import BrokerLimits
 from magnetar.errors import InvalidArgument, InvalidTopicName
 from magnetar.runtime.clock import Clock

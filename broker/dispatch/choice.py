@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
-from broker.conversation import ConsumerEvent, SubscriptionKind
+from broker.api import ConsumerEvent, SubscriptionKind
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.failover import Failover
 from broker.dispatch.mode import Mode

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from broker.conversation import (
+from broker.api import (
     CredentialsEnded,
     Delivery,
     InitialPosition,

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from broker.conversation import HeldUp
+from broker.api import HeldUp
 from broker.dispatch.bodies import Bodies
 from broker.dispatch.choice import choice_of
 from broker.dispatch.consumer_session import ConsumerSession

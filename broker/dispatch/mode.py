@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 
 SHARING = (SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED)
 OF_ONE = (SubscriptionKind.EXCLUSIVE, SubscriptionKind.BROADCAST)

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
-from broker.conversation import Delivery
+from broker.api import Delivery
 from broker.dispatch.bodies import Bodies
 from broker.dispatch.choice import Choice
 from broker.dispatch.consumer_session import ConsumerSession

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum
 
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 
 
 class Block(Enum):

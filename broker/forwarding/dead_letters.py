@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from broker.forwarding.lane import ForwardLane, LaneHost, is_forwarding
-from broker.forwarding.lanes import TopicLanes
-from broker.forwarding.parcel import Piece
+from broker.forwarding.batch import Piece
+from broker.forwarding.forward_queue import ForwardLane, LaneHost, is_forwarding
 from broker.forwarding.partitions import is_partition_of, planned
+from broker.forwarding.topic_queues import TopicLanes
 from broker.log.stored_entry import StoredEntry
 from broker.state.subscription_name import group_of
 from magnetar.dead_letter import (

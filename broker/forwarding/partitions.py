@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from broker.forwarding.parcel import Piece
+from broker.forwarding.batch import Piece
 from broker.forwarding.port import Forwarder
 from broker.log.stored_entry import StoredEntry
 from broker.state.state_records import ForwardPlanned

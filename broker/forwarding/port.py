@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from broker.conversation import Principal, RedriveProgress, RedriveRequest
+from broker.api import Principal, RedriveProgress, RedriveRequest
 from magnetar.errors import NotSupported
 
 

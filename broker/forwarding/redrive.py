@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol
 
-from broker.conversation import (
+from broker.api import (
     InitialPosition,
     OnDeliveries,
     OnEnded,
@@ -24,9 +24,9 @@ from broker.conversation import (
 )
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.forwarding.copies import opened
-from broker.forwarding.lane import ForwardLane
-from broker.forwarding.lanes import TopicLanes
+from broker.forwarding.forward_queue import ForwardLane
 from broker.forwarding.partitions import partition_of
+from broker.forwarding.topic_queues import TopicLanes
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.state.cursor import full_mask

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from random import Random
 
-from broker.conversation import ITSELF, Principal, RedriveProgress, RedriveRequest
+from broker.api import ITSELF, Principal, RedriveProgress, RedriveRequest
 from broker.forwarding.port import Outlet
 from broker.settings import ForwarderLimits
 from magnetar.authentication import Authentication

@@ -10,7 +10,7 @@ from aiohttp import web
 from broker.access.audit import audited
 from broker.access.control import AccessControl
 from broker.access.rules import RULES, Need, Resource
-from broker.conversation import NotPermitted, Principal
+from broker.api import NotPermitted, Principal
 from magnetar.errors import MagnetarError, Unauthorized
 
 OPERATIONS: Final = {

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from broker.dispatch.waiting import Wait
 from broker.subscriptions.bounds import BOUNDS, bounds_met
 from broker.subscriptions.subscription import Subscription
-from metadata.metric_table import Value
+from serverlib.metric_table import Value
 
 WAITS = {
     Wait.TURN: "again", Wait.TIME: "delayed", Wait.PATH: "set_aside",

@@ -10,13 +10,13 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 from broker.broker import Broker
-from broker.door import Served
 from broker.http.dispatch_metrics import dispatch_metrics
 from broker.http.pulsar_metrics import PULSAR_METRICS, pulsar_values
 from broker.http.topic_metrics import TOPIC_METRICS, TopicSnapshot
+from broker.protocol_handler import Served
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
-from metadata.metric_table import MetricTable, Value
+from serverlib.metric_table import MetricTable, Value
 
 BROKER_METRICS: Final = MetricTable("magnetar_broker_", {
     "State": {

@@ -12,8 +12,8 @@ from broker.http.topic_metrics import BY_SUBSCRIPTION, BY_TOPIC, Labels, TopicSn
 from broker.meters import Meters
 from magnetar import __version__
 from magnetar.cluster_names import DEFAULT_CLUSTER
-from metadata.histogram import Histogram, quantiles_ms
-from metadata.metric_table import MetricTable, Value
+from serverlib.histogram import Histogram, quantiles_ms
+from serverlib.metric_table import MetricTable, Value
 
 _ALIASES: Final = {
     "topics_count": "topic_loaded",

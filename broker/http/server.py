@@ -17,19 +17,19 @@ from aiohttp.typedefs import Handler
 from prometheus_client.registry import Collector
 
 from broker.administration.limits import REQUEST_BYTES
-from broker.door import DoorCounters, Served
 from broker.health import BrokerHealth
 from broker.http.credentials import add_challenges, judge_pages
 from broker.http.metrics import BrokerMetrics
 from broker.http.rest.api import RestApi
+from broker.protocol_handler import DoorCounters, Served
 from broker.state.subscription_name import group_of
 from magnetar import request_id
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
 from magnetar.runtime.tls import Tls
-from metadata.admin_port import admin_runner, open_admin_port
 from metadata.brokers import HTTP
-from metadata.operator_pages import add_operator_pages
+from serverlib.http_server import admin_runner, open_admin_port
+from serverlib.operator_pages import add_operator_pages
 
 
 class BrokerHttp:

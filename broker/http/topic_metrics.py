@@ -11,8 +11,8 @@ from broker.meters import Meters
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import ReplicationStats, SubscriptionLag
-from metadata.histogram import Histogram
-from metadata.metric_table import MetricTable, Value
+from serverlib.histogram import Histogram
+from serverlib.metric_table import MetricTable, Value
 
 BY_TOPIC: Final = "{namespace,topic}"
 BY_SUBSCRIPTION: Final = "{namespace,topic,subscription}"

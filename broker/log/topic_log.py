@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
-from broker.conversation import InitialPosition, MessagePosition
+from broker.api import InitialPosition, MessagePosition
 from broker.log.holes import LOST, Hole, hole_at
 from broker.log.log_index import LogIndex
 from broker.log.memory_log import AnyLog

@@ -14,7 +14,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from random import Random
 from typing import Any, Final
 
-from broker.conversation import NotServing
+from broker.api import NotServing
 from broker.ownership.ownership import Probe, ProbeResult
 from broker.settings import BrokerSettings
 from magnetar.errors import MetadataError, NotFound, ResourceInUse

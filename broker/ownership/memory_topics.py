@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from random import Random
 
-from broker.conversation import LookupResult, found_here
+from broker.api import LookupResult, found_here
 from broker.log.memory_log import MemoryLog
 from broker.log.tail_cache import TailCache
 from broker.log.topic_log import TopicLog

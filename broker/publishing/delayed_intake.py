@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from enum import Enum
 
-from broker.conversation import Receipt
+from broker.api import Receipt
 from broker.publishing.producer_session import ProducerSession
 from broker.publishing.resends import settle_if_known
 from broker.schedule.schedule import Schedule

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
-from broker.conversation import CredentialsEnded, OnEnded, OnReceipts, Pace, Receipt
+from broker.api import CredentialsEnded, OnEnded, OnReceipts, Pace, Receipt
 from broker.state.deduplication import Source
 from broker.state.producer_access import Admission
 from magnetar import request_id

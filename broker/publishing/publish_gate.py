@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
-from broker.conversation import MessagePosition
+from broker.api import MessagePosition
 from broker.log.topic_log import TopicLog
 from magnetar.errors import ConnectionFailed, MagnetarError, ResourceInUse, TopicTerminated
 

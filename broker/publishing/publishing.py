@@ -11,7 +11,7 @@ from typing import Protocol
 
 from crc32c import crc32c
 
-from broker.conversation import (
+from broker.api import (
     SHARED_ACCESS,
     Access,
     AccessMode,
@@ -26,7 +26,7 @@ from broker.log.topic_log import TopicLog
 from broker.meters import Meters
 from broker.on_done import OnDone
 from broker.publishing.delayed_intake import Intake, Verdict
-from broker.publishing.producer_door import ProducerDoor
+from broker.publishing.producer_admission import ProducerDoor
 from broker.publishing.producer_session import Arrived, ProducerSession
 from broker.publishing.publish_gate import PublishGate
 from broker.publishing.resends import settle_if_known

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.conversation import Receipt
+from broker.api import Receipt
 from broker.publishing.producer_session import ProducerSession
 from broker.state.deduplication import BatchInFlight, Source
 from broker.state.state_records import StoredBatch

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from broker.conversation import Delivery, MessagePosition, PullRequest
+from broker.api import Delivery, MessagePosition, PullRequest
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.pulling.pull_trim import keep_alone, keep_bytes, meant_mask, meant_position
 from magnetar.errors import AlreadyClosed, InvalidArgument, MagnetarError

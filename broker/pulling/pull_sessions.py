@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
-from broker.conversation import (
+from broker.api import (
     Delivery,
     OnDeliveries,
     OnEnded,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from broker.conversation import Delivery, MessagePosition
+from broker.api import Delivery, MessagePosition
 from broker.log.cut_entry import bitmap
 from magnetar.entry import EntryView, indexes_of, parse_header, parse_prefix, select
 from magnetar.errors import InvalidFrame, NotSupported

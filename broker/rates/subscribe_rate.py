@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from broker.conversation import OpenConsumer
+from broker.api import OpenConsumer
 from broker.rates.rate import Bucket, per
 from magnetar.errors import ConnectionFailed
 from tenants.policies import TopicPolicies

@@ -10,7 +10,7 @@ from functools import partial
 from random import Random
 from typing import Final, Protocol
 
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 from broker.log.topic_log import TopicLog
 from broker.meters import Meters
 from broker.on_done import OnDone, done

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 from broker.log.stored_entry import StoredEntry
 from broker.replication.replica import Replica
 from broker.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, OrdinalBitmap, full_mask

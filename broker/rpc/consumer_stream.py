@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
-from broker.broker import Broker
-from broker.conversation import (
+from broker.api import (
     Delivery,
     InitialPosition,
     Notification,
     Principal,
 )
+from broker.broker import Broker
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.rpc.stream_codec import (
     consume_request,

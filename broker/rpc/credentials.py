@@ -6,7 +6,7 @@ import ssl
 from typing import Final
 
 from broker.access.control import AccessControl
-from broker.conversation import Principal
+from broker.api import Principal
 from broker.rpc.stream_writer import Context
 from magnetar import request_id
 

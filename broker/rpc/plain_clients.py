@@ -7,7 +7,7 @@ from typing import Any
 
 import grpc
 
-from broker.conversation import Principal
+from broker.api import Principal
 from broker.rpc.stream_writer import CALL_KINDS, Context
 from magnetar.runtime.tls import Tls
 

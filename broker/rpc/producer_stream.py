@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 
+from broker.api import Principal, Receipt
 from broker.broker import Broker
-from broker.conversation import Principal, Receipt
 from broker.publishing.producer_session import ProducerSession
 from broker.request_limits import check_producer_properties
 from broker.rpc.stream_codec import (

@@ -7,8 +7,8 @@ from typing import TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
+from broker.api import Delivery, Failed, MessagePosition, PullRequest, Settlement
 from broker.broker import Broker
-from broker.conversation import Delivery, Failed, MessagePosition, PullRequest, Settlement
 from broker.rpc.credentials import principal_of
 from broker.rpc.relay import Relay
 from broker.rpc.stream_codec import (

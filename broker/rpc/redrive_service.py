@@ -7,8 +7,8 @@ import logging
 
 from google.protobuf.message import DecodeError
 
+from broker.api import REDRIVE_PATIENCE_S, Principal, RedriveProgress, RedriveRequest
 from broker.broker import Broker
-from broker.conversation import REDRIVE_PATIENCE_S, Principal, RedriveProgress, RedriveRequest
 from broker.rpc.relay import Relay
 from broker.rpc.renewal_service import RenewalService
 from broker.rpc.stream_codec import error_of

@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 
 from broker.access.control import AccessControl
-from broker.conversation import ITSELF, Login, Principal
+from broker.api import ITSELF, Login, Principal
 from broker.rpc.credentials import Metadata, passed_on, principal_of
 from broker.rpc.peer_channels import OpenChannel
 from broker.rpc.stream_writer import Context

@@ -13,8 +13,8 @@ from dataclasses import replace
 from google.protobuf.message import DecodeError
 
 from broker.access.rules import Resource
+from broker.api import CredentialsEnded, Login, NotPermitted, Principal
 from broker.broker import Broker
-from broker.conversation import CredentialsEnded, Login, NotPermitted, Principal
 from broker.rpc.credentials import presented, principal_of
 from broker.rpc.operations import OPERATIONS
 from broker.rpc.peer_channels import OpenChannel

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 
 import grpc
 
+from broker.api import Principal
 from broker.broker import Broker
-from broker.conversation import Principal
 from broker.rpc.stream_writer import Context
 from magnetar.errors import ConnectionFailed
 from magnetar.wire import broker_pb2 as pb

@@ -13,8 +13,8 @@ from typing import Any
 import grpc
 from google.protobuf.message import DecodeError
 
+from broker.api import NotServing, Principal
 from broker.broker import Broker
-from broker.conversation import NotServing, Principal
 from broker.replication.receiver import replicate_request
 from broker.rpc.client_addresses import ClientAddresses
 from broker.rpc.consumer_stream import ConsumerStream

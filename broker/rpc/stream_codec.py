@@ -7,7 +7,7 @@ from typing import cast
 
 from google.protobuf.message import DecodeError
 
-from broker.conversation import (
+from broker.api import (
     Access,
     AccessMode,
     ChecksumMismatch,

@@ -6,8 +6,8 @@ import asyncio
 
 from google.protobuf.message import DecodeError
 
+from broker.api import CatalogTopic, Principal
 from broker.broker import Broker
-from broker.conversation import CatalogTopic, Principal
 from broker.rpc.stream_writer import Context, keep_alive_interval_ms, repeat
 from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb

@@ -13,7 +13,7 @@ from collections import deque
 from dataclasses import dataclass
 from enum import Enum
 
-from broker.conversation import AccessMode
+from broker.api import AccessMode
 from broker.state.state_records import TopicEpoch
 from magnetar.errors import (
     ConnectionFailed,

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 from broker.state.record_fields import FORMAT_VERSION, Reader, Writer
 from broker.state.replication_records import (
     REPLICATION_READERS,

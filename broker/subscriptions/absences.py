@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 
-from broker.conversation import OpenConsumer
+from broker.api import OpenConsumer
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.subscriptions.view import SubscriptionView
 from magnetar.errors import ConnectionFailed

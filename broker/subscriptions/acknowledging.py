@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, Protocol
 
-from broker.conversation import MessagePosition
+from broker.api import MessagePosition
 from broker.dispatch.in_flight import Key
 from broker.dispatch.returns import Returns
 from broker.log.topic_log import TopicLog

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Protocol
 
-from broker.conversation import HoldFailedKeys, Joining, OpenConsumer, SubscriptionKind
+from broker.api import HoldFailedKeys, Joining, OpenConsumer, SubscriptionKind
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.selector import FilterSyntaxError, parse_filter
 from broker.state.subscription_name import group_of

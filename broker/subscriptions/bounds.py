@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import logging
 
-from broker.conversation import ConsumerEvent
+from broker.api import ConsumerEvent
 from broker.dispatch.subscription_stats import Block
 from broker.subscriptions.view import SubscriptionView
 from magnetar.runtime.clock import Clock

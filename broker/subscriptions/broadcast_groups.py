@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from broker.conversation import OpenConsumer, SubscriptionKind
+from broker.api import OpenConsumer, SubscriptionKind
 from broker.state.subscription_name import check_name, group_of, member_name, member_of
 from broker.subscriptions.by_name import Subscriptions
 from magnetar.errors import ConsumerBusy

@@ -10,7 +10,7 @@ import asyncio
 from collections import deque
 from typing import Protocol
 
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.on_done import OnDone
 from broker.state.state_records import ConsumersCounted, StateRecord

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from broker.conversation import InitialPosition, Joining, OpenConsumer
+from broker.api import InitialPosition, Joining, OpenConsumer
 from broker.log.topic_log import TopicLog
 from magnetar.errors import MagnetarError, SubscriptionNotFound
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
-from broker.conversation import (
+from broker.api import (
     ConsumerEvent,
     InitialPosition,
     Joining,

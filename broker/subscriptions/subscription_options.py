@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.conversation import HoldFailedKeys, SubscriptionKind
+from broker.api import HoldFailedKeys, SubscriptionKind
 from broker.state.state_records import OptionsSet, StateRecord
 from broker.subscriptions.view import SubscriptionView
 from magnetar.errors import InvalidArgument, InvalidTopicName

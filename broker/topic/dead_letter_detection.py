@@ -6,7 +6,7 @@ topics of earlier releases are recognised too.
 
 from __future__ import annotations
 
-from broker.forwarding.lane import is_forwarding
+from broker.forwarding.forward_queue import is_forwarding
 from broker.log.topic_log import TopicLog
 from broker.topic.topic_state import TopicState
 from magnetar.dead_letter import REDRIVE, DeadLetter

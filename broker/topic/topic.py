@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
-from broker.conversation import (
+from broker.api import (
     InitialPosition,
     Joining,
     MessagePosition,
@@ -28,8 +28,8 @@ from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.subscription_stats import Block
 from broker.dispatch.throttle import topic_limit
 from broker.forwarding.dead_letters import TopicDeadLetters
-from broker.forwarding.lane import LaneOffice
-from broker.forwarding.lanes import TopicLanes
+from broker.forwarding.forward_queue import LaneOffice
+from broker.forwarding.topic_queues import TopicLanes
 from broker.log.topic_log import TopicLog
 from broker.meters import Meters
 from broker.on_done import done

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from magnetar.earlier_paths import find_earlier_paths
+from magnetar._legacy_imports import find_earlier_paths
 
 if TYPE_CHECKING:
     from magnetar.admin.schedule_values import ScheduleOutcome

@@ -14,7 +14,7 @@ from magnetar.errors import AlreadyExists, InvalidArgument, ResourceInUse
 from metadata import paths
 from metadata.cas import create_settled
 from metadata.cluster import read_cluster
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.ledgers import decode_ledger, encode_ledger
 from metadata.store import MetadataStore, child_names
 from server.security import Security

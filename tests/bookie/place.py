@@ -15,7 +15,7 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
 from magnetar.runtime.tcp import TcpNetwork
 from metadata.bookies import BookieRepository
-from metadata.embedded import EmbeddedSession, EmbeddedStore
+from metadata.embedded.store import EmbeddedSession, EmbeddedStore
 from tests.bookie.house import LIMITS, ONCE_IS_ENOUGH
 from tests.bookie.memory_disk import MemoryDisk
 

@@ -16,7 +16,7 @@ from magnetar.runtime.network import Address
 from magnetar.runtime.tcp import TcpNetwork
 from metadata.bookie_marks import BookieMark, decode_mark, encode_mark
 from metadata.cluster import initialize_cluster
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerRepository, LedgerState
 from metadata.restorations import Restorations
 from server.parts import Bookie, _running_bookie

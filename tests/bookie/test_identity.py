@@ -11,7 +11,7 @@ from bookie.identity import COOKIE_NAME, Cookie, WrongIdentity, adopt, establish
 from magnetar.errors import InvalidFrame
 from magnetar.ids import BookieId
 from metadata.bookies import BookieRepository
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from tests.bookie.memory_disk import MemoryDisk
 
 BOOKIE = BookieId("b1")

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from broker.conversation import InitialPosition
+from broker.api import InitialPosition
 from broker.forwarding.dead_letters import TopicDeadLetters
-from broker.forwarding.lane import ForwardLane
+from broker.forwarding.forward_queue import ForwardLane
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.entry import EntryView, parse_prefix

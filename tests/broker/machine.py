@@ -18,7 +18,7 @@ from magnetar.runtime.network import Address
 from magnetar.runtime.tcp import TcpNetwork
 from magnetar.runtime.tls import Tls, TlsSettings
 from metadata.cluster import initialize_cluster
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from tenants.policies import TopicPolicies
 from tests.bookie.house import LIMITS
 from tests.bookie.memory_disk import MemoryDisk

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from broker.conversation import ITSELF, InitialPosition, OpenConsumer, Receipt
+from broker.api import ITSELF, InitialPosition, OpenConsumer, Receipt
 from broker.publishing.producer_session import ProducerSession
 from magnetar.entry import parse_header
 from magnetar.errors import ConnectionFailed, MagnetarError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from broker.conversation import (
+from broker.api import (
     Delivery,
     InitialPosition,
     MessagePosition,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 from broker.subscriptions.subscription import Subscription
 from tests.broker.world import Node, Publisher, World, settle, until
 

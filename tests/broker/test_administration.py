@@ -10,7 +10,7 @@ import pytest
 
 from broker.administration import stored_messages
 from broker.administration.routed import RoutedAdministration
-from broker.conversation import ITSELF
+from broker.api import ITSELF
 from magnetar.admin.topic_values import TopicSummary
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import (

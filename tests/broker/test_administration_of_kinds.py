@@ -8,7 +8,7 @@ import logging
 import pytest
 
 from broker.administration.routed import RoutedAdministration
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 from magnetar import Client
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import (

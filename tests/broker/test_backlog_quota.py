@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.conversation import InitialPosition
+from broker.api import InitialPosition
 from broker.settings import BrokerLimits
 from ledger.position import Position
 from magnetar.errors import BacklogQuotaExceeded

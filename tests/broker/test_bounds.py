@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 from broker.dispatch.expiry import MAX_GIVEN_ENTRIES
 from broker.dispatch.subscription_stats import Block
 from broker.http.dispatch_metrics import dispatch_metrics
@@ -16,7 +16,7 @@ from broker.settings import BrokerLimits
 from broker.state.state_records import StateRecord
 from broker.subscriptions.subscription_report import snapshot_of
 from magnetar.errors import MagnetarError
-from metadata.metric_table import Value
+from serverlib.metric_table import Value
 from tenants.policies import TopicPolicies
 from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, world
 

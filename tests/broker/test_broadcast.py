@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.conversation import ITSELF, InitialPosition, OpenConsumer, SubscriptionKind
+from broker.api import ITSELF, InitialPosition, OpenConsumer, SubscriptionKind
 from magnetar.errors import ConsumerBusy, InvalidArgument
 from tests.broker.world import TOPIC, Node, Publisher, Subscriber, positions_of, settle, world
 

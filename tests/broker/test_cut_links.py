@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from broker.conversation import ConsumerEvent, MessagePosition, SubscriptionKind
+from broker.api import ConsumerEvent, MessagePosition, SubscriptionKind
 from magnetar import Client, ConsumerType, InitialPosition
 from magnetar.errors import ConnectionFailed, OperationTimeout
 from magnetar.receiving import negative_acknowledgements

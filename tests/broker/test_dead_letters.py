@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 from crc32c import crc32c
 
-from broker.conversation import MessagePosition
-from broker.forwarding.lane import producer_name
+from broker.api import MessagePosition
+from broker.forwarding.forward_queue import producer_name
 from broker.state.state_records import ForwardPlanned
 from magnetar.dead_letter import DeadLetter, default_dead_letter_topic
 from magnetar.entry import Codec, Columns, encode_batch

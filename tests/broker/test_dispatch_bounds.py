@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 from broker.dispatch.waiting import Wait, Waiting
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import grpc
 
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.wire import broker_pb2 as pb
 from tests.broker.served import RawStream, channel_to, served

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.conversation import ConsumerEvent, InitialPosition, Repositioned, SubscriptionKind
+from broker.api import ConsumerEvent, InitialPosition, Repositioned, SubscriptionKind
 from tests.broker.world import Publisher, Subscriber, positions_of, settle, until, world
 
 EARLIEST = InitialPosition.EARLIEST

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from broker.conversation import Access, AccessMode
+from broker.api import Access, AccessMode
 from broker.settings import BrokerLimits
 from magnetar.errors import NotOwner, ProducerBusy, ProducerFenced
 from tests.broker.world import Node, Publisher, settle, until, world

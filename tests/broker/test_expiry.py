@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from broker.conversation import Delivery, InitialPosition, SubscriptionKind
+from broker.api import Delivery, InitialPosition, SubscriptionKind
 from broker.dispatch.expiry import Expiry
 from broker.settings import BrokerLimits
 from broker.subscriptions.backlog import clear_backlog, expire_messages, skip_messages

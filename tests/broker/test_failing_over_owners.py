@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from broker.conversation import Delivery, HoldFailedKeys, MessagePosition, SubscriptionKind
+from broker.api import Delivery, HoldFailedKeys, MessagePosition, SubscriptionKind
 from broker.settings import BrokerLimits
 from magnetar.entry import EntryView, indexes_of, parse_prefix
 from magnetar.errors import ConnectionFailed

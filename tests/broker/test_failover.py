@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from broker.conversation import ConsumerEvent, SubscriptionKind
+from broker.api import ConsumerEvent, SubscriptionKind
 from broker.dispatch.subscription_stats import Block
 from broker.settings import BrokerLimits
 from broker.subscriptions.subscription_report import snapshot_of

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from broker.conversation import HoldFailedKeys, SubscriptionKind
+from broker.api import HoldFailedKeys, SubscriptionKind
 from broker.state.state_records import Redelivered, RedeliveryCount, StateRecord
 from broker.subscriptions.subscription_report import snapshot_of
 from magnetar.dead_letter import DeadLetter

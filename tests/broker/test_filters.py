@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from crc32c import crc32c
 
-from broker.conversation import Delivery, InitialPosition, MessagePosition, OpenConsumer
+from broker.api import Delivery, InitialPosition, MessagePosition, OpenConsumer
 from broker.log import filtered_log
 from broker.log.filtered_log import FilteredLog
 from broker.log.stored_entry import StoredEntry

@@ -8,7 +8,7 @@ import random
 import pytest
 from typer.testing import CliRunner
 
-from broker.conversation import Delivery
+from broker.api import Delivery
 from broker.dispatch.consumer_session import ConsumerSession
 from magnetar import Client, CompressionType, ConsumerType, InitialPosition
 from magnetar import sync as blocking

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.conversation import HeldUp, InitialPosition, MessagePosition
+from broker.api import HeldUp, InitialPosition, MessagePosition
 from broker.settings import BrokerLimits
 from broker.subscriptions.backlog import skip_messages
 from magnetar.entry import MAX_MESSAGES_A_BATCH

@@ -7,7 +7,7 @@ from collections import defaultdict
 
 import pytest
 
-from broker.conversation import (
+from broker.api import (
     Delivery,
     HoldFailedKeys,
     InitialPosition,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.conversation import OpenConsumer
+from broker.api import OpenConsumer
 from broker.dispatch.dispatcher import Dispatcher
 from broker.subscriptions.by_name import Subscriptions
 from tests.broker.world import TOPIC, Publisher, Subscriber, settle, world

@@ -15,7 +15,7 @@ from magnetar.errors import MagnetarError, ResourceInUse
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
 from metadata.brokers import BrokerRepository
-from metadata.embedded import EmbeddedSession, EmbeddedStore
+from metadata.embedded.store import EmbeddedSession, EmbeddedStore
 from metadata.levels import LEVEL
 from metadata.store import SessionState
 from tests.broker.world import Publisher, ScriptedProbe, TestClock, until, world

@@ -10,7 +10,7 @@ from itertools import chain
 
 import pytest
 
-from broker.conversation import ITSELF
+from broker.api import ITSELF
 from broker.ownership.ownership import ProbeResult
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
 from magnetar.errors import NotSupported, OperationTimeout

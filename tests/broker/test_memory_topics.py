@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from broker.administration.stats import topic_stats
-from broker.conversation import ITSELF, Access, AccessMode, InitialPosition, MessagePosition
+from broker.api import ITSELF, Access, AccessMode, InitialPosition, MessagePosition
 from broker.ownership.ownership import ProbeResult, preferred
 from broker.settings import BrokerLimits
 from broker.topic.memory_keeper import MemoryKeeper

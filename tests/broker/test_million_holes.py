@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from broker.conversation import ITSELF, Delivery, InitialPosition, MessagePosition, OpenConsumer
+from broker.api import ITSELF, Delivery, InitialPosition, MessagePosition, OpenConsumer
 from broker.settings import BrokerLimits
 from broker.state.state_records import encode
 from tenants.policies import TopicPolicies

@@ -9,7 +9,7 @@ import aiohttp
 import grpc
 import pytest
 
-from broker.conversation import Principal
+from broker.api import Principal
 from broker.node import BrokerNode
 from demo.ports import LOOPBACK, free_port
 from magnetar import Client

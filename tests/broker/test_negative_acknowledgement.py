@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.conversation import (
+from broker.api import (
     ITSELF,
     HoldFailedKeys,
     InitialPosition,
@@ -227,7 +227,7 @@ class Undertaker:
 
     async def bury(self) -> None:
         """All that was taken is in the dead-letter topic."""
-        from broker.conversation import MessagePosition
+        from broker.api import MessagePosition
 
         for entry, mask, _, _ in self.taken:
             done: asyncio.Future[MagnetarError | None] = asyncio.get_running_loop().create_future()

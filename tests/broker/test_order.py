@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.conversation import ITSELF
+from broker.api import ITSELF
 from magnetar import Client, InitialPosition, Message
 from magnetar.errors import InvalidArgument
 from magnetar.topic import TopicName

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.conversation import HoldFailedKeys, SubscriptionKind
+from broker.api import HoldFailedKeys, SubscriptionKind
 from magnetar.errors import InvalidArgument
 from tenants.policies import TopicPolicies
 from tests.broker.redeliveries import KINDS, later, next_owner, publish, subscription_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 from broker.settings import BrokerLimits
 from broker.subscriptions.backlog import expire_messages
 from magnetar.errors import ConnectionFailed

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.conversation import ITSELF, InitialPosition
+from broker.api import ITSELF, InitialPosition
 from broker.ownership.ownership import ProbeResult
 from broker.settings import BrokerLimits
 from magnetar.errors import (

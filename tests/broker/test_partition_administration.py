@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from broker.administration.routed import RoutedAdministration
+from broker.api import LookupResult, NotServing, Principal
 from broker.catalog.topic_subscriptions import TopicSubscriptions
-from broker.conversation import LookupResult, NotServing, Principal
 from broker.settings import BrokerLimits
 from magnetar.admin.topic_values import TopicSummary
 from magnetar.enums import InitialPosition

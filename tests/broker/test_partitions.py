@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
+from broker.api import ITSELF, OpenConsumer
 from broker.catalog.topic_catalog import CatalogTopic, TopicCatalog
-from broker.conversation import ITSELF, OpenConsumer
 from magnetar.errors import (
     InvalidArgument,
     ResourceExists,

@@ -9,7 +9,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from broker.conversation import AccessMode
+from broker.api import AccessMode
 from broker.state.producer_access import (
     OPENINGS,
     Admission,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.conversation import ITSELF, ChecksumMismatch
+from broker.api import ITSELF, ChecksumMismatch
 from broker.settings import BrokerLimits
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import EntryView, parse_prefix

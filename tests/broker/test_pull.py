@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from broker.conversation import (
+from broker.api import (
     Failed,
     InitialPosition,
     MessagePosition,

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from broker.conversation import ITSELF, InitialPosition, MessagePosition
+from broker.api import ITSELF, InitialPosition, MessagePosition
 from broker.log.stored_entry import StoredEntry
 from broker.settings import BrokerLimits
 from broker.subscriptions.backlog import expire_messages

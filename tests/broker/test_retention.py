@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.conversation import InitialPosition
+from broker.api import InitialPosition
 from broker.settings import BrokerLimits
 from tenants.policies import TopicPolicies
 from tests.broker.prepared_topics import three_ledgers

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from broker.conversation import InitialPosition, SubscriptionKind
+from broker.api import InitialPosition, SubscriptionKind
 from tests.broker.world import (
     Publisher,
     Subscriber,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.conversation import InitialPosition
+from broker.api import InitialPosition
 from broker.topic.space_report import Hold, LedgerSpace, LedgerUse, space_report
 from tenants.policies import TopicPolicies
 from tests.broker.prepared_topics import three_ledgers

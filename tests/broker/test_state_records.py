@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from broker.conversation import SubscriptionKind
+from broker.api import SubscriptionKind
 from broker.state.cursor import FULL_CHUNK
 from broker.state.origin_map import OriginLedger, Run
 from broker.state.replication_records import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.conversation import InitialPosition, MessagePosition
+from broker.api import InitialPosition, MessagePosition
 from broker.settings import BrokerLimits
 from magnetar.errors import ConsumerBusy, InvalidArgument
 from tenants.policies import TopicPolicies

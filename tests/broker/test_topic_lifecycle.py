@@ -8,8 +8,8 @@ from dataclasses import replace
 
 import pytest
 
+from broker.api import ITSELF, InitialPosition
 from broker.catalog.topic_deletion import TopicDeletion
-from broker.conversation import ITSELF, InitialPosition
 from broker.settings import BrokerLimits
 from magnetar.errors import (
     InvalidArgument,

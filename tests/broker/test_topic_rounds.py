@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from broker.ownership.ownership import preferred
-from broker.ownership.topic_rounds import dues_ms_of
+from broker.ownership.topic_scanner import dues_ms_of
 from magnetar.errors import ConnectionFailed, ConnectionLoss, NotFound
 from magnetar.ids import LedgerId
 from magnetar.topic import TopicName

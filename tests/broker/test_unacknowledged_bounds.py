@@ -6,7 +6,7 @@ import logging
 
 import pytest
 
-from broker.conversation import InitialPosition, SubscriptionKind
+from broker.api import InitialPosition, SubscriptionKind
 from broker.dispatch.subscription_stats import Block
 from broker.http.dispatch_metrics import dispatch_metrics
 from broker.settings import BrokerLimits

@@ -10,9 +10,9 @@ from typing import Any
 import grpc
 import pytest
 
+from broker.api import ITSELF
 from broker.catalog.namespace_watch import TopicWatcher
 from broker.catalog.topic_catalog import CatalogTopic
-from broker.conversation import ITSELF
 from broker.settings import BrokerLimits
 from magnetar.errors import ConnectionFailed, ConnectionLoss, InvalidArgument, MagnetarError
 from magnetar.topic import TopicName

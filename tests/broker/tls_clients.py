@@ -8,7 +8,7 @@ from typing import Any
 
 import aiohttp
 
-from broker.conversation import ITSELF
+from broker.api import ITSELF
 from broker.node import BrokerNode
 from magnetar import Client
 from magnetar.runtime.tls import TlsSettings, client_context

@@ -8,9 +8,7 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 
-from broker.balance.peer import Connect, unreachable
-from broker.broker import Broker
-from broker.conversation import (
+from broker.api import (
     ITSELF,
     SHARED_ACCESS,
     Access,
@@ -22,8 +20,10 @@ from broker.conversation import (
     Receipt,
     SubscriptionKind,
 )
+from broker.balance.peer import Connect, unreachable
+from broker.broker import Broker
 from broker.dispatch.consumer_session import ConsumerSession
-from broker.forwarding.lane import LaneLimits
+from broker.forwarding.forward_queue import LaneLimits
 from broker.ownership.ownership import Decision, ProbeResult, Verdict
 from broker.publishing.producer_session import ProducerSession
 from broker.settings import BrokerLimits, BrokerSettings
@@ -37,7 +37,7 @@ from magnetar.runtime.network import Address
 from magnetar.topic import TopicName
 from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.cluster import initialize_cluster
-from metadata.embedded import EmbeddedSession
+from metadata.embedded.store import EmbeddedSession
 from metadata.ledgers import LedgerRepository
 from metadata.topics import TopicRepository
 from tenants.policies import TopicPolicies

@@ -10,21 +10,21 @@ from collections.abc import AsyncIterator
 import pytest
 from aiohttp import web
 
-import metadata.admin_port
+import serverlib.http_server
 from magnetar import Client
 from magnetar.errors import NotSupported
 from magnetar.runtime import tcp
+from magnetar.runtime.log_throttle import MAX_KNOWN, Strangers
 from magnetar.runtime.network import Address
-from magnetar.runtime.strangers import MAX_KNOWN, Strangers
 from magnetar.runtime.tcp import TcpNetwork
-from metadata.admin_port import open_admin_port
+from serverlib.http_server import open_admin_port
 from tests.client.memory_broker import MemoryCluster
 from tests.runtime.peer import Peer
 
 
 @pytest.fixture
 async def admin_port(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Address]:
-    monkeypatch.setattr(metadata.admin_port._one_line, "_strangers", Strangers())
+    monkeypatch.setattr(serverlib.http_server._one_line, "_strangers", Strangers())
     runner = web.AppRunner(web.Application(), access_log=None)
     yield await open_admin_port(runner, Address("127.0.0.1", 0))
     await runner.cleanup()

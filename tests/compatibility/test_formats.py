@@ -11,9 +11,10 @@ from ledger.wire import Status
 from magnetar import MessageId, ScheduledId
 from magnetar.runtime.network import Address
 from magnetar.wire import admin_pb2, broker_pb2
-from metadata import bookies, brokers, cluster, key_rotation, ledgers, restorations, served_login
+from metadata import bookies, brokers, cluster, key_rotation, ledgers, restorations
 from metadata.credentials import Login
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
+from metadata.served import login as served_login
 from metadata.unclaimed_ledgers import UnclaimedLedgers
 from tests.compatibility.conftest import RELEASES
 

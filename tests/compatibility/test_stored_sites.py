@@ -13,7 +13,7 @@ from magnetar import Client
 from magnetar.admin.values import Permission
 from magnetar.runtime.clock import SystemClock
 from metadata import paths
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from tests.broker.peers.sites import eventually
 from tests.compatibility.conftest import SINCE_0_2
 from tests.compatibility.write_folder import send_numbers

@@ -20,8 +20,8 @@ from magnetar.runtime.network import Address
 from magnetar.runtime.tcp import TcpNetwork
 from magnetar.sending.producer import Producer
 from metadata.cluster import initialize_cluster, read_cluster
-from metadata.embedded import EmbeddedStore
-from metadata.served import MetadataServer
+from metadata.embedded.store import EmbeddedStore
+from metadata.served.client import MetadataServer
 from tenants.policies import TopicPolicies
 from tests.bookie.house import LIMITS
 from tests.bookie.memory_disk import MemoryDisk

@@ -35,7 +35,7 @@ from magnetar.runtime.tcp import TcpNetwork
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import CLIENT_OPTIONS
 from metadata.cluster import ClusterKeys
-from metadata.served import ServedStore
+from metadata.served.client import ServedStore
 from tests.faults.good_stream import BOOKIE, Nodes, undisturbed
 
 PATIENCE_S = 10.0

@@ -21,7 +21,7 @@ from magnetar.runtime.file_disk import FileDisk
 from magnetar.runtime.network import Address
 from magnetar.runtime.tcp import TcpNetwork
 from metadata.cluster import initialize_cluster
-from metadata.embedded import EmbeddedSession, EmbeddedStore
+from metadata.embedded.store import EmbeddedSession, EmbeddedStore
 from tenants.policies import TopicPolicies
 
 BOOKIES = ("bookie-1", "bookie-2", "bookie-3")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.conversation import MessagePosition
+from broker.api import MessagePosition
 from broker.rpc.stream_codec import position_of
 from magnetar import MessageId
 from magnetar.wire import broker_pb2 as pb

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from magnetar.cli.rooms import ROOMS
+from magnetar.cli.server_packages import ROOMS
 from tests.documented_programs import EXAMPLES, URL_IN_README
 from tests.installation.environment import INSTALLING_LIMIT_S, Environment
 

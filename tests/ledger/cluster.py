@@ -17,7 +17,7 @@ from magnetar.ids import BookieId, BrokerId, EntryId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
 from metadata.bookies import BookieDirectory, BookieRegistration, BookieRepository
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.ledgers import LedgerRepository
 from metadata.store import MetadataStore
 from metadata.topics import TopicRecord, TopicRepository

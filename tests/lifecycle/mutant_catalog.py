@@ -53,12 +53,12 @@ CATALOG = (
                "return False"),
     ), sites=2, symptom="has no subscription|is gone|lacks"),
     Mutant("renewal_counts_as_failure", "an expiring token fails all prefetched messages", (
-        Change("broker/conversation.py",
+        Change("broker/api.py",
                "return self if self.login is None else self.login.principal", "return self"),
-        Change("broker/access/admissions.py",
+        Change("broker/access/reauthorization.py",
                "(one.principal.login or one.session).end(CredentialsEnded(reason))",
                "one.session.end(ConnectionFailed(reason))"),
-        Change("broker/access/admissions.py",
+        Change("broker/access/reauthorization.py",
                "from magnetar.errors import ", "from magnetar.errors import ConnectionFailed, "),
     ), sites=1, symptom="a healthy message was counted as failed"),
 )

@@ -29,7 +29,7 @@ from magnetar.runtime.network import Address
 from magnetar.runtime.tcp import TcpNetwork
 from magnetar.tokens import Key
 from metadata.cluster import initialize_cluster
-from metadata.embedded import Batch, EmbeddedSession, EmbeddedStore, StoredState
+from metadata.embedded.store import Batch, EmbeddedSession, EmbeddedStore, StoredState
 from metadata.tree import Node
 from tenants.policies import TopicPolicies
 from tests.bookie.house import LIMITS as BOOKIE_LIMITS

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from metadata import paths
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.store import MetadataStore, child_names
 
 Nodes = dict[str, bytes]

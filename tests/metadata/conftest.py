@@ -11,10 +11,10 @@ import pytest
 
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
-from metadata.embedded import EmbeddedStore
-from metadata.served import MetadataServer, ServedStore
+from metadata.embedded.store import EmbeddedStore
+from metadata.served.client import MetadataServer, ServedStore
 from metadata.store import MetadataStore
-from metadata.zookeeper import ZooKeeperStore
+from metadata.zookeeper.store import ZooKeeperStore
 from tests.metadata.memory_network import MemoryNetwork
 from tests.zookeeper_server import ZooKeeperServer, zookeeper
 

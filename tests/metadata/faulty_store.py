@@ -7,7 +7,7 @@ from enum import Enum
 from typing import TypeVar
 
 from magnetar.errors import ConnectionLoss
-from metadata.embedded import EmbeddedSession, EmbeddedStore
+from metadata.embedded.store import EmbeddedSession, EmbeddedStore
 from metadata.store import Cancel, Guard, Record, SessionState
 
 T = TypeVar("T")

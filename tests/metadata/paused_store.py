@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from metadata.embedded import EmbeddedSession
+from metadata.embedded.store import EmbeddedSession
 from metadata.store import Guard
 
 

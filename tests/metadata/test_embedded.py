@@ -13,8 +13,8 @@ import pytest
 from magnetar.errors import ConnectionLoss, DiskFailure, NotFound, SessionExpired
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.disk import DiskFull, HostShort
-from metadata import embedded
-from metadata.embedded import Batch, EmbeddedStore, StoredState
+from metadata.embedded import store as embedded
+from metadata.embedded.store import Batch, EmbeddedStore, StoredState
 from metadata.store import SessionState
 from tests.metadata.waiting import Signal, States
 
@@ -72,7 +72,7 @@ async def test_in_memory_nothing_suspends_and_no_thread_starts() -> None:
 
 def test_the_room_is_importable_without_its_heavy_libraries() -> None:
     program = (
-        "import sys, metadata.embedded, metadata.served, metadata.open, metadata.cluster,"
+        "import sys, metadata.embedded.store, metadata.served.client, metadata.open, metadata.cluster,"
         "metadata.ledgers, metadata.topics, metadata.bookies, metadata.brokers\n"
         "sys.exit(any(name in sys.modules for name in ('rocksdict', 'kazoo', 'grpc')))"
     )

@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from metadata.histogram import SECONDS, Histogram, quantiles_ms
+from serverlib.histogram import SECONDS, Histogram, quantiles_ms
 
 
 def test_a_bound_belongs_to_its_bucket() -> None:

@@ -15,10 +15,10 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.handlers.threading import SequentialThreadingHandler
 
-import metadata.zookeeper
-from metadata.kazoo_lookups import KazooLookups
+import metadata.zookeeper.store
 from metadata.store import SessionState
-from metadata.zookeeper import ZooKeeperStore
+from metadata.zookeeper.kazoo_lookups import KazooLookups
+from metadata.zookeeper.store import ZooKeeperStore
 from tests.metadata.waiting import States
 from tests.zookeeper_server import ZooKeeperServer
 
@@ -53,7 +53,7 @@ async def test_a_dead_server_costs_neither_the_start_nor_the_session(
 ) -> None:
     """It is the first to be tried each time."""
     in_order = partial(KazooClient, randomize_hosts=False)
-    monkeypatch.setattr(metadata.zookeeper, "KazooClient", in_order)
+    monkeypatch.setattr(metadata.zookeeper.store, "KazooClient", in_order)
     with dead_server() as dead:
         hosts = f"{dead},{zookeeper.address}"
         store = await ZooKeeperStore.connect(hosts, "", TIMEOUT_S)

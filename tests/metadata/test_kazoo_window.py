@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from metadata.kazoo_window import MAX_OUTSTANDING, KazooWindow
+from metadata.zookeeper.kazoo_window import MAX_OUTSTANDING, KazooWindow
 
 
 class FakeKazoo:

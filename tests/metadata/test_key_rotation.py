@@ -14,7 +14,7 @@ from magnetar.runtime.network import Address
 from metadata import key_rotation, paths
 from metadata.brokers import BrokerRegistration, BrokerRepository
 from metadata.cluster import ClusterKeys, ClusterRecord, initialize_cluster, read_cluster
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.key_rotation import following_keys, rotate_key
 
 FIRST, SECOND = b"1" * 32, b"2" * 32

@@ -23,7 +23,7 @@ from magnetar.errors import (
 )
 from magnetar.ids import BrokerId, LedgerId
 from metadata import paths
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.ledger_pages import decode_page, encode_page
 from metadata.levels import LEDGER_PAGES, SUSPECTS
 from metadata.partitioned_topics import PartitionedTopicRepository

@@ -7,7 +7,7 @@ from aiohttp.test_utils import TestClient, TestServer
 from prometheus_client.registry import Collector
 
 from magnetar import __version__
-from metadata.operator_pages import add_operator_pages
+from serverlib.operator_pages import add_operator_pages
 
 
 class NoMetrics(Collector):

@@ -10,7 +10,7 @@ import pytest
 
 from magnetar.errors import AlreadyExists, InvalidArgument, NotFound
 from metadata import paths
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.partitioned_topics import (
     MAX_PARTITIONS,
     PartitionedTopicRecord,

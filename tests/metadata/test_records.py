@@ -34,7 +34,7 @@ from metadata.revoked_tokens import (
     decode_revoked_tokens,
     encode_revoked_tokens,
 )
-from metadata.served_wire import (
+from metadata.served.wire import (
     Reply,
     ReplyKind,
     Request,

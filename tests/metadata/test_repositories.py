@@ -26,7 +26,7 @@ from metadata.bookies import BookieDirectory, BookieRegistration, BookieReposito
 from metadata.brokers import BrokerDirectory, BrokerRegistration, BrokerRepository
 from metadata.cas import MAX_ATTEMPTS, create_settled, delete_settled, put_settled
 from metadata.cluster import initialize_cluster, read_cluster
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerRepository, LedgerState
 from metadata.open import open_store
 from metadata.tenants import (

@@ -22,11 +22,11 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address, FrameLink, Network
 from magnetar.runtime.tcp import TcpNetwork
 from metadata.cas import put_settled
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.limits import MetadataLimits
 from metadata.open import open_store
-from metadata.served import MetadataServer, ServedStore
-from metadata.served_wire import (
+from metadata.served.client import MetadataServer, ServedStore
+from metadata.served.wire import (
     MAGIC,
     PROTOCOL_VERSION,
     Reply,

@@ -13,9 +13,9 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
 from magnetar.runtime.tcp import TcpNetwork
 from metadata.credentials import Login, read_logins
-from metadata.embedded import EmbeddedStore
-from metadata.served import MetadataServer, ServedStore
-from metadata.served_login import LoginCheck
+from metadata.embedded.store import EmbeddedStore
+from metadata.served.client import MetadataServer, ServedStore
+from metadata.served.login import LoginCheck
 
 OLD, NEW = Login("old", "one secret"), Login("new", "another: secret")
 

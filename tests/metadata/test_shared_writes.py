@@ -3,7 +3,7 @@
 import asyncio
 
 from metadata import paths
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.ledgers import LedgerRepository
 from metadata.topic_generations import TopicGenerations
 from tests.metadata.paused_store import PausedStore

@@ -9,7 +9,7 @@ import pytest
 
 from magnetar.errors import AlreadyExists, NotFound
 from metadata import paths
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.operations import Operation, OperationKind, OperationRepository
 from metadata.partitioned_topics import PartitionedTopicRecord
 from metadata.subscriptions import (

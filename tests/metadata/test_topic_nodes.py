@@ -9,7 +9,7 @@ import pytest
 from magnetar.errors import BadVersion, MetadataError, NotFound
 from magnetar.ids import BrokerId, LedgerId
 from metadata import paths
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.topic_nodes import MAX_CONFLICTS
 from metadata.topics import LedgerInfo, Owner, TopicRecord, TopicRepository

@@ -18,7 +18,7 @@ from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.cas import put_settled
 from metadata.open import open_store
 from metadata.store import SessionState
-from metadata.zookeeper import ZooKeeperStore
+from metadata.zookeeper.store import ZooKeeperStore
 from tests.metadata.memory_network import MemoryNetwork
 from tests.metadata.waiting import Signal, States
 from tests.zookeeper_server import ZooKeeperServer

@@ -10,8 +10,8 @@ import pytest
 
 from magnetar.errors import StorageError
 from magnetar.runtime.file_sync import sync_data, sync_file
-from metadata.embedded import Batch
-from metadata.rocks_backend import RocksBackend
+from metadata.embedded.rocks_backend import RocksBackend
+from metadata.embedded.store import Batch
 
 
 def fail_full_syncs(monkeypatch, number):

@@ -13,7 +13,7 @@ from aiohttp import web
 from magnetar.runtime.network import Address
 from magnetar.runtime.ports import cannot_listen
 from magnetar.runtime.tcp import TcpNetwork
-from metadata.admin_port import open_admin_port
+from serverlib.http_server import open_admin_port
 from tests.runtime.peer import Peer
 
 

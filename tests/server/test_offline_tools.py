@@ -11,7 +11,7 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.file_disk import FileDisk
 from metadata import paths
 from metadata.cluster import initialize_cluster, read_cluster
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from server.tools.export_file import read_export, write_export
 from server.tools.log_scan import scan_folder
 from server.tools.metadata_transfer import export_nodes, import_nodes

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from bookie.identity import COOKIE_NAME, Cookie
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from server.parts import _bookie_id
 from server.process import raise_file_limit
 from tests.bookie.memory_disk import MemoryDisk

@@ -11,7 +11,7 @@ from magnetar.errors import ConnectionFailed, NotFound, Unauthorized
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
 from metadata.cluster import initialize_cluster
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from server import parts, waiting
 from server.security import Security
 from tests.ledger.cluster import until

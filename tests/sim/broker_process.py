@@ -7,10 +7,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from broker.api import ITSELF, Delivery
 from broker.broker import Broker
-from broker.conversation import ITSELF, Delivery
 from broker.dispatch.consumer_session import ConsumerSession
-from broker.forwarding.lane import LaneLimits
+from broker.forwarding.forward_queue import LaneLimits
 from broker.ownership.ownership import ProbeResult
 from broker.publishing.producer_session import ProducerSession
 from broker.schedule.interface import ScheduleAnswer

@@ -6,7 +6,7 @@ import asyncio
 import zlib
 from typing import TYPE_CHECKING, Any
 
-from broker.conversation import (
+from broker.api import (
     Delivery,
     HoldFailedKeys,
     InitialPosition,

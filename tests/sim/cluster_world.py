@@ -6,7 +6,7 @@ import asyncio
 import zlib
 from collections.abc import Callable
 
-from broker.conversation import LookupResult
+from broker.api import LookupResult
 from broker.ownership.ownership import Decision, Verdict
 from ledger.managed_log import ManagedLog
 from ledger.wire import AddRequest

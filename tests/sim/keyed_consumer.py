@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from broker.conversation import (
+from broker.api import (
     Delivery,
     HoldFailedKeys,
     InitialPosition,

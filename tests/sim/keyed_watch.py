@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from broker.conversation import Delivery, MessagePosition, SubscriptionKind
+from broker.api import Delivery, MessagePosition, SubscriptionKind
 from broker.dispatch.consumer_session import ConsumerSession, OnDone
 from magnetar.entry import EntryView, indexes_of, parse_prefix
 from magnetar.errors import MagnetarError

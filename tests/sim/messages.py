@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from broker.conversation import Delivery, LookupResult, MessagePosition, OpenConsumer, Receipt
+from broker.api import Delivery, LookupResult, MessagePosition, OpenConsumer, Receipt
 from broker.schedule.interface import ScheduleAnswer
 from magnetar.entry import SchedulePlace
 from magnetar.errors import MagnetarError

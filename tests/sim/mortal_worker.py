@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from typing import TYPE_CHECKING, NamedTuple
 
-from broker.conversation import (
+from broker.api import (
     Delivery,
     HoldFailedKeys,
     InitialPosition,

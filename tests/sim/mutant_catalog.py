@@ -422,14 +422,14 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "dead_letter_fate_guessed",
         "a dead letter whose fate is unknown is taken for lost, and sent again",
-        ("broker/forwarding/lane.py",
+        ("broker/forwarding/forward_queue.py",
          "        if outlet.last_sequence_id >= plan.first_sequence_id + plan.count - 1:\n",
          "        if outlet.last_sequence_id < 0:\n"),
     ),
     _mutant(
         "dead_letter_acknowledged_before_stored",
         "what is given up is acknowledged before the dead-letter topic has it",
-        ("broker/forwarding/lane.py",
+        ("broker/forwarding/forward_queue.py",
          "            await outlet.publish(batch)\n",
          "            await self._acknowledge(plan)\n            await outlet.publish(batch)\n"),
     ),

@@ -26,7 +26,7 @@ from tests.sim.mutant_catalog import CATALOG, Mutant
 from tests.sim.run import cpu_s
 
 ROOT = Path(__file__).resolve().parents[2]
-COPIED = ("metadata", "ledger", "bookie", "tenants", "broker", "server", "client/magnetar")
+COPIED = ("serverlib", "metadata", "ledger", "bookie", "tenants", "broker", "server", "client/magnetar")
 
 
 @dataclass(frozen=True)

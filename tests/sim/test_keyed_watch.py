@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from broker.conversation import MessagePosition, SubscriptionKind
+from broker.api import MessagePosition, SubscriptionKind
 from broker.dispatch.consumer_session import ConsumerSession
 from tests.sim.keyed_watch import Delivered, KeyedWatch
 

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from magnetar.errors import InvalidArgument, MetadataError
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.store import Guard
 from tests.sim.store import MetadataTree
 

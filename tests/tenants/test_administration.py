@@ -11,7 +11,7 @@ import pytest
 from magnetar.admin.values import TenantInfo
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceInUse, ResourceNotFound
 from magnetar.topic import TopicName
-from metadata.embedded import EmbeddedSession, EmbeddedStore
+from metadata.embedded.store import EmbeddedSession, EmbeddedStore
 from metadata.tenants import NamespaceRecord, NamespaceRepository
 from metadata.topics import TopicRecord, TopicRepository
 from tenants.administration import TenantAdministration

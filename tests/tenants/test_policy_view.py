@@ -8,7 +8,7 @@ import pytest
 
 from magnetar.errors import ResourceNotFound
 from magnetar.topic import TopicName
-from metadata.embedded import EmbeddedSession, EmbeddedStore
+from metadata.embedded.store import EmbeddedSession, EmbeddedStore
 from tenants.administration import TenantAdministration
 from tenants.policies import SETTINGS, TopicPolicies
 from tenants.policy_view import PolicyView

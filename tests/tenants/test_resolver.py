@@ -9,7 +9,7 @@ import pytest
 
 from magnetar.errors import ConnectionLoss
 from magnetar.topic import TopicName
-from metadata.embedded import EmbeddedSession, EmbeddedStore
+from metadata.embedded.store import EmbeddedSession, EmbeddedStore
 from metadata.tenants import (
     NamespaceRecord,
     NamespaceRepository,

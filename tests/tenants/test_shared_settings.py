@@ -9,7 +9,7 @@ import pytest
 
 from magnetar.errors import InvalidArgument, InvalidFrame
 from metadata.cluster import initialize_cluster
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from tenants.administration import TenantAdministration
 from tenants.shared_settings import SharedSettings, Stamped
 

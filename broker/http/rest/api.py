@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 
 from aiohttp import web
 
-from broker.door import Served
 from broker.http.credentials import REST
+from broker.protocol_handler import Served
 
 if TYPE_CHECKING:
     from broker.http.rest.serving import Router

@@ -7,7 +7,7 @@ from typing import Final
 from pydantic import Field
 
 from broker.administration.limits import PEEK_MESSAGES_MAX
-from broker.conversation import RedriveRequest
+from broker.api import RedriveRequest
 from broker.http.rest.messages import position_of
 from broker.http.rest.models import Model, Position
 from broker.http.rest.route import Call, Route

@@ -10,7 +10,7 @@ from typing import Any, Final
 from aiohttp import web
 from pydantic import ValidationError
 
-from broker.conversation import NotPermitted, NotServing
+from broker.api import NotPermitted, NotServing
 from broker.http.rest.route import Route
 from broker.http.rest.unsupported import missing_feature
 from broker.request_limits import shortened

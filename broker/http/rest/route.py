@@ -8,8 +8,8 @@ from http import HTTPStatus
 from typing import Any, Final, Literal
 
 from broker.administration.assembly import Administration
+from broker.api import Principal
 from broker.broker import Broker
-from broker.conversation import Principal
 
 JSON: Final = "application/json"
 TEXT: Final = "text/plain"

@@ -16,10 +16,9 @@ from typing import Any, Final
 from aiohttp import web
 from pydantic import TypeAdapter
 
-from broker.access.asking import asking
 from broker.access.audit import audited
+from broker.access.context import asking
 from broker.administration.limits import REQUEST_ITEMS
-from broker.door import Served
 from broker.http.credentials import principal_of
 from broker.http.rest.fields import ANY_VALUE, Defaults, Intent, check_fields
 from broker.http.rest.paging import Listed
@@ -27,6 +26,7 @@ from broker.http.rest.path_parts import parsed_path, path_pattern, resource_of
 from broker.http.rest.refusals import no_route, refusal
 from broker.http.rest.route import JSON, Call, Route
 from broker.http.rest.routes import ROUTES
+from broker.protocol_handler import Served
 from magnetar.errors import NotOwner
 
 BODY_TYPES: Final = "application/json, or leave the header Content-Type out"

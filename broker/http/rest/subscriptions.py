@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+from broker.administration.interface import SubscriptionOperations
 from broker.administration.limits import PEEK_MESSAGES_MAX
 from broker.http.rest.messages import message_response, place_of
 from broker.http.rest.models import Force, Model, Page, Position, ResetPosition
@@ -12,7 +13,6 @@ from broker.http.rest.paging import Listed, page_of
 from broker.http.rest.route import BYTES, Call, Route
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument, MagnetarError, MessageNotFound, NotSupported
-from tenants.topic_administration import SubscriptionOperations
 
 TOPIC: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}"
 SUBSCRIPTION: Final = f"{TOPIC}/subscription/{{subscription}}"

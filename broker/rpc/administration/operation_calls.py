@@ -8,7 +8,7 @@ from broker.administration.operation_values import (
     Prepared,
     Proposal,
 )
-from broker.conversation import InitialPosition, Joining, SubscriptionKind
+from broker.api import InitialPosition, Joining, SubscriptionKind
 from broker.rpc.administration.calls import Calls
 from magnetar.admin.transport import Transport, ask
 from magnetar.errors import NotSupported

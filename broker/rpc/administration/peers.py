@@ -10,7 +10,7 @@ from typing import Any, Final
 import grpc
 from google.protobuf.message import Message
 
-from broker.access.asking import asking
+from broker.access.context import asking
 from broker.access.control import AccessControl
 from broker.administration.limits import REACH_S
 from broker.administration.operation_values import PeerAdministration

@@ -13,13 +13,13 @@ from typing import Any
 import grpc
 from google.protobuf.message import DecodeError
 
-from broker.access.asking import asking
 from broker.access.audit import audited
+from broker.access.context import asking
 from broker.access.rules import Resource
 from broker.administration.assembly import Administration
 from broker.administration.limits import REQUEST_BYTES, REQUEST_ITEMS
+from broker.api import NotServing, Principal
 from broker.broker import Broker
-from broker.conversation import NotServing, Principal
 from broker.rpc.administration.access_calls import AccessCalls
 from broker.rpc.administration.balance_calls import BalanceCalls
 from broker.rpc.administration.calls import Calls, Fill

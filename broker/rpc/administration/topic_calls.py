@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from broker.administration.assembly import Administration
+from broker.administration.interface import TopicAdministration
 from broker.administration.routing import OwnerAdministration
 from broker.rpc.administration.calls import Calls
 from magnetar.admin.codec import fill, id_message, id_of, scheduled_id_of, where_of
@@ -14,7 +15,6 @@ from magnetar.admin.topics import MAX_INT64
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
-from tenants.topic_administration import TopicAdministration
 
 
 class Forwardable(Protocol):

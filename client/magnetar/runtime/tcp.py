@@ -20,6 +20,7 @@ from functools import partial
 from typing import Final, cast
 
 from magnetar.errors import ConnectionFailed
+from magnetar.runtime.log_throttle import Strangers
 from magnetar.runtime.network import Accept, Address, Buffer, FrameLink, OnClosed, OnFrame
 from magnetar.runtime.ports import (
     BACKLOG,
@@ -27,7 +28,6 @@ from magnetar.runtime.ports import (
     cannot_listen,
     open_every_interface,
 )
-from magnetar.runtime.strangers import Strangers
 from magnetar.runtime.tls import Tls, explain
 from magnetar.runtime.tls_server import TlsServer
 

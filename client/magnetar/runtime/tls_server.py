@@ -13,9 +13,9 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
+from magnetar.runtime.log_throttle import Strangers
 from magnetar.runtime.network import Address
 from magnetar.runtime.ports import open_sockets
-from magnetar.runtime.strangers import Strangers
 
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 MAX_HANDSHAKES: Final = 1_024

@@ -12,10 +12,10 @@ import aiohttp
 import grpc
 import pytest
 
-from broker.access.admissions import Admissions, Ending
 from broker.access.control import AccessControl
+from broker.access.reauthorization import Admissions, Ending
 from broker.access.rules import Resource
-from broker.conversation import NotPermitted, Principal
+from broker.api import NotPermitted, Principal
 from broker.settings import AccessSettings
 from magnetar import AuthenticationToken, ConsumerType, DeadLetterPolicy
 from magnetar.enums import AccessControlMode

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import grpc
 import pytest
 
-from broker.access import admissions
+from broker.access import reauthorization as admissions
 from broker.forwarding.redrive import Redrive
 from broker.settings import BrokerLimits
 from magnetar import AuthenticationToken, ConsumerType, DeadLetterPolicy, ProducerAccessMode

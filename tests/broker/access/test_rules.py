@@ -6,14 +6,14 @@ import pytest
 
 from broker.access.control import AccessControl
 from broker.access.rules import CONSUME, PRODUCE, RULES, Need, Resource
-from broker.conversation import ITSELF, NotPermitted, Principal
+from broker.api import ITSELF, NotPermitted, Principal
 from broker.http.credentials import OPERATIONS as PAGES
 from broker.http.rest.routes import ROUTES
 from broker.rpc.operations import OPERATIONS
 from magnetar.enums import AccessControlMode
 from magnetar.errors import Unauthorized
 from magnetar.wire import admin_pb2, broker_pb2
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.tenants import (
     Grant,
     NamespaceRecord,

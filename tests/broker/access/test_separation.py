@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 
 from broker.access.opening import access_control
-from broker.conversation import ITSELF, NotPermitted, Principal
+from broker.api import ITSELF, NotPermitted, Principal
 from magnetar import InitialPosition
 from magnetar.admin.transport import ask
 from magnetar.errors import InvalidArgument, NotOwner, Unauthorized

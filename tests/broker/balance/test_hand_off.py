@@ -8,8 +8,8 @@ from unittest.mock import patch
 
 import pytest
 
+from broker.api import ITSELF, Access, AccessMode, ConsumerEvent
 from broker.balance.peer import Peer
-from broker.conversation import ITSELF, Access, AccessMode, ConsumerEvent
 from broker.settings import BalanceLimits, BrokerLimits
 from magnetar.errors import ConnectionFailed, ResourceInUse, TopicMoved
 from metadata.brokers import BrokerRegistration

@@ -6,7 +6,7 @@ import aiohttp
 import pytest
 
 from broker import health
-from broker.conversation import ITSELF
+from broker.api import ITSELF
 from broker.settings import BrokerLimits
 from magnetar import Client
 from magnetar.errors import LedgerError, NotOwner

@@ -9,7 +9,7 @@ import pytest
 import typer
 
 from broker.administration.failover import Failover
-from broker.conversation import ITSELF
+from broker.api import ITSELF
 from magnetar import Client, DeadLetterPolicy, InitialPosition
 from magnetar.cli.admin import clusters
 from magnetar.cli.formats import Format

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.conversation import Principal
+from broker.api import Principal
 from magnetar import ConsumerType, MessageId
 from magnetar.errors import ConsumerBusy, InvalidArgument, ProducerBusy, ResourceExists
 from tests.broker.rates.conftest import Limited

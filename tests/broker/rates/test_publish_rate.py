@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from broker.conversation import ITSELF
+from broker.api import ITSELF
 from broker.rpc.producer_stream import ProducerStream
 from magnetar import Client
 from magnetar.entry import encode_batch

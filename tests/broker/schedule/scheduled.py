@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from broker.conversation import Receipt
+from broker.api import Receipt
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import EntryView, ScheduleMark, SchedulePlace, parse_prefix
 from tests.broker.world import Node, Publisher, World, until

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from broker.access.admissions import AGAIN_S
+from broker.access.reauthorization import AGAIN_S
 from magnetar.errors import Unauthorized
 from tests.lifecycle.checks import check_topic
 from tests.lifecycle.model import Subscription

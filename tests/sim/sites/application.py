@@ -8,8 +8,7 @@ from collections import deque
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
-from broker.broker import Broker
-from broker.conversation import (
+from broker.api import (
     ITSELF,
     Delivery,
     InitialPosition,
@@ -18,6 +17,7 @@ from broker.conversation import (
     Receipt,
     SubscriptionKind,
 )
+from broker.broker import Broker
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.publishing.producer_session import ProducerSession
 from broker.topic.topic import Topic

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from broker.conversation import ITSELF
+from broker.api import ITSELF
 from broker.replication.link import TopicShape
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.runtime.network import Address

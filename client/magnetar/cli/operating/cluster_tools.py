@@ -13,7 +13,7 @@ from magnetar.cli.operating.option_groups import with_options
 from magnetar.cli.operating.servers import MetadataUrl, cluster_commands
 from magnetar.cli.operating.tls_options import CERTIFICATE_OPTIONS, METADATA_CREDENTIALS
 from magnetar.cli.printing import counted, dump, plain, table
-from magnetar.cli.rooms import open_rooms
+from magnetar.cli.server_packages import open_rooms
 from magnetar.ids import BookieId
 
 if TYPE_CHECKING:

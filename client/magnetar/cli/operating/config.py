@@ -12,7 +12,7 @@ from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.servers import Changes, ConfigFile, settings_of
 from magnetar.cli.parsing.option_sources import place_of, tell_where
 from magnetar.cli.printing import dump, table
-from magnetar.cli.rooms import open_rooms
+from magnetar.cli.server_packages import open_rooms
 
 app = typer.Typer(help="Show the settings of servers.", no_args_is_help=True)
 

@@ -11,7 +11,7 @@ from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.cluster_tools import with_credentials
 from magnetar.cli.operating.servers import MetadataUrl
 from magnetar.cli.printing import counted, dump, plain, size, table
-from magnetar.cli.rooms import open_rooms
+from magnetar.cli.server_packages import open_rooms
 
 
 @with_json_switch

@@ -27,7 +27,7 @@ from magnetar.cli.options import LogFormat, LogLevel
 from magnetar.cli.parsing.option_sources import ServerCommand, variables_of
 from magnetar.cli.parsing.settings_file import use_file
 from magnetar.cli.parsing.units import in_unit
-from magnetar.cli.rooms import open_rooms
+from magnetar.cli.server_packages import open_rooms
 
 LOOPBACK = "127.0.0.1"
 

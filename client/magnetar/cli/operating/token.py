@@ -15,7 +15,7 @@ import typer
 from magnetar.authentication import AuthenticationToken, from_environment
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.printing import dump, record
-from magnetar.cli.rooms import require_libraries
+from magnetar.cli.server_packages import require_libraries
 from magnetar.errors import InvalidArgument
 from magnetar.identity import token_id
 from magnetar.quantity import span_ms

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from magnetar.cli.rooms import require_libraries
+from magnetar.cli.server_packages import require_libraries
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.file_sync import sync_file
 from magnetar.runtime.small_files import decoded, text_of

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from broker.conversation import Access
+from broker.api import Access
 from broker.on_done import OnDone
 from broker.state.producer_access import Admission, Answer, ProducerAccess, Seat
 from broker.state.state_records import StateRecord

@@ -18,10 +18,10 @@ from magnetar.errors import (
 )
 from magnetar.runtime.network import Address, FrameLink, Listener, Network, OnClosed, OnFrame
 from metadata.credentials import Logins
-from metadata.embedded import EmbeddedStore
+from metadata.embedded.store import EmbeddedStore
 from metadata.limits import MetadataLimits
-from metadata.served_login import LoginCheck
-from metadata.served_wire import (
+from metadata.served.login import LoginCheck
+from metadata.served.wire import (
     LOGIN_KINDS,
     MAGIC,
     NO_REQUEST,

@@ -10,7 +10,7 @@ from typing import Final
 from magnetar.errors import ConnectionLoss, InvalidFrame, MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, FrameLink, Network
-from metadata.served_wire import (
+from metadata.served.wire import (
     LOGIN_KINDS,
     NO_REQUEST,
     ErrorCode,

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import grpc
 
-from broker.door import DoorCounters, Served
+from broker.protocol_handler import DoorCounters, Served
 from broker.rpc.administration.service import AdminService
 from broker.rpc.peer_channels import OpenChannel
 from broker.rpc.plain_clients import PlainClientLog

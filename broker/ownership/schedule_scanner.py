@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 
 from broker.ownership.ownership import Ownership, preferred
 from broker.ownership.topic_registry import TopicRegistry
-from broker.ownership.topic_rounds import Visit
+from broker.ownership.topic_scanner import Visit
 from broker.settings import BrokerLimits
 from magnetar.errors import InvalidArgument, MagnetarError, NotFound
 from magnetar.ids import LedgerId

@@ -118,7 +118,7 @@ class EmbeddedStore:
         clock = clock or SystemClock()
         if directory is None:
             return cls(None, clock)
-        from metadata.rocks_backend import RocksBackend
+        from metadata.embedded.rocks_backend import RocksBackend
 
         backend = RocksBackend(directory)
         store = cls(backend, clock, on_fatal)

@@ -9,7 +9,7 @@ from typing import Final
 from magnetar.errors import NotFound
 from magnetar.runtime.clock import Clock
 from metadata.credentials import Subject
-from metadata.zookeeper import ZooKeeperStore
+from metadata.zookeeper.store import ZooKeeperStore
 
 NODES_AT_ONCE: Final = 64
 _ZOOKEEPERS_OWN: Final = "/zookeeper"

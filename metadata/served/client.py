@@ -27,11 +27,11 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network
 from metadata.callbacks import Callbacks, Watches
 from metadata.credentials import Login
-from metadata.embedded import DEFAULT_SESSION_TIMEOUT_S
-from metadata.served_link import ServedLink
-from metadata.served_login import log_in
-from metadata.served_server import MetadataServer
-from metadata.served_wire import (
+from metadata.embedded.store import DEFAULT_SESSION_TIMEOUT_S
+from metadata.served.link import ServedLink
+from metadata.served.login import log_in
+from metadata.served.server import MetadataServer
+from metadata.served.wire import (
     MAGIC,
     NO_VERSION,
     PROTOCOL_VERSION,

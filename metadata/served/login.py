@@ -12,8 +12,8 @@ from typing import Final
 
 from magnetar.errors import InvalidFrame, Unauthorized
 from metadata.credentials import Login, Logins
-from metadata.served_link import ServedLink
-from metadata.served_wire import Request, RequestKind
+from metadata.served.link import ServedLink
+from metadata.served.wire import Request, RequestKind
 
 NONCE_BYTES: Final = 32
 _SAME_FILE: Final = "give it and this process the same --metadata-credentials"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from broker.forwarding.lane import EntrySource, ForwardLane, LaneHost, LaneOffice
-from broker.forwarding.parcel import Piece
+from broker.forwarding.batch import Piece
+from broker.forwarding.forward_queue import EntrySource, ForwardLane, LaneHost, LaneOffice
 from broker.forwarding.partitions import PartitionRoutes
 
 

@@ -16,7 +16,7 @@ from rocksdict import WriteBatch
 
 from magnetar.errors import CorruptRecord, NotSupported
 from magnetar.runtime.disk import DiskFull, HostShort
-from metadata.embedded import Batch, StoredState
+from metadata.embedded.store import Batch, StoredState
 from metadata.rocks import RocksFolder
 from metadata.tree import Node
 

@@ -11,12 +11,12 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
 
 from magnetar.identity import MAX_TOKEN_CHARACTERS
+from magnetar.runtime.log_throttle import Strangers
 from magnetar.runtime.network import Address
 from magnetar.runtime.ports import EVERY_INTERFACE, cannot_listen, open_every_interface
-from magnetar.runtime.strangers import Strangers
 from magnetar.runtime.tls import Tls
 from magnetar.runtime.tls_server import TlsServer
-from metadata.web_pages import Handler, refuse_other_sites
+from serverlib.origin_check import Handler, refuse_other_sites
 
 HEALTH_CHECKS: Final = ("/healthz", "/readyz")
 """Answered without TLS too, since they hold no secret and many probes cannot use it."""

@@ -18,7 +18,7 @@ from typing import Final
 
 from magnetar.errors import NotSupported
 
-ROOMS: Final = ("metadata", "ledger", "bookie", "tenants", "broker", "server")
+ROOMS: Final = ("serverlib", "metadata", "ledger", "bookie", "tenants", "broker", "server")
 INSTALLED: Final = "_rooms"
 """The folder inside `magnetar` into which `setup.py` puts the rooms."""
 

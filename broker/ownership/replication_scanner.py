@@ -11,7 +11,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 
-from broker.ownership.topic_rounds import Visit
+from broker.ownership.topic_scanner import Visit
 from broker.replication.replica import Site
 from broker.replication.routes import routes_of
 from magnetar.errors import MagnetarError, NotOwner

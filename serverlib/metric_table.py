@@ -9,7 +9,7 @@ from typing import Final
 
 from prometheus_client.core import Metric
 
-from metadata.histogram import Histogram
+from serverlib.histogram import Histogram
 
 _TOTAL: Final = "_total"
 

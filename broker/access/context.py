@@ -6,7 +6,7 @@ from contextvars import ContextVar
 from typing import Final, NamedTuple
 
 from broker.access.control import AccessControl
-from broker.conversation import ITSELF, Principal
+from broker.api import ITSELF, Principal
 
 asking: Final[ContextVar[Principal]] = ContextVar("asking", default=ITSELF)
 

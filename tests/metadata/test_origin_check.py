@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 
 from magnetar.runtime.network import Address
-from metadata.admin_port import open_admin_port
+from serverlib.http_server import open_admin_port
 
 PAGE = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate", "Sec-Fetch-Dest": "document"}
 

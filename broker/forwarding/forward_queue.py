@@ -19,10 +19,10 @@ from hashlib import blake2b
 from random import Random
 from typing import Protocol
 
-from broker.conversation import MessagePosition
+from broker.api import MessagePosition
+from broker.forwarding.batch import Given, OnSettled, Parcel, Piece, Waiting
 from broker.forwarding.byte_budget import ByteBudget
 from broker.forwarding.copies import Labels, copy_of, encode_copies, opened, payload_bytes
-from broker.forwarding.parcel import Given, OnSettled, Parcel, Piece, Waiting
 from broker.forwarding.partitions import PartitionRoutes
 from broker.forwarding.port import Forwarder, Outlet
 from broker.log.stored_entry import StoredEntry

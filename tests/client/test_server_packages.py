@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from magnetar.cli import rooms
-from magnetar.cli.rooms import FOLDER, ROOMS
+from magnetar.cli import server_packages as rooms
+from magnetar.cli.server_packages import FOLDER, ROOMS
 from magnetar.errors import NotSupported
 
 LIMIT_S = 60
@@ -58,7 +58,7 @@ def test_a_server_passes_over_what_a_plug_in_imported_under_such_a_name(tmp_path
     (tmp_path / "tenants.py").touch()
     (tmp_path / "ledger").mkdir()
     code = (
-        "import ledger, tenants; from magnetar.cli.rooms import open_rooms; open_rooms();"
+        "import ledger, tenants; from magnetar.cli.server_packages import open_rooms; open_rooms();"
         "import ledger.wire, tenants.policies; print(ledger.__path__[0])"
     )
 
@@ -69,7 +69,7 @@ def test_a_server_passes_over_what_a_plug_in_imported_under_such_a_name(tmp_path
 
 def test_what_a_server_starts_finds_the_rooms_too(strangers: Path) -> None:
     code = (
-        "import subprocess, sys; from magnetar.cli.rooms import open_rooms; open_rooms();"
+        "import subprocess, sys; from magnetar.cli.server_packages import open_rooms; open_rooms();"
         "subprocess.run([sys.executable, '-P', '-c', 'import bookie; print(bookie.__path__[0])'])"
     )
 

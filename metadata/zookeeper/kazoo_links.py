@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from magnetar.runtime.clock import Clock
-from metadata.kazoo_lookups import KazooLookups
+from metadata.zookeeper.kazoo_lookups import KazooLookups
 
 SHARE: Final = 1 / 3
 """The part of the session timeout in which every server is tried once. The other two thirds are for

@@ -46,13 +46,13 @@ from magnetar.errors import (
 from magnetar.runtime.clock import Clock, SystemClock
 from metadata.callbacks import Callbacks, Watches
 from metadata.credentials import Login, Subject, ZooKeeperLogins, users_of
-from metadata.embedded import DEFAULT_SESSION_TIMEOUT_S
-from metadata.kazoo_links import KazooLinks
-from metadata.kazoo_tls import KazooTls
-from metadata.kazoo_window import KazooWindow
-from metadata.patience import SILENT_S
+from metadata.embedded.store import DEFAULT_SESSION_TIMEOUT_S
+from metadata.shutdown import SILENT_S
 from metadata.store import Cancel, Guard, Record, SessionState, check_path, check_value, parent_of
 from metadata.tree import check_version
+from metadata.zookeeper.kazoo_links import KazooLinks
+from metadata.zookeeper.kazoo_tls import KazooTls
+from metadata.zookeeper.kazoo_window import KazooWindow
 
 HEARTBEATS_PER_TIMEOUT: Final = 6
 MIN_CALL_TIMEOUT_S: Final = 2.0

@@ -1,0 +1,1 @@
+"""The metadata store inside one process. Start reading at `store`."""

@@ -1,0 +1,1 @@
+"""The embedded store, served over TCP. Start reading at `client`."""

@@ -1,0 +1,1 @@
+"""The metadata store on ZooKeeper. Start reading at `store`."""

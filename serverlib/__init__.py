@@ -1,0 +1,1 @@
+"""The HTTP server and the metrics that all server processes share."""
