@@ -12,20 +12,20 @@ from setuptools.command.build_py import build_py
 
 sys.path.insert(0, str(Path(__file__).resolve().parent / "client"))
 
-from magnetar.cli.server_packages import INSTALLED, ROOMS
+from magnetar.cli.server_packages import INSTALLED, SERVER_PACKAGES
 
 
-class BuildWithRooms(build_py):
-    """Builds `broker` as `magnetar._rooms.broker`, and so on."""
+class BuildWithServerPackages(build_py):
+    """Builds `broker` as `magnetar._server.broker`, and so on."""
 
     def finalize_options(self) -> None:
         super().finalize_options()
         if self.editable_mode:
             return
         inside = f"magnetar.{INSTALLED}"
-        rooms = find_packages(include=[*ROOMS, *(f"{room}.*" for room in ROOMS)])
+        rooms = find_packages(include=[*SERVER_PACKAGES, *(f"{room}.*" for room in SERVER_PACKAGES)])
         self.packages = [*(self.packages or ()), *(f"{inside}.{room}" for room in rooms)]
-        self.package_dir = {**self.package_dir, **{f"{inside}.{room}": room for room in ROOMS}}
+        self.package_dir = {**self.package_dir, **{f"{inside}.{room}": room for room in SERVER_PACKAGES}}
 
     def run(self) -> None:
         if not self.editable_mode:
@@ -34,4 +34,4 @@ class BuildWithRooms(build_py):
         super().run()
 
 
-setup(cmdclass={"build_py": BuildWithRooms})
+setup(cmdclass={"build_py": BuildWithServerPackages})

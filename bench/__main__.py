@@ -1,4 +1,4 @@
-"""`python -m bench`: the rows of `bench.rows`, yardstick and Magnetar in turn, never at once."""
+"""`python -m bench`: the rows of `bench.rows`, baseline and Magnetar in turn, never at once."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from bench import magnetar_rows, report
+from bench.baseline.cluster import measured as baseline_measured
 from bench.feature_rows import MEASURES
 from bench.percentiles import Figures
 from bench.profile import Recording, processor_times
 from bench.report import Measured
 from bench.rows import ROWS, Kind, Row
-from bench.yardstick.cluster import measured as yardstick_measured
 from demo.cluster import ProcessCluster
 from demo.processes import ProcessFailed
 from magnetar.errors import MagnetarError
@@ -60,8 +60,8 @@ class Bench:
         for run in range(min(self._runs, row.runs or self._runs)):
             try:
                 if row.load is not None:
-                    theirs.append(self._yardstick(row))
-                    print(f"{row.name:14} run {run + 1}  yardstick {theirs[-1]}", flush=True)
+                    theirs.append(self._baseline(row))
+                    print(f"{row.name:14} run {run + 1}  baseline {theirs[-1]}", flush=True)
                 ours.append(self._magnetar(row))
                 print(f"{row.name:14} run {run + 1}  magnetar  {ours[-1]}", flush=True)
             except FAILURES as error:
@@ -69,11 +69,11 @@ class Bench:
                 print(f"{row.name:14} run {run + 1}  {failure}", file=sys.stderr, flush=True)
         return Measured(row, tuple(ours), tuple(theirs), failure.replace("\n", " "))
 
-    def _yardstick(self, row: Row) -> Figures:
+    def _baseline(self, row: Row) -> Figures:
         assert row.load is not None
         folder = Path(tempfile.mkdtemp(dir=self._folder))
         try:
-            return yardstick_measured(folder, row.load)
+            return baseline_measured(folder, row.load)
         finally:
             shutil.rmtree(folder, ignore_errors=True)
 

@@ -19,11 +19,11 @@ PACKAGES = ("grpcio", "protobuf", "uvloop", "rocksdict", "crc32c", "kazoo")
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """The runs of one row; `yardstick` is empty where there is none to compare with."""
+    """The runs of one row; `baseline` is empty where there is none to compare with."""
 
     row: Row
     magnetar: tuple[Figures, ...]
-    yardstick: tuple[Figures, ...] = ()
+    baseline: tuple[Figures, ...] = ()
     failure: str = ""
 
     def value(self, target: Target) -> float | None:
@@ -31,7 +31,7 @@ class Measured:
         ours = medians(self.magnetar).get(target.figure)
         if not target.ratio or ours is None:
             return ours
-        theirs = medians(self.yardstick).get(target.figure)
+        theirs = medians(self.baseline).get(target.figure)
         return round(ours / theirs, 2) if theirs else None
 
     def verdict(self, target: Target) -> str:
@@ -75,9 +75,9 @@ def as_json(measured: list[Measured], about: dict[str, Any], more: dict[str, Any
             ],
             "call": one.row.call if one.row.load is not None else "send",
             "magnetar": medians(one.magnetar),
-            "yardstick": medians(one.yardstick),
+            "baseline": medians(one.baseline),
             "magnetar_runs": list(one.magnetar),
-            "yardstick_runs": list(one.yardstick),
+            "baseline_runs": list(one.baseline),
             "failure": one.failure,
         }
         for one in measured
@@ -104,10 +104,10 @@ def as_markdown(measured: list[Measured], about: dict[str, Any]) -> str:
                 f"| {one.row.title} | {target.figure} | {shown} | {target.bound} |"
                 f" {one.verdict(target)} |"
             )
-    lines += ["", "Medians of all figures:", "", "| what | Magnetar | yardstick |", "|---|---|---|"]
+    lines += ["", "Medians of all figures:", "", "| what | Magnetar | baseline |", "|---|---|---|"]
     for one in measured:
         ours = one.failure or _figures(medians(one.magnetar))
-        lines.append(f"| {one.row.title} | {ours} | {_figures(medians(one.yardstick))} |")
+        lines.append(f"| {one.row.title} | {ours} | {_figures(medians(one.baseline))} |")
     lines.append("")
     for name, about_it in about.items():
         if isinstance(about_it, dict):

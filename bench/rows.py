@@ -6,14 +6,14 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
-from bench.yardstick.cluster import Load
+from bench.baseline.cluster import Load
 
 
 class Kind(Enum):
     """How a row is measured."""
 
     BESIDE = "beside"
-    """The same load on the yardstick and on Magnetar."""
+    """The same load on the baseline and on Magnetar."""
     CATCH_UP = "catch-up"
     OWNER_KILLED = "owner-killed"
     BOOKIE_KILLED = "bookie-killed"
@@ -24,7 +24,7 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """`figure` is to be at least `least` or at most `most`; of the yardstick's where `ratio`."""
+    """`figure` is to be at least `least` or at most `most`; of the baseline's where `ratio`."""
 
     figure: str
     least: float | None = None
@@ -39,7 +39,7 @@ class Target:
     @property
     def bound(self) -> str:
         sign, value = ("≥", self.least) if self.least is not None else ("≤", self.most)
-        return f"{sign} {value:,g} × yardstick" if self.ratio else f"{sign} {value:,g}"
+        return f"{sign} {value:,g} × baseline" if self.ratio else f"{sign} {value:,g}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -101,7 +101,7 @@ class Principal:
         return f"{who} from {self.peer}{token}{f' by way of {self.via}' if self.via else ''}"
 
 
-ITSELF = Principal("this broker", is_broker=True)
+SYSTEM = Principal("this broker", is_broker=True)
 """The principal of work that the broker does on its own behalf."""
 
 

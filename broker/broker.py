@@ -23,11 +23,11 @@ from random import Random
 
 from broker.access.audit import audited
 from broker.access.control import AccessControl
-from broker.access.reauthorization import Admissions, Ending
+from broker.access.reauthorization import Ending, Reauthorizer
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, REPLICATE, WATCH, Resource
 from broker.api import (
-    ITSELF,
     SHARED_ACCESS,
+    SYSTEM,
     Access,
     LookupResult,
     NotPermitted,
@@ -55,13 +55,13 @@ from broker.catalog.topic_subscriptions import TopicSubscriptions
 from broker.catalog.topic_watches import TopicWatches, namespace_of
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.forwarding.byte_budget import ByteBudget
-from broker.forwarding.forward_queue import ForwardCounters, LaneOffice, is_forwarding
+from broker.forwarding.forward_queue import ForwardContext, ForwardCounters, is_forwarding
 from broker.forwarding.port import Forwarder, NoForwarder
 from broker.forwarding.redrive import Redrive
 from broker.lag_report import report_lag
 from broker.log.tail_cache import TailCache
 from broker.log.topic_log import TopicLog
-from broker.maintenance import SessionGate, Upkeep, log_policy
+from broker.maintenance import Maintenance, SessionGate, log_policy
 from broker.meters import MeterRegistry
 from broker.ownership.claims import Claims
 from broker.ownership.cut_off import CutOffWatch
@@ -70,10 +70,10 @@ from broker.ownership.memory_ownership import MemoryOwnership
 from broker.ownership.memory_topics import MemoryTopics
 from broker.ownership.ownership import Decision, Ownership, Probe, Verdict, preferred
 from broker.ownership.placement import Placement
-from broker.ownership.replication_scanner import ReplicationRounds
-from broker.ownership.schedule_scanner import ScheduleRounds
+from broker.ownership.replication_scanner import ReplicationScanner
+from broker.ownership.schedule_scanner import ScheduleScanner
 from broker.ownership.topic_registry import TopicRegistry
-from broker.ownership.topic_scanner import TopicRounds
+from broker.ownership.topic_scanner import TopicScanner
 from broker.peers.directory import PeerDirectory
 from broker.peers.sharing import Sharing
 from broker.publishing.producer_session import ProducerSession
@@ -83,7 +83,7 @@ from broker.replication.link import Link
 from broker.replication.replica import Site
 from broker.request_limits import check_consumer_name
 from broker.schedule.memory import ScheduleMemory
-from broker.settings import BrokerSettings, LaneLimits
+from broker.settings import BrokerSettings, QueueLimits
 from broker.subscriptions.subscription_options import dead_letter_name
 from broker.topic.topic import Topic
 from ledger.driver import LedgerStore
@@ -129,12 +129,12 @@ class Broker:
         self, store: MetadataStore, ledgers: LedgerStore, resolver: PolicyResolver, clock: Clock,
         random: Random, settings: BrokerSettings, probe: Probe, address: Address,
         more_addresses: Mapping[str, Address] | None = None, forwarder: Forwarder | None = None,
-        lane_limits: LaneLimits | None = None,
+        queue_limits: QueueLimits | None = None,
         on_replaced: Callable[[MagnetarError], None] = lambda _error: None,
         access: AccessControl | None = None, connect: Connect = unreachable,
     ) -> None:
         self.access = access or AccessControl()
-        self._admissions = Admissions(self.access, clock)
+        self._admissions = Reauthorizer(self.access, clock)
         self._store = store
         self.ledgers = ledgers
         self.resolver = resolver
@@ -163,9 +163,9 @@ class Broker:
         self.counters = TopicCounters()
         self._meters = MeterRegistry(settings.metrics, clock)
         self.schedules = ScheduleMemory(settings.limits.schedule_memory_bytes, clock)
-        self.lanes = LaneOffice(
+        self.forwarding = ForwardContext(
             forwarder or NoForwarder(), ByteBudget(settings.limits.forwarding_bytes), clock, random,
-            ForwardCounters(), lane_limits or settings.lanes, self._permit_dead_letters,
+            ForwardCounters(), queue_limits or settings.queues, self._permit_dead_letters,
         )
         self._held_back: dict[str, Owner] = {}
         self._watches: dict[str, Cancel] = {}
@@ -195,16 +195,16 @@ class Broker:
         self.lifecycle = TopicLifecycle(
             self.catalog, self.registry, self._deletion, self._topic
         )
-        self.schedule_rounds = ScheduleRounds(
+        self.schedule_scanner = ScheduleScanner(
             store, self.registry, self.ownership, self.directory, settings.broker_id,
             lambda: self.serving, self.existing_topic, clock, settings.limits,
         )
-        self.upkeep = Upkeep(
+        self.maintenance = Maintenance(
             store, self._gate, self.registry, self._memory, resolver, clock, settings.limits,
             self.unload, self.peers,
         )
-        self.claims = Claims(self._me, self._topics, self.registry, self.schedule_rounds.released)
-        self.rounds = TopicRounds(
+        self.claims = Claims(self._me, self._topics, self.registry, self.schedule_scanner.released)
+        self.topic_scanner = TopicScanner(
             store, resolver, self.registry, self.ownership, self.directory, settings.broker_id,
             self.existing_topic, self._deletion.finish, clock, settings.limits, self.claims,
         )
@@ -250,14 +250,14 @@ class Broker:
         await self.directory.start()
         await self.peers.refresh()
         self._cancels.append(self.directory.on_change(self._brokers_changed))
-        self._cancels.append(self.resolver.on_change(self.upkeep.policies_changed))
-        replication_rounds = ReplicationRounds(
+        self._cancels.append(self.resolver.on_change(self.maintenance.policies_changed))
+        replication_scanner = ReplicationScanner(
             self._store, self.resolver, self.site, self.catalog.partitions_by_topic,
             self._is_to_load, lambda name: self._open(TopicName.parse(name), must_exist=True))
         for source in (self.directory, self.resolver, self.peers):
-            self._cancels.append(source.on_change(replication_rounds.look_soon))
+            self._cancels.append(source.on_change(replication_scanner.look_soon))
         await self._membership.join()
-        self.upkeep.start()
+        self.maintenance.start()
         self.balancer.start()
         loop = asyncio.get_running_loop()
         self._tasks += [
@@ -267,9 +267,9 @@ class Broker:
                 LagReports(self._store), self.settings.broker_id, self.registry, self.clock,
             ), name="lag report"),
             loop.create_task(self.cut_off.run(), name="cut-off watch"),
-            loop.create_task(replication_rounds.run(), name="rounds over replicated topics"),
-            loop.create_task(self.rounds.run(), name="rounds over unused topics"),
-            loop.create_task(self.schedule_rounds.run(), name="rounds over schedules"),
+            loop.create_task(replication_scanner.run(), name="rounds over replicated topics"),
+            loop.create_task(self.topic_scanner.run(), name="rounds over unused topics"),
+            loop.create_task(self.schedule_scanner.run(), name="rounds over schedules"),
         ]
         if sharing is not None:
             self._tasks.append(loop.create_task(sharing.run(self._is_first), name="sharing"))
@@ -334,7 +334,7 @@ class Broker:
 
     def _running_tasks(self) -> list[asyncio.Task[None]]:
         joining = [] if self._membership.task is None else [self._membership.task]
-        return [*self._tasks, *self.upkeep.tasks, *self.balancer.tasks, *joining]
+        return [*self._tasks, *self.maintenance.tasks, *self.balancer.tasks, *joining]
 
     def _session_changed(self, state: SessionState) -> None:
         if state is SessionState.LOST:
@@ -344,14 +344,14 @@ class Broker:
         elif state is SessionState.CONNECTED:
             if not self._stopping:
                 self._membership.session_changed(state)
-            self.upkeep.wake_all()
+            self.maintenance.wake_all()
 
     def _brokers_changed(self) -> None:
         self._level.look(self.directory.all())
         if self._membership.registration is not None:
             self._memory.brokers_changed()
         self._membership.look(self.directory.get(self.settings.broker_id))
-        self.schedule_rounds.look_soon()
+        self.schedule_scanner.look_soon()
         for name, owner in list(self._held_back.items()):
             alive = self.directory.get(owner.broker_id)
             if alive is None or alive.incarnation != owner.incarnation:
@@ -539,7 +539,7 @@ class Broker:
         """As `redrive`, without a filter, by the owners of all partitions."""
         await self._admitted(principal, CONSUME, request.topic, request.subscription)
         try:
-            return await self.lanes.forwarder.redrive(principal, request)
+            return await self.forwarding.forwarder.redrive(principal, request)
         except Unauthorized as error:
             raise NotPermitted(str(error)) from error
 
@@ -588,10 +588,10 @@ class Broker:
     async def existing_topic(self, topic: str) -> Topic:
         """The open topic, for administration. Raises TopicNotFound, and NotOwner when another
         broker serves it."""
-        return await self._open(await self._admitted(ITSELF, LOOKUP, topic), create=False)
+        return await self._open(await self._admitted(SYSTEM, LOOKUP, topic), create=False)
 
     async def _topic(self, topic: str) -> Topic:
-        return await self._open(await self._admitted(ITSELF, LOOKUP, topic))
+        return await self._open(await self._admitted(SYSTEM, LOOKUP, topic))
 
     async def _open(
         self, name: TopicName, *, create: bool = True, must_exist: bool = False
@@ -648,7 +648,7 @@ class Broker:
                 return await self._memory.load(parsed, log_policy)
         if self._membership.draining and await self.claims.release_before_load(name):
             raise NotOwner(f"this broker is draining and has released {name}; look it up again")
-        policy_changes = self.upkeep.policy_changes
+        policy_changes = self.maintenance.policy_changes
         policies = await self.resolver.resolve(parsed)
         topic: Topic | None = None
 
@@ -687,8 +687,8 @@ class Broker:
             topic.abandon()
             raise NotOwner(f"this broker lost {name} while loading it; look it up again")
         self._watch(topic, log.owner)
-        if policy_changes != self.upkeep.policy_changes:  # which reached only the loaded topics
-            self.upkeep.follow_policies()
+        if policy_changes != self.maintenance.policy_changes:  # which reached only the loaded topics
+            self.maintenance.follow_policies()
         if decision.former is not None and decision.hold_back:
             self._held_back[name] = decision.former
             topic.hold_back_exclusive(self._store.session_timeout_s)
@@ -697,7 +697,7 @@ class Broker:
     def _make_topic(self, name: str, log: TopicLog, policies: TopicPolicies) -> Topic:
         topic = Topic(
             name, log, policies, self.settings.limits, self.clock, self._gate, self.counters,
-            self._closed, self.lanes, self.schedules, self._common_level,
+            self._closed, self.forwarding, self.schedules, self._common_level,
             self._meters.acquire(TopicName.parse(name)), self.site,
         )
         topic.standby = policies.standby(self.peers.own_name)
@@ -725,7 +725,7 @@ class Broker:
         self.registry.remove(topic)
         self._meters.release(topic.meters)
         if topic.memory is None and topic.schedule.count:
-            self.schedule_rounds.left(topic.name)
+            self.schedule_scanner.left(topic.name)
         self._held_back.pop(topic.name, None)
         cancel = self._watches.pop(topic.name, None)
         if cancel is not None:

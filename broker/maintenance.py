@@ -50,7 +50,7 @@ class SessionGate:
         )
 
 
-class Upkeep:
+class Maintenance:
     """`unload` closes a topic that nobody uses and gives it up."""
 
     def __init__(

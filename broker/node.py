@@ -25,13 +25,13 @@ from broker.forwarding.sdk_forwarder import SdkForwarder
 from broker.health import BrokerHealth
 from broker.http.server import BrokerHttp
 from broker.peers.links import PeerLinks
-from broker.protocol_handler import Door, Served
+from broker.protocol_handler import HandlerContext, ProtocolHandler
 from broker.replication.sdk_dialer import SdkDialer
 from broker.rpc.administration.balance_calls import GrpcPeer
 from broker.rpc.administration.peers import Peers
 from broker.rpc.peer_channels import plain_channel, tls_channels
 from broker.rpc.probe import GrpcProbe
-from broker.rpc.server import GrpcDoor
+from broker.rpc.server import GrpcHandler
 from broker.settings import BrokerSettings
 from ledger.bookie_client import FramedBookieClient
 from ledger.driver import LedgerStore
@@ -81,7 +81,7 @@ class BrokerNode:
         self._client: FramedBookieClient | None = None
         self._forwarder: SdkForwarder | None = None
         self._peer_links: PeerLinks | None = None
-        self._grpc = GrpcDoor(settings, self._open_channel, tls)
+        self._grpc = GrpcHandler(settings, self._open_channel, tls)
         self._warning = exposure_warning(
             settings.access.mode, settings.listen, settings.admin_listen)
         self._health = BrokerHealth(store, self._resolver, self._bookies, self._warning)
@@ -90,10 +90,10 @@ class BrokerNode:
         """Addresses of the open doors, by protocol."""
         self.broker: Broker | None = None
 
-    def _make_doors(self) -> list[Door]:
+    def _make_doors(self) -> list[ProtocolHandler]:
         """Each with limits of its own."""
         settings = self.settings
-        doors: list[Door] = [self._grpc]
+        doors: list[ProtocolHandler] = [self._grpc]
         if settings.admin_listen is not None:
             doors.append(BrokerHttp(
                 settings.admin_listen, settings.broker_id, self._health, settings.advertised,
@@ -153,7 +153,7 @@ class BrokerNode:
         self.broker.site.dialer = SdkDialer(self._peer_links)
         administration = administration_of(
             self.broker, self._store, self._clock, self._peers, self._defaults, self._peer_links)
-        served = Served(cluster.cluster_id, self.broker, administration, self._doors)
+        served = HandlerContext(cluster.cluster_id, self.broker, administration, self._doors)
         # The doors answer before the broker is registered, so that nobody is sent to a closed
         # one; until then every request is told to come back.
         for door in self._doors:
@@ -190,7 +190,7 @@ class BrokerNode:
             if door.protocol == HTTP:
                 await door.close(None)
 
-    async def _open(self, door: Door) -> None:
+    async def _open(self, door: ProtocolHandler) -> None:
         if door.protocol not in self._listening:
             self._listening[door.protocol] = await door.open()
 
@@ -210,7 +210,7 @@ class BrokerNode:
         if self._forwarder is not None:
             await self._forwarder.close()
         for door in self._doors:
-            await door.close(self.settings.limits.goodbye_s)
+            await door.close(self.settings.limits.close_grace_s)
         await self._peers.close()
         if self._peer_links is not None:
             await self._peer_links.close()

@@ -12,7 +12,7 @@ from magnetar.runtime.network import Address
 
 
 @dataclass(frozen=True, slots=True)
-class DoorCounters:
+class HandlerCounters:
     """What a door tells of its work; the metrics have the sums over all doors."""
 
     streams: int = 0
@@ -22,17 +22,17 @@ class DoorCounters:
 
 
 @dataclass(frozen=True, slots=True)
-class Served:
+class HandlerContext:
     """Everything that a door offers to its clients."""
 
     cluster_id: str
     broker: Broker
     administration: Administration
-    doors: Sequence[Door]
+    doors: Sequence[ProtocolHandler]
     """All doors of this broker."""
 
 
-class Door(Protocol):
+class ProtocolHandler(Protocol):
     """Translates one protocol; the rules are in `Broker` and `Administration`."""
 
     @property
@@ -40,12 +40,12 @@ class Door(Protocol):
         """The name under which the broker's registration has the address."""
 
     @property
-    def counters(self) -> DoorCounters: ...
+    def counters(self) -> HandlerCounters: ...
 
     async def open(self) -> Address:
         """Take the port and return its address. Raises OSError."""
 
-    async def serve(self, served: Served) -> None:
+    async def serve(self, served: HandlerContext) -> None:
         """Serve clients from now on. The broker may still be joining the cluster."""
 
     async def close(self, grace_s: float | None) -> None:

@@ -30,7 +30,7 @@ class BlockLimits:
         64 * KIB, 4 * KIB, 4 * MIB,
         "Bytes of scheduled messages in one block on disk; a larger message has its own block.")
     messages: int = setting(512, 16, 4_096, "Scheduled messages in one block on disk.")
-    tombs: int = setting(4_096, 16, 32_768, "Cancelled messages listed in one block on disk.")
+    tombstones: int = setting(4_096, 16, 32_768, "Cancelled messages listed in one block on disk.")
     names: int = setting(512, 16, 4_096, "Names of scheduled messages in one block on disk.")
 
 
@@ -50,7 +50,7 @@ class ReplicationLimits:
         "How often an idle topic tells each peer that it is complete; costs a write at both ends.")
     timeout_s: float = setting(
         30.0, 0.1, 3_600, "A link on which the peer confirms nothing for this long is replaced.")
-    retry_most_s: float = setting(2.0, 0.01, 600, "Longest pause between attempts to reach a peer.")
+    retry_max_s: float = setting(2.0, 0.01, 600, "Longest pause between attempts to reach a peer.")
     origin_runs: int = setting(
         100_000, 1, 500_000,
         "Runs of consecutive messages of one origin that a topic remembers, at about 300 bytes"
@@ -59,20 +59,20 @@ class ReplicationLimits:
         50_000, 1, 10_000_000,
         "Bitmaps of 4,096 messages that a topic keeps of acknowledgements whose messages have not"
         " arrived; further messages are delivered again.")
-    round_interval_s: float = setting(
+    scan_interval_s: float = setting(
         10.0, 0.01, 3_600, "How often a broker looks for replicated topics without an owner.")
-    round_visits_at_once: int = setting(8, 1, 256, "Such topics that are loaded at a time.")
+    scan_concurrency: int = setting(8, 1, 256, "Such topics that are loaded at a time.")
 
 
 @dataclass(frozen=True, slots=True)
 class ForwarderLimits:
     """Publishing to topics of other brokers, for dead letters and redriving."""
 
-    outlets: int = setting(
+    max_producers: int = setting(
         256, 1, 100_000,
         "Producers open at a time to copy messages to other topics; further copies wait.",
         section="Copies to other topics")
-    rest_s: float = setting(30.0, 1, 3_600, "An unused producer for copies is closed after this.")
+    idle_timeout_s: float = setting(30.0, 1, 3_600, "An unused producer for copies is closed after this.")
     open_timeout_s: float = setting(
         10.0, 1, 600, "Timeout for opening a producer on the other topic.")
     send_timeout_s: float = setting(
@@ -82,22 +82,22 @@ class ForwarderLimits:
 
 
 @dataclass(frozen=True, slots=True)
-class LaneLimits:
+class QueueLimits:
     """Copies of one subscription on their way to one topic."""
 
-    parcel_bytes: int = setting(
+    max_batch_bytes: int = setting(
         256 * KIB, KIB, 4 * MIB,
         "Payload bytes copied to another topic in one batch; a larger message goes alone.")
-    parcel_messages: int = setting(
+    max_batch_messages: int = setting(
         1_000, 1, 10_000, "Messages copied to another topic in one batch.")
     kept_bytes: int = setting(
         MIB, 0, GIB,
         "Bytes kept in memory while they wait to be copied; the rest is read again from storage.")
-    retry_first_s: float = setting(
+    retry_min_s: float = setting(
         1.0, 0.01, 3_600, "Pause before the first retry of a failed copy; doubles each time.")
-    retry_most_s: float = setting(
+    retry_max_s: float = setting(
         60.0, 0.01, 86_400, "Longest pause between retries of a failed copy.",
-        at_least="retry_first_s")
+        at_least="retry_min_s")
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +125,7 @@ class PullLimits:
         10_000, 1, 10_000_000, "Pull consumers per topic.", section="Pull consumers")
     calls: int = setting(10_000, 1, 10_000_000, "Pull calls waiting at a time, per topic.")
     messages: int = setting(10_000, 1, 100_000, "Messages returned by one pull call.")
-    answer_bytes: int = setting(4 * MIB, KIB, 32 * MIB, "Bytes returned by one pull call.")
+    response_bytes: int = setting(4 * MIB, KIB, 32 * MIB, "Bytes returned by one pull call.")
     wait_s: float = setting(60.0, 0, 3_600, "Longest time a pull call may wait for messages.")
     lease_s: float = setting(
         30.0, 0.1, 86_400,
@@ -157,7 +157,7 @@ class BalanceLimits:
     moves_per_minute: int = setting(
         120, 0, 10_000, "Topics that the leader moves per minute; 0 turns balancing off.",
         section="Balancing and draining")
-    least_load: float = setting(
+    min_load: float = setting(
         2_000.0, 0, 1e9,
         "A broker with less load (messages plus KiB per second, in and out) keeps its topics.")
     window_s: float = setting(
@@ -167,9 +167,9 @@ class BalanceLimits:
         at_least="stop_ratio")
     stop_ratio: float = setting(
         1.1, 1, 100, "Balancing stops when no broker has this many times the mean load.")
-    patience_s: float = setting(
+    trigger_delay_s: float = setting(
         5.0, 0, 86_400, "How long the load must be uneven before balancing starts.")
-    rest_s: float = setting(
+    cooldown_s: float = setting(
         15.0, 0, 86_400, "How long a topic stays on a broker before the leader may move it.")
     interval_s: float = setting(
         2.0, 0.1, 3_600, "Pause between two checks of load and placement policies.")
@@ -181,7 +181,7 @@ class BalanceLimits:
         " messages that they are working on.")
     stop_s: float = setting(
         10.0, 0, 3_600, "How long a stopping broker hands topics over before it closes the rest.")
-    moves_at_once: int = setting(32, 1, 1_000, "Topics that a draining broker moves at a time.")
+    max_concurrent_moves: int = setting(32, 1, 1_000, "Topics that a draining broker moves at a time.")
     call_timeout_s: float = setting(
         2.0, 0.1, 600, "Timeout for another broker to report its load or to prepare for a topic.")
 
@@ -298,7 +298,7 @@ class BrokerLimits:
         "Cache of the newest messages of all non-persistent topics.")
     memory_segment_bytes: int = setting(
         MIB, 4 * KIB, GIB, "Bytes dropped at a time from a non-persistent topic.")
-    probed_s: float = setting(
+    probe_interval_s: float = setting(
         1.0, 0.1, 60, "Least time between two checks whether the broker of a non-persistent topic"
         " is alive.")
     presumed_dead_s: float = setting(
@@ -309,11 +309,11 @@ class BrokerLimits:
     topics: int = setting(
         100_000, 1, 10_000_000, "Topics loaded per broker.",
         section="Numbers of topics and clients")
-    producers_a_topic: int = setting(10_000, 1, 10_000_000, "Producers per topic.")
-    waiting_producers_a_topic: int = setting(
+    producers_per_topic: int = setting(10_000, 1, 10_000_000, "Producers per topic.")
+    waiting_producers_per_topic: int = setting(
         1_000, 1, 1_000_000, "Producers waiting for exclusive access, per topic.")
-    subscriptions_a_topic: int = setting(10_000, 1, 10_000_000, "Subscriptions per topic.")
-    consumers_a_subscription: int = setting(10_000, 1, 10_000_000, "Consumers per subscription.")
+    subscriptions_per_topic: int = setting(10_000, 1, 10_000_000, "Subscriptions per topic.")
+    consumers_per_subscription: int = setting(10_000, 1, 10_000_000, "Consumers per subscription.")
     relays: int = setting(
         1_000, 0, 1_000_000,
         "Streams passed on to brokers that clients cannot reach themselves.")
@@ -327,13 +327,13 @@ class BrokerLimits:
     topic_watchers: int = setting(
         10_000, 1, 10_000_000, "Clients watching for new and deleted topics, per broker.",
         section="Clients that watch which topics exist")
-    topics_a_watch: int = setting(
+    topics_per_watch: int = setting(
         100_000, 1, 10_000_000, "Topics that one such client may name or match by a pattern.")
     watched_names: int = setting(
         100_000, 1, 10_000_000, "Topics watched by name, per namespace.")
     listing_pause_s: float = setting(
         0.2, 0.01, 60, "Least time between two listings of a watched namespace.")
-    listing_again_s: float = setting(
+    relist_interval_s: float = setting(
         60.0, 1, 86_400, "A watched namespace is listed again after this, even if unchanged.")
 
     administration: AdministrationLimits = group(AdministrationLimits, "administration")
@@ -346,7 +346,7 @@ class BrokerLimits:
         section="Loading, moving and visiting topics")
     drain_timeout_s: float = setting(
         10.0, 0, 3_600, "How long closing a topic waits for messages being written.")
-    goodbye_s: float = setting(
+    close_grace_s: float = setting(
         2.0, 0, 600, "How long a stopping broker waits for its last answers to be sent.")
     read_retry_s: float = setting(0.2, 0.01, 60, "Pause before a failed read is retried.")
     idle_unload_s: float = setting(300.0, 1, 30 * 86_400, "An unused topic is unloaded after this.")
@@ -356,25 +356,25 @@ class BrokerLimits:
         5_000, 1, 10_000_000, "Loaded topics without clients checked each time; more take turns.")
     probe_timeout_s: float = setting(
         0.3, 0.01, 60, "Timeout for checking whether another broker is alive.")
-    takeovers_a_second: float = setting(
+    takeovers_per_second: float = setting(
         200.0, 1, 100_000,
         "Topics taken over per second from a broker that does not answer; others wait until its"
         " metadata session ends.")
     takeover_pause_s: float = setting(
         5.0, 0.1, 3_600, "Least time between two such takeovers of the same topic.")
-    topic_round_interval_s: float = setting(
+    topic_scan_interval_s: float = setting(
         300.0, 1, 30 * 86_400,
         "Pause between two rounds over unused topics, which apply retention and expiry.")
-    topic_round_reads_a_second: float = setting(
+    topic_scan_reads_per_second: float = setting(
         50.0, 0.1, 100_000, "Topic records read per second in such a round.")
-    topic_round_visits_a_second: float = setting(
+    topic_scan_loads_per_second: float = setting(
         5.0, 0.1, 10_000, "Topics loaded per second in such a round.")
-    schedule_round_interval_s: float = setting(
+    schedule_scan_interval_s: float = setting(
         5.0, 0.1, 3_600,
         "Pause between two rounds that look for topics with scheduled messages and no broker.")
-    schedule_round_reads_a_second: float = setting(
+    schedule_scan_reads_per_second: float = setting(
         200.0, 1, 100_000, "Topic records read per second in such a round.")
-    schedule_round_visits_at_once: int = setting(
+    schedule_scan_concurrency: int = setting(
         8, 1, 1_000, "Topics loaded at a time in such a round.")
 
 
@@ -465,7 +465,7 @@ class BrokerSettings:
     limits: BrokerLimits = group(BrokerLimits)
     metrics: MetricLimits = group(MetricLimits, "metrics")
     forwarding: ForwarderLimits = group(ForwarderLimits, "forwarding")
-    lanes: LaneLimits = group(LaneLimits, "forwarding")
+    queues: QueueLimits = group(QueueLimits, "forwarding")
     ledger: LedgerLimits = group(LedgerLimits, "ledger")
     bookie_links: BookieClientLimits = group(BookieClientLimits, "bookie_links")
     access: AccessSettings = group(AccessSettings)

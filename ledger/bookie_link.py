@@ -317,7 +317,7 @@ class BookieLink:
     def sweep(self, now_s: float) -> None:
         """Answer requests past their deadline with UNKNOWN, and drop a silent connection."""
         since_s = self._unproven_since_s
-        if since_s is not None and now_s - since_s >= self._limits.proof_s:
+        if since_s is not None and now_s - since_s >= self._limits.ping_timeout_s:
             self._replace()
         expired = False
         while self._adds:

@@ -120,7 +120,7 @@ class FramedBookieClient:
     def _schedule_sweep(self) -> None:
         if self._sweeper is None and not self._closed:
             loop = asyncio.get_running_loop()
-            self._sweeper = loop.call_later(self._limits.sweep_s, self._sweep)
+            self._sweeper = loop.call_later(self._limits.timeout_check_interval_s, self._sweep)
 
     def _sweep(self) -> None:
         self._sweeper = None

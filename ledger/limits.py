@@ -28,7 +28,7 @@ class LedgerLimits:
         "Pause before a write that an overloaded bookie refused is retried; doubles each time.")
     overload_pause_max_s: float = setting(
         0.5, 0.001, 60, "Longest pause between such retries.", at_least="overload_pause_min_s")
-    overload_patience_s: float = setting(
+    overload_timeout_s: float = setting(
         10.0, 0.1, 3_600, "A bookie that refuses the same write for this long counts as failed.")
     metadata_retry_min_s: float = setting(
         0.05, 0.001, 60,
@@ -58,10 +58,10 @@ class BookieClientLimits:
     read_timeout_s: float = setting(5.0, 0.1, 600, "Timeout for a read from a bookie.")
     connect_timeout_s: float = setting(
         2.0, 0.1, 600, "Timeout for connecting to a bookie, and for its handshake.")
-    sweep_s: float = setting(0.1, 0.001, 10, "How late a timeout may be noticed.")
+    timeout_check_interval_s: float = setting(0.1, 0.001, 10, "How late a timeout may be noticed.")
     idle_s: float = setting(
         5.0, 0.1, 3_600, "A connection silent for this long is checked before its next use.")
-    proof_s: float = setting(
+    ping_timeout_s: float = setting(
         0.5, 0.01, 60, "Timeout for this check; then the connection is replaced.")
     backoff_min_s: float = setting(
         0.05, 0.001, 60, "Pause before reconnecting to a bookie; doubles each time.")

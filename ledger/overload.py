@@ -2,7 +2,7 @@
 
 If these refusals counted as failures, all bookies would fail at once when many ledgers write to
 slow disks, and each repair would send everything again. A bookie that refuses an add for
-`overload_patience_s` does fail, and so does one that lags too far behind the others
+`overload_timeout_s` does fail, and so does one that lags too far behind the others
 (`slow_bookie_bytes`).
 """
 
@@ -46,13 +46,13 @@ class Overload:
         now_s = self._clock.monotonic_s()
         limits = self._limits
         if give_up_s == NEVER_REFUSED:
-            give_up_s = now_s + limits.overload_patience_s
+            give_up_s = now_s + limits.overload_timeout_s
         elif now_s >= give_up_s:
             return False
         self._held.append(HeldAdd(target, request, give_up_s))
         if self._timer is None:
             # Wait longer each time repeated adds are refused again.
-            again = give_up_s < now_s + limits.overload_patience_s
+            again = give_up_s < now_s + limits.overload_timeout_s
             self._pause_s = (
                 min(self._pause_s * 2, limits.overload_pause_max_s)
                 if again else limits.overload_pause_min_s

@@ -22,5 +22,5 @@ class MetadataLimits:
     max_pending_bytes: int = setting(
         64 << 20, 4 << 20, 64 << 30,
         "Bytes of replies that a client has not read; above it, its connection is closed.")
-    hello_patience_s: float = setting(
+    handshake_timeout_s: float = setting(
         10.0, 0.001, 600, "Timeout for the first request on a new connection.")

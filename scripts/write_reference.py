@@ -213,7 +213,8 @@ cluster runs: see [policies](../policies.md). Clients have
 
 def configuration() -> str:
     """The settings of every process."""
-    from server.configuration import BOOKIE_IN_STANDALONE, PROCESSES
+    from server.configuration import PROCESSES
+    from serverlib.setting_aliases import ALIASES, BOOKIE_IN_STANDALONE
 
     lines = ["# Configuration", "", GENERATED, CONFIGURATION.rstrip()]
     for process, title in (("broker", "Broker"), ("bookie", "Bookie"), ("metadata", "Metadata")):
@@ -231,6 +232,11 @@ def configuration() -> str:
               f" `{BOOKIE_IN_STANDALONE}` before the key, as in"
               f" `{BOOKIE_IN_STANDALONE}cache_bytes`."
               " In a file they stand in the table `[standalone]`."]
+    lines += ["", "## Aliases", "",
+              "The keys of 0.2 and their environment variables stay valid. Servers of 0.2 accept"
+              " only those, so keep them until you no longer need to roll back.", "",
+              "| Key | Alias |", "|---|---|",
+              *(f"| `{key}` | `{alias}` |" for key, alias in ALIASES.items())]
     return "\n".join(lines) + "\n"
 
 

@@ -15,11 +15,9 @@ from typing import Final
 from bookie.settings import BookieSettings
 from broker.settings import BrokerSettings
 from magnetar.errors import InvalidArgument
-from magnetar.setting import Given, Number, Setting, settings_of
+from magnetar.setting import Number, RawSetting, Setting, settings_of
 from metadata.limits import MetadataLimits
-
-BOOKIE_IN_STANDALONE: Final = "bookie."
-"""Begins the keys of a standalone server's bookie; its broker's are as a broker's."""
+from serverlib.setting_aliases import BOOKIE_IN_STANDALONE, with_aliases
 
 PROCESSES: Final[Mapping[str, tuple[Setting, ...]]] = {
     "standalone": (
@@ -44,21 +42,30 @@ class Held:
     where: str = DEFAULT
 
 
-def configured(process: str, *sources: Iterable[Given]) -> dict[str, Held]:
+def configured(process: str, *sources: Iterable[RawSetting]) -> dict[str, Held]:
     """All settings of a process by key; later sources come before earlier ones.
 
     Raises InvalidArgument for an unknown key, a value out of bounds, and values that do not fit
     together."""
     held = {one.key: Held(one, one.default) for one in PROCESSES[process]}
-    for given in (one for source in sources for one in source):
-        key = plain_key(given.key)
-        if key not in held:
-            raise InvalidArgument(f"{given.where}: {_unknown(process, given.key, held)}")
-        try:
-            value = held[key].setting.read(given.value)
-        except InvalidArgument as error:
-            raise InvalidArgument(f"{given.where}: {error}") from None
-        held[key] = replace(held[key], value=value, where=given.where)
+    keys = _keys(process)
+    for source in sources:
+        seen: dict[str, RawSetting] = {}
+        for given in source:
+            key = keys.get(plain_key(given.key))
+            if key is None:
+                raise InvalidArgument(f"{given.where}: {_unknown(process, given.key, held)}")
+            try:
+                value = replace(held[key].setting, key=plain_key(given.key)).read(given.value)
+            except InvalidArgument as error:
+                raise InvalidArgument(f"{given.where}: {error}") from None
+            other = seen.get(key, given)
+            if plain_key(other.key) != plain_key(given.key) and value != held[key].value:
+                raise InvalidArgument(
+                    f"{given.where}: {given.key} and {other.key} ({other.where}) are the same"
+                    f" setting, with different values; keep only {key}")
+            seen[key] = given
+            held[key] = replace(held[key], value=value, where=given.where)
     for one in held.values():
         if one.setting.at_least and one.value < held[one.setting.at_least].value:
             raise InvalidArgument(_do_not_fit(one, held[one.setting.at_least]))
@@ -80,7 +87,7 @@ def variable(process: str, key: str) -> str:
     return f"MAGNETAR_{process}_{key}".upper().replace(".", "_")
 
 
-def from_flags(changes: Sequence[str], options: Collection[str] = ()) -> Iterator[Given]:
+def from_flags(changes: Sequence[str], options: Collection[str] = ()) -> Iterator[RawSetting]:
     """Of `--set KEY=VALUE`; `options` are the names of the command's own. Raises
     InvalidArgument."""
     for text in changes:
@@ -90,25 +97,30 @@ def from_flags(changes: Sequence[str], options: Collection[str] = ()) -> Iterato
         if plain_key(key) in options:
             own = plain_key(key).replace("_", "-")
             raise InvalidArgument(f"--set: {key} is an option of its own, --{own} {value.strip()}")
-        yield Given(key, value.strip(), "--set")
+        yield RawSetting(key, value.strip(), "--set")
 
 
 def from_environment(
     process: str, environment: Mapping[str, str], options: Iterable[str]
-) -> Iterator[Given]:
+) -> Iterator[RawSetting]:
     """What variables set; `options` are those that the command line reads itself. Raises
     InvalidArgument for one that is probably misspelt; others may belong to somebody else."""
-    keys = {variable(process, one.key): one.key for one in PROCESSES[process]}
+    keys = {variable(process, key): key for key in _keys(process)}
     others, prefix = {*options}, variable(process, "")
     for name, value in environment.items():
         if name in keys:
             if value.strip():
-                yield Given(keys[name], value, name)
+                yield RawSetting(keys[name], value, name)
         elif name.startswith(prefix) and name not in others:
             known = [one[len(prefix):] for one in (*keys, *others) if one.startswith(prefix)]
             if near := get_close_matches(name.removeprefix(prefix), known, 1, CLOSE):
                 raise InvalidArgument(f"{name} sets nothing; did you mean {prefix}{near[0]}?")
             _log.warning("the environment variable %s sets nothing of this process", name)
+
+
+def _keys(process: str) -> dict[str, str]:
+    """Return the current key for each accepted key, including aliases."""
+    return with_aliases({one.key: one.key for one in PROCESSES[process]})
 
 
 def _unknown(process: str, key: str, known: Iterable[str]) -> str:

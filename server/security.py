@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from broker.access.opening import access_control, exposure_warning
-from broker.http.credentials import judge_pages
+from broker.http.credentials import authorize_pages
 from broker.settings import AccessSettings, LdapSettings, OidcSettings
 from magnetar.enums import AccessControlMode, TlsMode
 from magnetar.errors import InvalidArgument
@@ -84,7 +84,7 @@ class Security:
         if warning := exposure_warning(self.access.mode, listen):
             _log.warning(warning)
         try:
-            yield PortGuard(tls, (judge_pages(lambda: access),), warning)
+            yield PortGuard(tls, (authorize_pages(lambda: access),), warning)
         finally:
             access.stop()
 

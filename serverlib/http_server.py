@@ -11,7 +11,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
 
 from magnetar.identity import MAX_TOKEN_CHARACTERS
-from magnetar.runtime.log_throttle import Strangers
+from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.runtime.network import Address
 from magnetar.runtime.ports import EVERY_INTERFACE, cannot_listen, open_every_interface
 from magnetar.runtime.tls import Tls
@@ -41,7 +41,7 @@ class _OneLine(logging.Filter):
 
     def __init__(self) -> None:
         super().__init__()
-        self._strangers = Strangers()
+        self._strangers = LogThrottle()
 
     def filter(self, record: logging.LogRecord) -> bool:
         error = record.exc_info[1] if record.exc_info else None
@@ -54,11 +54,11 @@ class _OneLine(logging.Filter):
             record.msg = (
                 "%s sent a URL or header that is too long; a token may have"
                 f" {MAX_TOKEN_CHARACTERS} characters")
-            return self._strangers.is_news(f"{host} too long")
+            return self._strangers.should_log(f"{host} too long")
         record.msg = (
             "%s does not use HTTP/1 on this HTTP port; clients must connect to a broker's client"
             " port, by default 6650")
-        return self._strangers.is_news(host)
+        return self._strangers.should_log(host)
 
 
 _one_line = _OneLine()

@@ -16,7 +16,7 @@ MAX_KEPT: Final = 50_000
 """Tenants, and namespaces, kept at a time."""
 
 
-class GrantBook:
+class GrantCache:
     """What does not exist has no administrators and no grants."""
 
     def __init__(self, store: MetadataStore) -> None:

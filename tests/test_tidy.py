@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 
 REPOSITORY = Path(__file__).resolve().parent.parent
-ROOMS = ("client/magnetar", "serverlib", "metadata", "ledger", "bookie", "tenants", "broker", "server")
+SERVER_PACKAGES = ("client/magnetar", "serverlib", "metadata", "ledger", "bookie", "tenants", "broker", "server")
 FUNCTION_LINES_MAX = 70
 
 EDGES = (
@@ -78,7 +78,7 @@ def _tracked(*suffixes: str) -> list[Path]:
 
 
 def _python_of_rooms() -> list[Path]:
-    roots = tuple(f"{room}/" for room in ROOMS)
+    roots = tuple(f"{room}/" for room in SERVER_PACKAGES)
     return [path for path in _tracked(".py") if _shown(path).startswith(roots)]
 
 
@@ -286,7 +286,7 @@ def test_links_between_documents_lead_somewhere() -> None:
 
 
 def test_files_that_documents_name_exist() -> None:
-    roots = "|".join(re.escape(root) for root in (*ROOMS, "proto", "tests", "scripts", "docs"))
+    roots = "|".join(re.escape(root) for root in (*SERVER_PACKAGES, "proto", "tests", "scripts", "docs"))
     named = re.compile(rf"`((?:{roots})/[\w./-]*)`")
 
     def complaints() -> Iterator[str]:

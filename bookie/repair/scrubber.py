@@ -82,7 +82,7 @@ class Scrubber:
                 await self._advance(self._position._replace(next_file=file_id + 1))
 
     async def _scrub_ledgers(self, copier: Copier) -> None:
-        reads = Throttle(self._clock, self._limits.records_a_second)
+        reads = Throttle(self._clock, self._limits.records_per_second)
         end = await self._records.next_id()
         async for ledger_id in self._records.list():
             if self._position.next_ledger <= ledger_id < end:

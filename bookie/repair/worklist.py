@@ -25,7 +25,7 @@ class Worklist:
         self._visit = visit
         self._clock = clock
         self._limits = limits
-        self._throttle = Throttle(clock, limits.records_a_second)
+        self._throttle = Throttle(clock, limits.records_per_second)
         self._pause_s = self._due_s = 0.0
         self.left: list[LedgerId] = []
 

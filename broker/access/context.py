@@ -6,9 +6,9 @@ from contextvars import ContextVar
 from typing import Final, NamedTuple
 
 from broker.access.control import AccessControl
-from broker.api import ITSELF, Principal
+from broker.api import SYSTEM, Principal
 
-asking: Final[ContextVar[Principal]] = ContextVar("asking", default=ITSELF)
+current_principal: Final[ContextVar[Principal]] = ContextVar("current_principal", default=SYSTEM)
 
 
 class OnBehalf(NamedTuple):

@@ -17,13 +17,13 @@ from broker.access.rules import (
     Need,
     Resource,
 )
-from broker.api import ITSELF, NotPermitted, Principal
+from broker.api import SYSTEM, NotPermitted, Principal
 from magnetar.enums import AccessControlMode
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
 from magnetar.identity import token_id
 from magnetar.runtime.clock import Clock, SystemClock
 from metadata.tenants import Grant
-from tenants.grants import GrantBook
+from tenants.grants import GrantCache
 
 if TYPE_CHECKING:  # without access control, PyJWT is not imported
     from broker.access.broker_tokens import BrokerTokens
@@ -37,7 +37,7 @@ class AccessControl:
 
     def __init__(
         self, mode: AccessControlMode = AccessControlMode.OFF, superusers: Collection[str] = (),
-        authenticator: Authenticator | None = None, book: GrantBook | None = None,
+        authenticator: Authenticator | None = None, book: GrantCache | None = None,
         clock: Clock | None = None, brokers: BrokerTokens | None = None, *,
         metrics_roles: Collection[str] = (), replication_roles: Collection[tuple[str, str]] = (),
         protect_limits: bool = False,
@@ -89,7 +89,7 @@ class AccessControl:
             return isinstance(error, Unauthorized)
         return {found.role, *found.groups} != {*principal.roles}
 
-    def passed_on(self, principal: Principal = ITSELF) -> str:
+    def passed_on(self, principal: Principal = SYSTEM) -> str:
         """The header for another broker that is asked on behalf of `principal`; empty: none."""
         return "" if self._brokers is None else self._brokers.header(principal)
 

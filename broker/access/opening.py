@@ -16,7 +16,7 @@ from magnetar.runtime.network import Address, is_loopback
 from magnetar.topic import check_name
 from metadata.cluster import ClusterKeys
 from metadata.store import MetadataStore
-from tenants.grants import GrantBook
+from tenants.grants import GrantCache
 
 
 def access_control(
@@ -36,7 +36,7 @@ def access_control(
             " --authentication-provider")
     return AccessControl(
         settings.mode, settings.superusers, Authenticator(providers, settings.limits, clock),
-        GrantBook(store), clock, BrokerTokens(keys, broker_id, clock),
+        GrantCache(store), clock, BrokerTokens(keys, broker_id, clock),
         metrics_roles=settings.metrics_roles, protect_limits=settings.protect_limits,
         replication_roles=[*map(_role_and_tenant, settings.replication_roles)])
 

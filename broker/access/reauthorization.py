@@ -54,7 +54,7 @@ class Ending:
             self._end(error)
 
 
-class Admissions:
+class Reauthorizer:
     """Those of one broker; nothing is remembered while everybody may do everything."""
 
     def __init__(self, access: AccessControl, clock: Clock) -> None:

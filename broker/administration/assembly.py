@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from broker.access.context import asking
+from broker.access.context import current_principal
 from broker.access.rules import (
     ISOLATION_POLICIES,
     LIMIT_POLICIES,
@@ -16,7 +16,7 @@ from broker.access.rules import (
     Resource,
 )
 from broker.administration.access import AccessAdministration
-from broker.administration.call_limiter import Admission
+from broker.administration.call_limiter import CallLimiter
 from broker.administration.catalog import AdministeredCatalog
 from broker.administration.failover import Failover
 from broker.administration.local import LocalAdministration
@@ -56,7 +56,7 @@ class Administration(NamedTuple):
     sharing: Sharing
     failover: Failover
     unclaimed: UnclaimedAdministration
-    admission: Admission
+    admission: CallLimiter
     clock: Clock
     subscribing: Subscribing
     patterns: Patterns
@@ -77,15 +77,15 @@ def administration_of(
     topics = RoutedAdministration(catalog, routing, operations, subscribing)
     broker.topic_subscriptions.subscribe = subscribing.join
     broker.spawn(operations.resume_forever(), "unfinished operations")
-    broker.rounds.finish_partitioned = topics.topics.finish_deletion
+    broker.topic_scanner.finish_partitioned = topics.topics.finish_deletion
 
     async def permit_policies(names: Iterable[str]) -> None:
         if RATE_POLICIES.intersection(names):
-            await broker.permit(asking.get(), SET_RATES, Resource())
+            await broker.permit(current_principal.get(), SET_RATES, Resource())
         if ISOLATION_POLICIES.intersection(names):
-            await broker.permit(asking.get(), SET_ISOLATION, Resource())
+            await broker.permit(current_principal.get(), SET_ISOLATION, Resource())
         if broker.settings.access.protect_limits and LIMIT_POLICIES.intersection(names):
-            await broker.permit(asking.get(), SET_LIMITS, Resource())
+            await broker.permit(current_principal.get(), SET_LIMITS, Resource())
 
     tenants = TenantAdministration(store, defaults=defaults, permit=permit_policies, clock=clock)
     links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())
@@ -96,6 +96,6 @@ def administration_of(
         PolicyView(store, defaults=defaults), ClusterMembers(store), ClusterAdministration(store),
         sharing, Failover(broker, tenants, topics.topics, sharing, links.transport),
         UnclaimedAdministration(store, broker.ledgers, broker.catalog, broker.resolver),
-        Admission(broker.settings.limits.administration.calls), clock, subscribing,
+        CallLimiter(broker.settings.limits.administration.calls), clock, subscribing,
         Patterns(store, broker.topic_subscriptions, clock),
     )

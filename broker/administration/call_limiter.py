@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from magnetar.errors import NotOwner
 
 
-class Admission:
+class CallLimiter:
     """`limit` is the number of calls in progress at a time, over all protocols."""
 
     def __init__(self, limit: int) -> None:

@@ -20,10 +20,10 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from broker.access.context import asking
+from broker.access.context import current_principal
 from broker.administration.operation_values import Prepared, Proposal
 from broker.administration.routing import Owner, Routing
-from broker.api import ITSELF
+from broker.api import SYSTEM
 from broker.broker import Broker
 from broker.state.subscription_name import SEPARATOR, group_of
 from magnetar.errors import (
@@ -79,7 +79,7 @@ class PartitionedOperations:
     async def prepare(self, topic: PartitionedTopicRecord, proposal: Proposal) -> list[Prepared]:
         """Return the answer of each partition; raises the first refusal."""
         async def ask(owner: Owner, name: str) -> Prepared:
-            asking.set(ITSELF)
+            current_principal.set(SYSTEM)
             return await owner.operations.prepare(name, proposal)
 
         return await self._routing.at_partitions(
@@ -176,7 +176,7 @@ class PartitionedOperations:
 
     async def _apply(self, operation: Operation) -> int:
         async def apply(owner: Owner, name: str) -> int:
-            asking.set(ITSELF)
+            current_principal.set(SYSTEM)
             return await owner.operations.apply(name, operation.key, operation.id)
 
         return sum(await self._routing.at_partitions(
@@ -191,7 +191,7 @@ class PartitionedOperations:
         try:
             while True:
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(broker.settings.limits.topic_round_interval_s):
+                    async with asyncio.timeout(broker.settings.limits.topic_scan_interval_s):
                         await self._left_over.wait()
                 await broker.clock.sleep(RETRY_S)
                 self._left_over.clear()

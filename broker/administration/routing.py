@@ -19,7 +19,7 @@ from broker.administration.limits import (
     PARTITIONS_AT_ONCE,
 )
 from broker.administration.operation_values import PartitionOperations
-from broker.api import ITSELF, NotServing
+from broker.api import SYSTEM, NotServing
 from broker.broker import Broker
 from magnetar.admin.topic_values import SpaceReport, TopicPage, TopicStats
 from magnetar.errors import (
@@ -141,7 +141,7 @@ class Routing:
                 await self._clock.sleep(pause_s)
                 pause_s = min(pause_s * 2, OWNER_PAUSE_MAX_S)
             found = await self._broker.lookup(
-                ITSELF, name.full, unreachable, create=make, load=load)
+                SYSTEM, name.full, unreachable, create=make, load=load)
             here = found.owner_address == str(self._broker.address)
             owner = self._here if here else self._peer(found.owner_address)
             try:

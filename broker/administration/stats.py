@@ -112,7 +112,7 @@ def _blocked(topic: Topic) -> tuple[Blocked, ...]:
             "congested",
             f"{topic.log.pending_bytes:,} bytes are being sent to bookies; producers wait",
         ))
-    for subscription, problem in topic.lanes.problems.items():
+    for subscription, problem in topic.forward_queues.problems.items():
         reasons.append(Blocked("dead_letters", f"{subscription} {problem}"))
     return tuple(reasons)
 

@@ -1,6 +1,6 @@
 """Decides which topics to move so that brokers have similar loads. Pure: no I/O and no clock.
 
-Balancing starts when a broker has been above `start_ratio` times the mean for `patience_s`, and
+Balancing starts when a broker has been above `start_ratio` times the mean for `trigger_delay_s`, and
 goes on until none is above `stop_ratio`. The mean is that of the brokers that may serve the topic,
 so isolated groups of brokers are balanced each on its own.
 """
@@ -47,25 +47,25 @@ def decide(
     """The moves to make now, in order."""
     recent = tuple(at_s for at_s in history.moved_at_s if now_s - at_s < MINUTE_S)
     ratio = limits.stop_ratio if history.balancing else limits.start_ratio
-    if not any(_moves(brokers, allowed, ratio, limits.least_load)):
+    if not any(_moves(brokers, allowed, ratio, limits.min_load)):
         return [], History(moved_at_s=recent)
     since_s = now_s if history.uneven_since_s is None else history.uneven_since_s
-    if now_s - since_s < limits.patience_s:
+    if now_s - since_s < limits.trigger_delay_s:
         return [], History(since_s, False, recent)
-    wanted = _moves(brokers, allowed, limits.stop_ratio, limits.least_load)
+    wanted = _moves(brokers, allowed, limits.stop_ratio, limits.min_load)
     moves = list(islice(wanted, limits.moves_per_minute - len(recent)))
     return moves, History(since_s, True, (*recent, *[now_s] * len(moves)))
 
 
 def _moves(
-    brokers: Sequence[BrokerLoad], allowed: Allowed, ratio: float, least_load: float
+    brokers: Sequence[BrokerLoad], allowed: Allowed, ratio: float, min_load: float
 ) -> Iterator[Move]:
     """Relieve the busiest broker, one topic at a time, until no move helps."""
     loads = {one.broker_id: one.load for one in brokers}
     movable = {one.broker_id: list(one.movable) for one in brokers}
     while movable:
         source = max(movable, key=loads.__getitem__)
-        if loads[source] < least_load:
+        if loads[source] < min_load:
             return
         best = _best_move(source, movable[source], loads, allowed, ratio)
         if best is None:

@@ -97,7 +97,7 @@ class Eviction:
         """Moves that overlap lengthen each other's pause. So each gets a head start, which is
         shorter the more topics there are."""
         head_start_s = min(HEAD_START_S, STARTING_SHARE * self._limits.stop_s / len(topics))
-        slots = asyncio.Semaphore(self._limits.moves_at_once)
+        slots = asyncio.Semaphore(self._limits.max_concurrent_moves)
         async with asyncio.TaskGroup() as group:
             for topic in topics:
                 await slots.acquire()

@@ -176,7 +176,7 @@ class NamespaceWatch:
     async def _follow(self) -> None:
         while True:
             try:
-                async with asyncio.timeout(self._limits.listing_again_s):
+                async with asyncio.timeout(self._limits.relist_interval_s):
                     await self._stale.wait()
             except TimeoutError:
                 self._list_again = bool(self._patterns)
@@ -265,10 +265,10 @@ class NamespaceWatch:
                 topics |= self._patterns[watcher.pattern].topics
             if topics == watcher.last:
                 continue
-            if len(topics) > self._limits.topics_a_watch:
+            if len(topics) > self._limits.topics_per_watch:
                 watcher.ended(InvalidArgument(
                     f"{watcher.pattern!r} matches {len(topics):,} topics, above"
-                    f" {self._limits.topics_a_watch:,} (setting topics_a_watch); narrow it"
+                    f" {self._limits.topics_per_watch:,} (setting topics_per_watch); narrow it"
                 ))
                 continue
             watcher.last = topics

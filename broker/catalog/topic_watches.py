@@ -75,10 +75,10 @@ class TopicWatches:
 
     def _checked(self, topics: Iterable[str], tenant: str, namespace: str) -> frozenset[str]:
         names = frozenset(TopicName.parse(text) for text in topics)
-        if len(names) > self._limits.topics_a_watch:
+        if len(names) > self._limits.topics_per_watch:
             raise InvalidArgument(
-                f"name at most {self._limits.topics_a_watch:,} topics to watch (setting"
-                " topics_a_watch)")
+                f"name at most {self._limits.topics_per_watch:,} topics to watch (setting"
+                " topics_per_watch)")
         for name in names:
             if (name.tenant, name.namespace) != (tenant, namespace) or not name.persistent:
                 raise InvalidArgument(f"{name} is not a persistent topic of {tenant}/{namespace}")

@@ -65,7 +65,7 @@ class Piece:
 
 
 @dataclass(slots=True)
-class Parcel:
+class ForwardBatch:
     """The copies for one batch, in order, each with a piece for its one message."""
 
     pieces: list[Piece] = field(default_factory=list)

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from broker.forwarding.batch import Piece
-from broker.forwarding.forward_queue import ForwardLane, LaneHost, is_forwarding
+from broker.forwarding.forward_queue import ForwardQueue, QueueHost, is_forwarding
 from broker.forwarding.partitions import is_partition_of, planned
-from broker.forwarding.topic_queues import TopicLanes
+from broker.forwarding.topic_queues import TopicQueues
 from broker.log.stored_entry import StoredEntry
 from broker.state.subscription_name import group_of
 from magnetar.dead_letter import (
@@ -30,7 +30,7 @@ MAX_DEFAULT_TOPICS = 2
 """How many default dead-letter topics one message may reach under one subscription name."""
 
 
-class GivingSubscription(LaneHost, Protocol):
+class GivingSubscription(QueueHost, Protocol):
     """What dead letters need of a subscription."""
 
     dead_lettered_messages: int
@@ -50,7 +50,7 @@ class DeadLetterHost(Protocol):
     @property
     def name(self) -> str: ...
 
-    def lane_hosts(self) -> Mapping[str, GivingSubscription]:
+    def queue_hosts(self) -> Mapping[str, GivingSubscription]:
         """The subscriptions, by name."""
 
 
@@ -100,7 +100,7 @@ class DeadLetterLabels:
 class TopicDeadLetters:
     """Implements `DeadLetters`."""
 
-    def __init__(self, host: DeadLetterHost, lanes: TopicLanes) -> None:
+    def __init__(self, host: DeadLetterHost, lanes: TopicQueues) -> None:
         self._host = host
         self._lanes = lanes
 
@@ -113,14 +113,14 @@ class TopicDeadLetters:
 
         def settled(settled: int) -> None:
             nonlocal left
-            host = self._host.lane_hosts().get(subscription)
+            host = self._host.queue_hosts().get(subscription)
             if host is not None:
                 host.dead_lettered_messages += (left & settled).bit_count()
             left &= ~settled
             if not left:
                 done(None)
 
-        host = self._host.lane_hosts().get(subscription)
+        host = self._host.queue_hosts().get(subscription)
         if not mask or host is None:
             return
         topic, target = TopicName.parse(self._host.name), host.dead_letter_target
@@ -139,9 +139,9 @@ class TopicDeadLetters:
         if mask:
             self._lane(subscription).give(entry, mask, labels, settled)
 
-    def _lane(self, subscription: str) -> ForwardLane:
+    def _lane(self, subscription: str) -> ForwardQueue:
         """The lane to the current target. A new lane takes over the queues of former targets."""
-        target = self._host.lane_hosts()[subscription].dead_letter_target
+        target = self._host.queue_hosts()[subscription].dead_letter_target
         known = target in self._lanes.of(subscription)
         lane = self._lane_to(subscription, target)
         if not known:
@@ -149,7 +149,7 @@ class TopicDeadLetters:
                 lane.add(other.take_all())
         return lane
 
-    def _lane_to(self, subscription: str, target: str) -> ForwardLane:
+    def _lane_to(self, subscription: str, target: str) -> ForwardQueue:
         def pass_on(partition: str, piece: Piece) -> None:
             self._lane_to(subscription, partition).add([piece])
 
@@ -157,10 +157,10 @@ class TopicDeadLetters:
         lane = self._lanes.lane(
             subscription, target, lambda: self._in_trouble(subscription), REDRIVE,
             None if is_partition else pass_on)
-        _renew_roles(lane, self._host.lane_hosts()[subscription])
+        _renew_roles(lane, self._host.queue_hosts()[subscription])
         return lane
 
-    def _former(self, subscription: str, target: str) -> list[ForwardLane]:
+    def _former(self, subscription: str, target: str) -> list[ForwardQueue]:
         """The lanes to targets other than this one and its partitions."""
         return [
             lane for other, lane in self._lanes.of(subscription).items()
@@ -169,7 +169,7 @@ class TopicDeadLetters:
 
     def _in_trouble(self, subscription: str) -> None:
         """After a lane fails, check whether the subscription's target or roles have changed."""
-        host = self._host.lane_hosts().get(subscription)
+        host = self._host.queue_hosts().get(subscription)
         if host is None:
             return
         for lane in self._lanes.of(subscription).values():
@@ -180,7 +180,7 @@ class TopicDeadLetters:
                 self._lane(subscription).add(pieces)
 
 
-def _renew_roles(lane: ForwardLane, host: GivingSubscription) -> None:
+def _renew_roles(lane: ForwardQueue, host: GivingSubscription) -> None:
     """A lane to a former target keeps the roles that named it."""
     if _belongs(lane.target, host.dead_letter_target):
         lane.roles = host.dead_letter_roles

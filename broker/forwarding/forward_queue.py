@@ -20,14 +20,14 @@ from random import Random
 from typing import Protocol
 
 from broker.api import MessagePosition
-from broker.forwarding.batch import Given, OnSettled, Parcel, Piece, Waiting
+from broker.forwarding.batch import ForwardBatch, Given, OnSettled, Piece, Waiting
 from broker.forwarding.byte_budget import ByteBudget
 from broker.forwarding.copies import Labels, copy_of, encode_copies, opened, payload_bytes
 from broker.forwarding.partitions import PartitionRoutes
-from broker.forwarding.port import Forwarder, Outlet
+from broker.forwarding.port import Forwarder, ForwardProducer
 from broker.log.stored_entry import StoredEntry
 from broker.on_done import OnDone, done
-from broker.settings import LaneLimits
+from broker.settings import QueueLimits
 from broker.state.cursor import Cursor
 from broker.state.state_records import ForwardPlanned
 from magnetar.entry import EntryView, indexes_of
@@ -67,7 +67,7 @@ class ForwardCounters:
     forward_failures: int = 0
 
 
-class LaneHost(Protocol):
+class QueueHost(Protocol):
     """What a lane needs of its subscription."""
 
     name: str
@@ -96,7 +96,7 @@ class EntrySource(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class LaneOffice:
+class ForwardContext:
     """What the lanes of one broker share."""
 
     forwarder: Forwarder
@@ -104,16 +104,16 @@ class LaneOffice:
     clock: Clock
     random: Random
     counters: ForwardCounters
-    limits: LaneLimits
+    limits: QueueLimits
     permit: Callable[[tuple[str, ...], str], Awaitable[None]]
     """Raises Unauthorized unless these roles may publish to the topic."""
 
 
-class ForwardLane:
+class ForwardQueue:
     """A queue to one target, with a task that runs only while there is work."""
 
     def __init__(
-        self, host: LaneHost, target: str, entries: EntrySource, office: LaneOffice,
+        self, host: QueueHost, target: str, entries: EntrySource, office: ForwardContext,
     ) -> None:
         limits = office.limits
         self._host = host
@@ -130,13 +130,13 @@ class ForwardLane:
         """If there are any, each parcel needs their permission to publish to the target."""
         self.routes: PartitionRoutes | None = None
         """Routes messages to the lanes of the target's partitions, if it has any."""
-        self._backoff = Backoff(office.random, limits.retry_first_s, limits.retry_most_s)
-        self._aside_backoff = Backoff(office.random, limits.retry_first_s, limits.retry_most_s)
+        self._backoff = Backoff(office.random, limits.retry_min_s, limits.retry_max_s)
+        self._aside_backoff = Backoff(office.random, limits.retry_min_s, limits.retry_max_s)
         self._aside_due_s = 0.0
         self._waiting = Waiting()
         self._kept_bytes = 0
         self._sending = 0
-        self._outlet: Outlet | None = None
+        self._outlet: ForwardProducer | None = None
         self._released = False
         """Whether the last outlet was released without an error, and so may be reused."""
         self._news = asyncio.Event()
@@ -271,7 +271,7 @@ class ForwardLane:
         outlet = await self._open()
         if not self._waiting:
             return  # taken by another lane meanwhile
-        size_bytes = max(self._limits.parcel_bytes, self._waiting.first_bytes)
+        size_bytes = max(self._limits.max_batch_bytes, self._waiting.first_bytes)
         async with self._office.budget.claim(size_bytes):
             parcel = await self._collect()
             self._sending = len(parcel.copies)
@@ -284,7 +284,7 @@ class ForwardLane:
             finally:
                 self._sending = 0
 
-    async def _open(self) -> Outlet:
+    async def _open(self) -> ForwardProducer:
         if self._outlet is None:
             # Only an outlet that this lane released cleanly knows the last sequence id.
             fresh = not self._released or self.plan is not None
@@ -350,7 +350,7 @@ class ForwardLane:
                 async with asyncio.timeout(left_s):
                     await self._news.wait()
 
-    async def _send(self, outlet: Outlet, parcel: Parcel) -> None:
+    async def _send(self, outlet: ForwardProducer, parcel: ForwardBatch) -> None:
         name = producer_name(self._host.topic_name, self._host.name)
         first = outlet.last_sequence_id + 1
         batch = encode_copies(name, first, parcel.copies, self._clock.wall_ms())
@@ -380,7 +380,7 @@ class ForwardLane:
         for piece in sent:
             self._settle(piece.given, piece.mask)
 
-    def _too_large(self, size_bytes: int, outlet: Outlet) -> MessageTooLarge:
+    def _too_large(self, size_bytes: int, outlet: ForwardProducer) -> MessageTooLarge:
         remedy = "raise its max_message_size_bytes" if size_bytes <= MAX_MESSAGE_SIZE_BYTES else (
             "no topic can take that much, so skip the message")
         return MessageTooLarge(
@@ -395,10 +395,10 @@ class ForwardLane:
 
     # --- collecting
 
-    async def _collect(self) -> Parcel:
+    async def _collect(self) -> ForwardBatch:
         """Fill a parcel from the queue, skipping acknowledged messages. A message queued twice (it
         failed too often and then expired, say) is copied once."""
-        parcel, twice = Parcel(), []
+        parcel, twice = ForwardBatch(), []
         try:
             while self._waiting and not self._full(parcel):
                 piece = self._waiting.pop()
@@ -415,13 +415,13 @@ class ForwardLane:
             self._waiting.put_back(twice)
         return parcel
 
-    def _full(self, parcel: Parcel) -> bool:
+    def _full(self, parcel: ForwardBatch) -> bool:
         """Under a publish rate, a large parcel would hold up the target's other producers."""
         assert self._outlet is not None
         messages_per_s, bytes_per_s = self._outlet.publish_rate
         return (
-            len(parcel.copies) >= paced_size(self._limits.parcel_messages, messages_per_s)
-            or parcel.size_bytes >= paced_size(self._limits.parcel_bytes, bytes_per_s)
+            len(parcel.copies) >= paced_size(self._limits.max_batch_messages, messages_per_s)
+            or parcel.size_bytes >= paced_size(self._limits.max_batch_bytes, bytes_per_s)
         )
 
     def _unacknowledged(self, piece: Piece) -> int:
@@ -435,7 +435,7 @@ class ForwardLane:
             self._settle(given, done)
         return piece.mask & ~done
 
-    async def _copy(self, piece: Piece, parcel: Parcel) -> None:
+    async def _copy(self, piece: Piece, parcel: ForwardBatch) -> None:
         """Copy a piece's messages into the parcel, and put back those that do not fit."""
         given = piece.given
         try:

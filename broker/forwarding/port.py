@@ -8,7 +8,7 @@ from broker.api import Principal, RedriveProgress, RedriveRequest
 from magnetar.errors import NotSupported
 
 
-class Outlet(Protocol):
+class ForwardProducer(Protocol):
     """A producer on one topic, with a name that nobody else uses."""
 
     @property
@@ -48,7 +48,7 @@ class Forwarder(Protocol):
         """Create the subscription at the earliest message unless it exists, so that the topic
         retains its messages until they are acknowledged."""
 
-    async def open(self, topic: str, producer_name: str, *, fresh: bool) -> Outlet:
+    async def open(self, topic: str, producer_name: str, *, fresh: bool) -> ForwardProducer:
         """Open an outlet; for a partitioned topic, on partition 0. A `fresh` one fences earlier
         producers of this name, so that none of their batches is in flight. Otherwise a released
         outlet may be reused. Raises the errors of opening a producer."""
@@ -67,7 +67,7 @@ class NoForwarder:
     async def keep(self, topic: str, subscription: str) -> None:
         raise NotSupported(f"this broker cannot keep {topic}: it has no forwarder")
 
-    async def open(self, topic: str, producer_name: str, *, fresh: bool) -> Outlet:
+    async def open(self, topic: str, producer_name: str, *, fresh: bool) -> ForwardProducer:
         raise NotSupported(f"this broker cannot publish to {topic}: it has no forwarder")
 
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:

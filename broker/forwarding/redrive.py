@@ -24,9 +24,9 @@ from broker.api import (
 )
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.forwarding.copies import opened
-from broker.forwarding.forward_queue import ForwardLane
+from broker.forwarding.forward_queue import ForwardQueue
 from broker.forwarding.partitions import partition_of
-from broker.forwarding.topic_queues import TopicLanes
+from broker.forwarding.topic_queues import TopicQueues
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.state.cursor import full_mask
@@ -88,7 +88,7 @@ class RedriveHost(Protocol):
     """What a run needs of the dead-letter topic."""
 
     log: TopicLog
-    lanes: TopicLanes
+    forward_queues: TopicQueues
 
     @property
     def name(self) -> str: ...
@@ -158,7 +158,7 @@ class Redrive:
             for labels in self._labels.values():
                 labels.withdrawn = True
             session.close()
-            self._host.lanes.drop_idle(request.subscription)
+            self._host.forward_queues.drop_idle(request.subscription)
         if not self.progress.refused:
             self.progress.problem = ""
         self.progress.done = True
@@ -241,7 +241,7 @@ class Redrive:
         if labels is None:
             topic = TopicName.parse(self._host.name)
             labels = self._labels[target] = RedriveLabels(topic.full, topic.partition, target)
-        self._host.lanes.lane(self._request.subscription, target).give(
+        self._host.forward_queues.lane(self._request.subscription, target).give(
             entry, mask, labels, settled)
 
     async def _target(self, view: EntryView, entry: StoredEntry, index: int) -> str | None:
@@ -283,7 +283,7 @@ class Redrive:
     async def _partitions_of(self, topic: str) -> int:
         known = self._partitions.get(topic)
         if known is None:
-            forwarder = self._host.lanes.office.forwarder
+            forwarder = self._host.forward_queues.office.forwarder
             known = self._partitions[topic] = await forwarder.partitions(topic)
         return known
 
@@ -292,8 +292,8 @@ class Redrive:
         """Number of messages that the lanes have set aside."""
         return sum(lane.messages_aside for lane in self._lanes())
 
-    def _lanes(self) -> list[ForwardLane]:
-        lanes = self._host.lanes.of(self._request.subscription)
+    def _lanes(self) -> list[ForwardQueue]:
+        lanes = self._host.forward_queues.of(self._request.subscription)
         return [lanes[target] for target in sorted(self._used)]
 
     async def _settled(self, most: int) -> None:

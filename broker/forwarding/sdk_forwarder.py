@@ -13,8 +13,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from random import Random
 
-from broker.api import ITSELF, Principal, RedriveProgress, RedriveRequest
-from broker.forwarding.port import Outlet
+from broker.api import SYSTEM, Principal, RedriveProgress, RedriveRequest
+from broker.forwarding.port import ForwardProducer
 from broker.settings import ForwarderLimits
 from magnetar.authentication import Authentication
 from magnetar.client import Client
@@ -56,7 +56,7 @@ class SdkForwarder:
         self._closed = False
 
     @property
-    def outlets(self) -> int:
+    def open_producers(self) -> int:
         """Producers open now."""
         return self._busy + len(self._resting)
 
@@ -90,13 +90,13 @@ class SdkForwarder:
             return name.with_partition(0).full
         return topic
 
-    async def open(self, topic: str, producer_name: str, *, fresh: bool) -> Outlet:
+    async def open(self, topic: str, producer_name: str, *, fresh: bool) -> ForwardProducer:
         """See `Forwarder.open`. Raises AlreadyClosed when the broker stops."""
         rested = self._resting.pop((topic, producer_name), None)
         if rested is not None:
             if not fresh and not rested[0].closed:
                 self._busy += 1
-                return SdkOutlet(self, (topic, producer_name), rested[0])
+                return SdkForwardProducer(self, (topic, producer_name), rested[0])
             self.drop(rested[0])
         await self._take_room()
         try:
@@ -106,7 +106,7 @@ class SdkForwarder:
         except BaseException:
             self.left()
             raise
-        return SdkOutlet(self, (topic, producer_name), producer)
+        return SdkForwardProducer(self, (topic, producer_name), producer)
 
     async def close(self) -> None:
         """Close every producer and the client; twice is fine."""
@@ -130,7 +130,7 @@ class SdkForwarder:
         if self._closed:
             raise AlreadyClosed("this broker is stopping")
         if self._client is None:
-            self._client = self._new_client(ITSELF)
+            self._client = self._new_client(SYSTEM)
         return self._client
 
     def _new_client(self, principal: Principal) -> Client:
@@ -143,7 +143,7 @@ class SdkForwarder:
             authentication=self._authentication(principal))
 
     async def _take_room(self) -> None:
-        while self.outlets >= self._limits.outlets and not self._closed:
+        while self.open_producers >= self._limits.max_producers and not self._closed:
             if self._resting:
                 self._close_oldest()
                 continue
@@ -163,7 +163,7 @@ class SdkForwarder:
         if self._closed or producer.closed or name in self._resting:
             self.drop(producer)
             return
-        self._resting[name] = (producer, self._clock.monotonic_s() + self._limits.rest_s)
+        self._resting[name] = (producer, self._clock.monotonic_s() + self._limits.idle_timeout_s)
         self._wake()
         if self._sweeping is None or self._sweeping.done():
             self._sweeping = asyncio.get_running_loop().create_task(
@@ -200,8 +200,8 @@ class SdkForwarder:
                 waiter.set_result(None)
 
 
-class SdkOutlet:
-    """See `Outlet`."""
+class SdkForwardProducer:
+    """See `ForwardProducer`."""
 
     def __init__(self, forwarder: SdkForwarder, name: Name, producer: AnyProducer) -> None:
         self._forwarder = forwarder

@@ -6,43 +6,43 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from broker.forwarding.batch import Piece
-from broker.forwarding.forward_queue import EntrySource, ForwardLane, LaneHost, LaneOffice
+from broker.forwarding.forward_queue import EntrySource, ForwardContext, ForwardQueue, QueueHost
 from broker.forwarding.partitions import PartitionRoutes
 
 
-class LanesHost(Protocol):
+class QueuesHost(Protocol):
     """What lanes need of their topic."""
 
     @property
     def name(self) -> str: ...
 
-    def lane_hosts(self) -> Mapping[str, LaneHost]:
+    def queue_hosts(self) -> Mapping[str, QueueHost]:
         """The subscriptions, by name."""
 
 
-class TopicLanes:
-    def __init__(self, host: LanesHost, entries: EntrySource, office: LaneOffice) -> None:
+class TopicQueues:
+    def __init__(self, host: QueuesHost, entries: EntrySource, office: ForwardContext) -> None:
         self._host = host
         self._entries = entries
         self._office = office
-        self._lanes: dict[str, dict[str, ForwardLane]] = {}
+        self._lanes: dict[str, dict[str, ForwardQueue]] = {}
         self._closed = False
 
     @property
-    def office(self) -> LaneOffice:
+    def office(self) -> ForwardContext:
         return self._office
 
     def lane(
         self, subscription: str, target: str, in_trouble: Callable[[], None] | None = None,
         keep_for: str = "", pass_on: Callable[[str, Piece], None] | None = None,
-    ) -> ForwardLane:
+    ) -> ForwardQueue:
         """Get or create a lane, and set the given callbacks. See `PartitionRoutes` for
         `pass_on`."""
         lanes = self._lanes.setdefault(subscription, {})
-        host, office = self._host.lane_hosts()[subscription], self._office
+        host, office = self._host.queue_hosts()[subscription], self._office
         lane = lanes.get(target)
         if lane is None:
-            lane = lanes[target] = ForwardLane(host, target, self._entries, office)
+            lane = lanes[target] = ForwardQueue(host, target, self._entries, office)
             if self._closed:
                 lane.close()
         if in_trouble is not None:
@@ -52,13 +52,13 @@ class TopicLanes:
                 target, host.forward_plans, office.forwarder, office.clock, pass_on)
         return lane
 
-    def of(self, subscription: str) -> Mapping[str, ForwardLane]:
+    def of(self, subscription: str) -> Mapping[str, ForwardQueue]:
         """All lanes of a subscription, by target."""
         return self._lanes.get(subscription, {})
 
     def resume(self) -> None:
         """After a change of owner, resolve the parcels that were in flight."""
-        for name, host in self._host.lane_hosts().items():
+        for name, host in self._host.queue_hosts().items():
             for target, plan in list(host.forward_plans.items()):
                 open_parts = any(
                     part.mask & ~host.cursor.mask(part.first_ordinal, part.mask.bit_length())

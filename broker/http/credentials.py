@@ -38,7 +38,7 @@ async def principal_of(access: AccessControl, request: web.Request) -> Principal
         (tls and tls.getpeercert(binary_form=True)) or b"")
 
 
-def judge_pages(control: Callable[[], AccessControl | None]) -> Any:
+def authorize_pages(control: Callable[[], AccessControl | None]) -> Any:
     """The middleware for `OPERATIONS`, also of bookies and the served metadata. A broker has no
     `control` while it starts, when its pages know nothing."""
 

@@ -13,7 +13,7 @@ from broker.broker import Broker
 from broker.http.dispatch_metrics import dispatch_metrics
 from broker.http.pulsar_metrics import PULSAR_METRICS, pulsar_values
 from broker.http.topic_metrics import TOPIC_METRICS, TopicSnapshot
-from broker.protocol_handler import Served
+from broker.protocol_handler import HandlerContext
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from serverlib.metric_table import MetricTable, Value
@@ -105,7 +105,7 @@ class BrokerMetrics(Collector):
     """Reads the counters when asked, so that counting costs nothing. `others` are the collectors of
     other parts of this process."""
 
-    def __init__(self, served: Callable[[], Served | None], others: Sequence[Collector]) -> None:
+    def __init__(self, served: Callable[[], HandlerContext | None], others: Sequence[Collector]) -> None:
         self._others = others
         self._served = served
 
@@ -145,7 +145,7 @@ class BrokerMetrics(Collector):
 def _totals(broker: Broker) -> dict[str, Value]:
     counted = asdict(broker.counters)
     counted |= {f"schedule_{name}": value for name, value in counted.pop("schedules").items()}
-    counted |= asdict(broker.lanes.counters)
+    counted |= asdict(broker.forwarding.counters)
     counted["takeovers"] = broker.ownership.takeovers_total
     counted["hand_offs"] = broker.balancer.hand_offs.completed
     counted["failed_hand_offs"] = broker.balancer.hand_offs.failed
@@ -164,8 +164,8 @@ def _of_topics(topics: list[Topic]) -> dict[str, Value]:
         "scheduled_messages": sum(one.schedule.count for one in topics),
         "schedule_memory_bytes": sum(one.schedule.memory_bytes for one in topics),
         "blocked_schedules": sum(one.schedule.blocked_reason is not None for one in topics),
-        "forward_waiting_messages": sum(one.lanes.waiting_messages for one in topics),
-        "forward_problems": sum(len(one.lanes.problems) for one in topics),
+        "forward_waiting_messages": sum(one.forward_queues.waiting_messages for one in topics),
+        "forward_problems": sum(len(one.forward_queues.problems) for one in topics),
         "pull_sessions": sum(len(one.pulls) for one in topics),
         "pull_leased_entries": sum(one.pulls.leased_entries for one in topics),
         "sources": sum(len(one.state.sources) for one in topics),

@@ -18,10 +18,10 @@ from prometheus_client.registry import Collector
 
 from broker.administration.limits import REQUEST_BYTES
 from broker.health import BrokerHealth
-from broker.http.credentials import add_challenges, judge_pages
+from broker.http.credentials import add_challenges, authorize_pages
 from broker.http.metrics import BrokerMetrics
 from broker.http.rest.api import RestApi
-from broker.protocol_handler import DoorCounters, Served
+from broker.protocol_handler import HandlerContext, HandlerCounters
 from broker.state.subscription_name import group_of
 from magnetar import request_id
 from magnetar.ids import BrokerId
@@ -33,7 +33,7 @@ from serverlib.operator_pages import add_operator_pages
 
 
 class BrokerHttp:
-    """A `Door`. It answers as soon as it is open, so that operators see a broker that starts."""
+    """A `ProtocolHandler`. It answers as soon as it is open, so that operators see a broker that starts."""
 
     protocol: Final = HTTP
 
@@ -46,7 +46,7 @@ class BrokerHttp:
         self._names = () if advertised is None else (advertised.host,)
         self._broker_id = broker_id
         self._health = health
-        self._served: Served | None = None
+        self._served: HandlerContext | None = None
         self.collectors: list[Collector] = []
         """More metrics to show beside the broker's."""
         application = web.Application(client_max_size=REQUEST_BYTES, middlewares=[self._identify])
@@ -57,7 +57,7 @@ class BrokerHttp:
             web.get("/v1/broker", self._state),
         ])
         application.middlewares.append(
-            judge_pages(lambda: None if self._served is None else self._served.broker.access))
+            authorize_pages(lambda: None if self._served is None else self._served.broker.access))
         application.on_response_prepare.append(add_challenges)
         self._rest = RestApi(lambda: self._served)
         self._rest.add_to(application)
@@ -67,14 +67,14 @@ class BrokerHttp:
         self._runner = admin_runner(application)
 
     @property
-    def counters(self) -> DoorCounters:
-        return DoorCounters(
+    def counters(self) -> HandlerCounters:
+        return HandlerCounters(
             admin_calls=self._rest.calls, admin_failed_calls=self._rest.failed_calls)
 
     async def open(self) -> Address:
         return await open_admin_port(self._runner, self._listen, self._names, self._tls)
 
-    async def serve(self, served: Served) -> None:
+    async def serve(self, served: HandlerContext) -> None:
         self._served = served
 
     async def close(self, grace_s: float | None) -> None:
@@ -124,7 +124,7 @@ class BrokerHttp:
                     "producers": len(topic.publishing.producers),
                     "end_ordinal": topic.log.end_ordinal,
                     "blocked": topic.log.managed.blocked_reason,
-                    "forward_problems": topic.lanes.problems,
+                    "forward_problems": topic.forward_queues.problems,
                     "subscriptions": [
                         {
                             "name": group_of(one.name), "member": one.member,

@@ -114,7 +114,7 @@ class MemoryOwnership:
         probed = self._probed.get(broker.incarnation)
         if probed is None or probed.alive:
             return False
-        passed_over_s = max(self._limits.presumed_dead_s, self._limits.probed_s)
+        passed_over_s = max(self._limits.presumed_dead_s, self._limits.probe_interval_s)
         return self._clock.monotonic_s() - probed.at_s < passed_over_s
 
     def _is_doubtful(self, broker: BrokerRegistration) -> bool:
@@ -127,7 +127,7 @@ class MemoryOwnership:
         async with self._probing:
             probed = self._probed.get(broker.incarnation)
             if probed is not None and (
-                self._clock.monotonic_s() - probed.at_s < self._limits.probed_s
+                self._clock.monotonic_s() - probed.at_s < self._limits.probe_interval_s
             ):
                 return probed.alive
             result = await self._probe.probe(broker.address, self._limits.probe_timeout_s)

@@ -70,14 +70,14 @@ class TakeoverLimiter:
     def __init__(self, limits: BrokerLimits, clock: Clock) -> None:
         self._limits = limits
         self._clock = clock
-        self._tokens = limits.takeovers_a_second
+        self._tokens = limits.takeovers_per_second
         self._filled_s = clock.monotonic_s()
         self._last_s: dict[str, float] = {}
 
     def allow(self, topic: str) -> bool:
         """Use a token; False when none is left for this topic."""
         now_s = self._clock.monotonic_s()
-        rate = self._limits.takeovers_a_second
+        rate = self._limits.takeovers_per_second
         self._tokens = min(rate, self._tokens + (now_s - self._filled_s) * rate)
         self._filled_s = now_s
         pause_s = self._limits.takeover_pause_s

@@ -23,7 +23,7 @@ from tenants.resolver import PolicyResolver
 _log = logging.getLogger(__name__)
 
 
-class ReplicationRounds:
+class ReplicationScanner:
     """`list_topics` gives the partitions of each topic in a namespace, and `is_candidate` whether
     a topic is in this broker's share and not loaded here."""
 
@@ -57,7 +57,7 @@ class ReplicationRounds:
             except MagnetarError as error:
                 _log.info("looking for replicated topics was postponed: %s", error)
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._site.limits.replication.round_interval_s):
+                async with asyncio.timeout(self._site.limits.replication.scan_interval_s):
                     await self._soon.wait()
 
     async def _walk(self) -> None:
@@ -68,7 +68,7 @@ class ReplicationRounds:
                 await self._visit(name)
 
         async with asyncio.TaskGroup() as group:
-            for _ in range(self._site.limits.replication.round_visits_at_once):
+            for _ in range(self._site.limits.replication.scan_concurrency):
                 group.create_task(work())
 
     async def _topics(self) -> AsyncIterator[TopicName]:

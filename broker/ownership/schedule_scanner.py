@@ -26,7 +26,7 @@ from metadata.topics import Owner, TopicRepository
 _log = logging.getLogger(__name__)
 
 
-class ScheduleRounds:
+class ScheduleScanner:
     def __init__(
         self, store: MetadataStore, registry: TopicRegistry, ownership: Ownership,
         directory: BrokerDirectory, broker_id: str, is_serving: Callable[[], bool],
@@ -73,7 +73,7 @@ class ScheduleRounds:
             except Exception:
                 _log.exception("checking delayed messages of unloaded topics failed")
             try:
-                async with asyncio.timeout(self._limits.schedule_round_interval_s):
+                async with asyncio.timeout(self._limits.schedule_scan_interval_s):
                     await self._soon.wait()
             except TimeoutError:
                 continue
@@ -102,7 +102,7 @@ class ScheduleRounds:
             if self._soon.is_set():
                 return
             await self._look_at(name, marks)
-            await self._clock.sleep(1 / self._limits.schedule_round_reads_a_second)
+            await self._clock.sleep(1 / self._limits.schedule_scan_reads_per_second)
 
     def _is_mine(self, name: str) -> bool:
         if name in self._left:
@@ -123,7 +123,7 @@ class ScheduleRounds:
                 await self._look_at(name, marks)
 
         async with asyncio.TaskGroup() as group:
-            for _ in range(self._limits.schedule_round_visits_at_once):
+            for _ in range(self._limits.schedule_scan_concurrency):
                 group.create_task(work())
 
     async def _look_at(self, name: str, marks: list[LedgerId]) -> None:

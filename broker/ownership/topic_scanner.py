@@ -36,7 +36,7 @@ Visit = Callable[[str], Awaitable[object]]
 """Loads a topic of that full name here, or finishes its deletion."""
 
 
-class TopicRounds:
+class TopicScanner:
     def __init__(
         self, store: MetadataStore, resolver: PolicyResolver,
         registry: TopicRegistry, ownership: Ownership, directory: BrokerDirectory,
@@ -68,7 +68,7 @@ class TopicRounds:
     async def run(self) -> None:
         """Run rounds until cancelled."""
         while True:
-            await self._clock.sleep(self._limits.topic_round_interval_s)
+            await self._clock.sleep(self._limits.topic_scan_interval_s)
             try:
                 await self.walk()
             except MagnetarError as error:
@@ -80,7 +80,7 @@ class TopicRounds:
         """Run one round. Metadata errors propagate."""
         seen, self._ending = self._ending, set()
         async for name in self._mine():
-            await self._clock.sleep(1 / self._limits.topic_round_reads_a_second)
+            await self._clock.sleep(1 / self._limits.topic_scan_reads_per_second)
             try:
                 record = await self._topics.look(name.full)
             except InvalidArgument:
@@ -160,7 +160,7 @@ class TopicRounds:
             self._visited.popitem(last=False)
         self.visits += 1
         await (self._finish_deletion if record.deleting else self._open_topic)(name.full)
-        await self._clock.sleep(1 / self._limits.topic_round_visits_a_second)
+        await self._clock.sleep(1 / self._limits.topic_scan_loads_per_second)
 
 
 async def _nobody_can(_topic: str) -> None:

@@ -16,7 +16,7 @@ from broker.state.state_records import StateRecord
 from magnetar.errors import ConnectionFailed, MagnetarError, ProducerBusy
 
 
-class ProducerDoor:
+class ProducerAdmission:
     """`put_out` ends the sessions of fenced producers."""
 
     def __init__(
@@ -78,15 +78,15 @@ class ProducerDoor:
             if admission.fenced is not None:
                 raise admission.fenced
         except BaseException:
-            self.leave(admission, for_good=not came_back)
+            self.leave(admission, permanently=not came_back)
             raise
         return admission
 
-    def leave(self, admission: Admission, *, for_good: bool) -> None:
-        """Remove a producer that closed (`for_good`) or lost its connection, and admit the next."""
+    def leave(self, admission: Admission, *, permanently: bool) -> None:
+        """Remove a producer that closed (`permanently`) or lost its connection, and admit the next."""
         if self._shut is not None:
             return  # the next owner must wait for it to reconnect
-        promoted = self._access.leave(admission, for_good=for_good)
+        promoted = self._access.leave(admission, permanently=permanently)
         self._record()
         if promoted is not None:
             self._wake((promoted,))
@@ -103,7 +103,7 @@ class ProducerDoor:
         if (reserved := self._reserved.pop(name, None)) is not None:
             admission, timer = reserved
             timer.cancel()
-            self.leave(admission, for_good=False)
+            self.leave(admission, permanently=False)
 
     def shut(self, error: MagnetarError) -> None:
         """The topic closes on this broker; waiting producers get an error."""

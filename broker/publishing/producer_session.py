@@ -28,7 +28,7 @@ class PublishHost(Protocol):
     def publish(self, session: ProducerSession, batch: Buffer) -> None: ...
 
     def producer_closed(
-        self, session: ProducerSession, *, for_good: bool, expected: bool = False
+        self, session: ProducerSession, *, permanently: bool, expected: bool = False
     ) -> None: ...
 
     def holds(self, session: ProducerSession) -> bool: ...
@@ -163,11 +163,11 @@ class ProducerSession:
             if reason:
                 self.on_held_up(reason)
 
-    def close(self, *, for_good: bool = False) -> None:
-        """The client closed (`for_good`) or disconnected. Writes in flight still complete."""
+    def close(self, *, permanently: bool = False) -> None:
+        """The client closed (`permanently`) or disconnected. Writes in flight still complete."""
         if not self.closed:
             self.closed = True
-            self._host.producer_closed(self, for_good=for_good)
+            self._host.producer_closed(self, permanently=permanently)
 
     def end(self, error: MagnetarError) -> None:
         """End the session from the broker's side, after sending the receipts that are due."""
@@ -175,5 +175,5 @@ class ProducerSession:
             self.flush()
             self.closed = True
             self._host.producer_closed(
-                self, for_good=False, expected=isinstance(error, CredentialsEnded))
+                self, permanently=False, expected=isinstance(error, CredentialsEnded))
             self._ended(error)

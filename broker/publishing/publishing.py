@@ -26,7 +26,7 @@ from broker.log.topic_log import TopicLog
 from broker.meters import Meters
 from broker.on_done import OnDone
 from broker.publishing.delayed_intake import Intake, Verdict
-from broker.publishing.producer_admission import ProducerDoor
+from broker.publishing.producer_admission import ProducerAdmission
 from broker.publishing.producer_session import Arrived, ProducerSession
 from broker.publishing.publish_gate import PublishGate
 from broker.publishing.resends import settle_if_known
@@ -131,7 +131,7 @@ class Publishing:
         self._clock = clock
         self._counters = counters
         self.producers: dict[str, ProducerSession] = {}
-        self.door = ProducerDoor(state.access, state.write, self._put_out)
+        self.door = ProducerAdmission(state.access, state.write, self._put_out)
         self.opening = 0
         """How many producers are about to open, or wait for their turn."""
         self.delayed = Intake(schedule, state.schedule, clock, self._count_and_release)
@@ -206,10 +206,10 @@ class Publishing:
             name = f"~{self._log.managed.owner.epoch}-{self._names_given}"
         elif len(name.encode()) > 1024:
             raise InvalidArgument("the producer name is longer than 1024 bytes")
-        if len(self.producers) >= self._limits.producers_a_topic and name not in self.producers:
+        if len(self.producers) >= self._limits.producers_per_topic and name not in self.producers:
             raise InvalidArgument(
-                f"producer limit of {self.name} reached ({self._limits.producers_a_topic:,} per"
-                " topic; setting producers_a_topic)")
+                f"producer limit of {self.name} reached ({self._limits.producers_per_topic:,} per"
+                " topic; setting producers_per_topic)")
         self.opening += 1
         try:
             admission = await self.door.enter(name, access)
@@ -230,9 +230,9 @@ class Publishing:
                     self._host.policies.max_message_size_bytes,
                 )
             except BaseException:
-                self.door.leave(admission, for_good=not access.topic_epoch)
+                self.door.leave(admission, permanently=not access.topic_epoch)
                 raise
-            await self._take_name(session, new_epoch=new_epoch, for_good=not access.topic_epoch)
+            await self._take_name(session, new_epoch=new_epoch, permanently=not access.topic_epoch)
         finally:
             self.opening -= 1
         return session
@@ -245,10 +245,10 @@ class Publishing:
                 " max_producers_per_topic); close a producer or raise the limit")
 
     async def _take_name(
-        self, session: ProducerSession, *, new_epoch: bool, for_good: bool
+        self, session: ProducerSession, *, new_epoch: bool, permanently: bool
     ) -> None:
         """End the name's older session, and wait until its batches and the new epoch are durable.
-        On failure the new session is closed with `for_good`."""
+        On failure the new session is closed with `permanently`."""
         name, source = session.producer_name, session.source
         before = self.producers.pop(name, None)
         if before is not None:
@@ -267,7 +267,7 @@ class Publishing:
                 raise session.admission.fenced or _taken_over(
                     name, session.producer_epoch == source.epoch)
         except BaseException:
-            session.close(for_good=for_good)
+            session.close(permanently=permanently)
             raise
         session.last_sequence_id = max(source.last_stored, self.delayed.last_stored(name))
 
@@ -294,7 +294,7 @@ class Publishing:
             await self._for_room_or_end.wait()
 
     def producer_closed(
-        self, session: ProducerSession, *, for_good: bool, expected: bool = False
+        self, session: ProducerSession, *, permanently: bool, expected: bool = False
     ) -> None:
         """Called by the session when its stream ended. One that is `expected` keeps its place."""
         self._host.touch()
@@ -303,7 +303,7 @@ class Publishing:
         if expected:
             self.door.reserve(session.admission, self._limits.exclusive_return_s)
         else:
-            self.door.leave(session.admission, for_good=for_good)
+            self.door.leave(session.admission, permanently=permanently)
         if self.producers.get(session.producer_name) is session:
             del self.producers[session.producer_name]
             self._state.sources.closed(session.source, self._clock.wall_ms())

@@ -117,7 +117,7 @@ class PullSessions:
             limits = self.limits
             deliveries = await session.receive(PullRequest(
                 min(asked.max_messages, limits.messages),
-                min(asked.max_bytes or limits.answer_bytes, limits.answer_bytes),
+                min(asked.max_bytes or limits.response_bytes, limits.response_bytes),
                 0.0 if self._at_end(opening) else min(asked.wait_s, limits.wait_s),
                 asked.lease_s or limits.lease_s,
             ))

@@ -115,7 +115,7 @@ class ProducerStream:
     def _close_if_done(self) -> None:
         session = self._session
         if session is not None and (not session.outstanding or session.closed or session.barred):
-            session.close(for_good=True)  # before the client hears of it, and another one comes
+            session.close(permanently=True)  # before the client hears of it, and another one comes
             self._writer.finish(pb.ProduceReply(closed=True).SerializeToString())
 
     def _end(self, error: MagnetarError) -> None:

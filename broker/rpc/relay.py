@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 
 from broker.access.control import AccessControl
-from broker.api import ITSELF, Login, Principal
+from broker.api import SYSTEM, Login, Principal
 from broker.rpc.credentials import Metadata, passed_on, principal_of
 from broker.rpc.peer_channels import OpenChannel
 from broker.rpc.stream_writer import Context
@@ -131,7 +131,7 @@ class Relay:
 
 async def renew_at(
     channel: grpc.aio.Channel, request: pb.RenewCredentialsRequest, access: AccessControl,
-    principal: Principal = ITSELF,
+    principal: Principal = SYSTEM,
 ) -> dict[str, str]:
     """Call RenewCredentials at another broker, and return its refusals by stream id."""
     try:

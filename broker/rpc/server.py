@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import grpc
 
-from broker.protocol_handler import DoorCounters, Served
+from broker.protocol_handler import HandlerContext, HandlerCounters
 from broker.rpc.administration.service import AdminService
 from broker.rpc.peer_channels import OpenChannel
 from broker.rpc.plain_clients import PlainClientLog
@@ -21,8 +21,8 @@ from magnetar.wire.options import SERVER_OPTIONS
 from metadata.brokers import GRPC
 
 
-class GrpcDoor:
-    """A `Door`. gRPC cannot serve TLS and plain connections on one port, so in permissive mode it
+class GrpcHandler:
+    """A `ProtocolHandler`. gRPC cannot serve TLS and plain connections on one port, so in permissive mode it
     has two."""
 
     protocol: Final = GRPC
@@ -39,11 +39,11 @@ class GrpcDoor:
         self._admin: AdminService | None = None
 
     @property
-    def counters(self) -> DoorCounters:
+    def counters(self) -> HandlerCounters:
         service, admin = self._service, self._admin
         if service is None or admin is None:
-            return DoorCounters()
-        return DoorCounters(service.streams, service.relay.streams, admin.calls, admin.failed_calls)
+            return HandlerCounters()
+        return HandlerCounters(service.streams, service.relay.streams, admin.calls, admin.failed_calls)
 
     async def open(self) -> Address:
         """Take the port; it answers once there is something to serve."""
@@ -68,7 +68,7 @@ class GrpcDoor:
             raise cannot_listen(address, option) from error
         return Address(address.host, port)
 
-    async def serve(self, served: Served) -> None:
+    async def serve(self, served: HandlerContext) -> None:
         assert self._server is not None, "not open"
         self._service = BrokerService(
             served.broker, served.cluster_id, self._settings.limits.relays, self._open_channel)

@@ -187,7 +187,7 @@ class BrokerService:
         error.owner_address = addresses.outward(moved.owner_address) or ""
         await context.write(kind.reply(error=error).SerializeToString())
         # Let the client hang up. If its next write failed, it would drop its last receipts unread.
-        await self._broker.clock.sleep(self._broker.settings.limits.goodbye_s)
+        await self._broker.clock.sleep(self._broker.settings.limits.close_grace_s)
 
     async def _watch_topics(self, frame: bytes, context: Context) -> None:
         self.streams += 1

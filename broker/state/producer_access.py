@@ -178,7 +178,7 @@ class ProducerAccess:
                 if len(self._waiting) >= self._waiting_limit:
                     raise ProducerBusy(
                         f"limit of producers waiting for the topic reached"
-                        f" ({self._waiting_limit:,}; setting waiting_producers_a_topic)"
+                        f" ({self._waiting_limit:,}; setting waiting_producers_per_topic)"
                     )
                 self._waiting.append(admission)
             case Answer.BUSY:
@@ -188,8 +188,8 @@ class ProducerAccess:
         self.seat = AFTER.get(answer, self.seat)
         return Entered(answer)
 
-    def leave(self, admission: Admission, *, for_good: bool) -> Admission | None:
-        """Remove a producer that closed (`for_good`) or lost its connection. Returns the waiting
+    def leave(self, admission: Admission, *, permanently: bool) -> Admission | None:
+        """Remove a producer that closed (`permanently`) or lost its connection. Returns the waiting
         producer that gets the topic, if any. Harmless if repeated, or after fencing."""
         if admission in self._shared:
             self._shared.discard(admission)
@@ -197,9 +197,9 @@ class ProducerAccess:
                 self.seat = Seat.FREE
         elif admission is self._holder:
             self._holder = None
-            if for_good:
+            if permanently:
                 self.claimant = ""
-            self.seat = Seat.FREE if for_good else Seat.LEFT
+            self.seat = Seat.FREE if permanently else Seat.LEFT
         elif admission in self._waiting:
             self._waiting.remove(admission)
         return self._promote()

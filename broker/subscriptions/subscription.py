@@ -404,10 +404,10 @@ class Subscription:
             raise ConsumerBusy(
                 f"consumer limit of subscription {name!r} reached ({most:,}; policy"
                 " max_consumers_per_subscription); close a consumer or raise the limit")
-        if len(self.consumers) >= self._limits.consumers_a_subscription:
+        if len(self.consumers) >= self._limits.consumers_per_subscription:
             raise ConsumerBusy(
                 f"consumer limit of subscription {name!r} reached"
-                f" ({self._limits.consumers_a_subscription:,}; setting consumers_a_subscription)")
+                f" ({self._limits.consumers_per_subscription:,}; setting consumers_per_subscription)")
 
     def cut(self, session: ConsumerSession) -> None:
         """Handle a consumer's broken connection; it may reconnect."""

@@ -28,8 +28,8 @@ from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.subscription_stats import Block
 from broker.dispatch.throttle import topic_limit
 from broker.forwarding.dead_letters import TopicDeadLetters
-from broker.forwarding.forward_queue import LaneOffice
-from broker.forwarding.topic_queues import TopicLanes
+from broker.forwarding.forward_queue import ForwardContext
+from broker.forwarding.topic_queues import TopicQueues
 from broker.log.topic_log import TopicLog
 from broker.meters import Meters
 from broker.on_done import done
@@ -100,7 +100,7 @@ class Topic:
     def __init__(
         self, name: str, log: TopicLog, policies: TopicPolicies, limits: BrokerLimits,
         clock: Clock, gate: DispatchGate, counters: TopicCounters,
-        on_closed: Callable[[Topic], None], office: LaneOffice, memory: ScheduleMemory,
+        on_closed: Callable[[Topic], None], office: ForwardContext, memory: ScheduleMemory,
         level: Callable[[], int], meters: Meters, site: Site,
     ) -> None:
         self._name = name
@@ -116,7 +116,7 @@ class Topic:
         self._counters = counters
         self._on_closed = on_closed
         self.dispatch_rate = RateQueue(topic_limit(policies), clock)
-        self.subscribe_rate = SubscribeRate(policies, limits.consumers_a_subscription)
+        self.subscribe_rate = SubscribeRate(policies, limits.consumers_per_subscription)
         self.state = TopicState(log, limits, self._restored_subscription, self.fail, level)
         self.write_state = self.state.write
         self.retention = Retention(self, log, self.state, clock)
@@ -131,8 +131,8 @@ class Topic:
         self.publishing = Publishing(
             self, log, self.state, self.schedule, limits, clock, counters
         )
-        self.lanes = TopicLanes(self, log, office)
-        self.dead_letters = TopicDeadLetters(self, self.lanes)
+        self.forward_queues = TopicQueues(self, log, office)
+        self.dead_letters = TopicDeadLetters(self, self.forward_queues)
         self.pulls = PullSessions(self, clock, limits.pull)
         self.memory: MemoryKeeper | None = None
         """Set only for non-persistent topics."""
@@ -162,7 +162,7 @@ class Topic:
         self.refuse_if_closing()
         await self.replication.load()
         self.refuse_if_closing()
-        self.lanes.resume()
+        self.forward_queues.resume()
         for subscription in self.state.subscriptions.values():
             subscription.loaded()
         self.publishing.loaded()
@@ -194,7 +194,7 @@ class Topic:
     def is_forwarding(self) -> bool:
         """Whether messages remain to be forwarded to other topics."""
         return bool(
-            self.lanes.waiting_messages
+            self.forward_queues.waiting_messages
             or any(one.is_forwarding for one in self.state.subscriptions.values())
         )
 
@@ -218,7 +218,7 @@ class Topic:
         """The names that clients use; a broadcast group is listed once."""
         return broadcast_groups.shown_names(self.state.subscriptions)
 
-    def lane_hosts(self) -> Mapping[str, Subscription]:
+    def queue_hosts(self) -> Mapping[str, Subscription]:
         """The subscriptions by name, without readers, which forward nothing."""
         return self.state.subscriptions
 
@@ -358,11 +358,11 @@ class Topic:
 
     def check_room_for_subscription(self) -> None:
         """Raises InvalidArgument."""
-        if len(self.state.subscriptions) >= self._limits.subscriptions_a_topic:
+        if len(self.state.subscriptions) >= self._limits.subscriptions_per_topic:
             raise InvalidArgument(
                 f"subscription limit of {self._name} reached"
-                f" ({self._limits.subscriptions_a_topic:,} per topic;"
-                " setting subscriptions_a_topic)")
+                f" ({self._limits.subscriptions_per_topic:,} per topic;"
+                " setting subscriptions_per_topic)")
         most = self.policies.max_subscriptions_per_topic
         if 0 < most <= len(self.state.subscriptions):
             raise InvalidArgument(
@@ -445,7 +445,7 @@ class Topic:
     def _forget(self, subscription: Subscription) -> None:
         if self.state.subscriptions.get(subscription.name) is subscription:
             del self.state.subscriptions[subscription.name]
-            self.lanes.forget(subscription.name)
+            self.forward_queues.forget(subscription.name)
             self.quota.look_soon()
         self._served.pop(subscription, None)
         subscription.forgotten()
@@ -461,7 +461,7 @@ class Topic:
                 self._temporary.remove(subscription)
             if self.state.subscriptions.get(subscription.name) is subscription:
                 del self.state.subscriptions[subscription.name]
-                self.lanes.forget(subscription.name)
+                self.forward_queues.forget(subscription.name)
 
     def durable_subscriptions(self) -> Iterator[Subscription]:
         """The subscriptions that keep messages from being deleted."""
@@ -643,7 +643,7 @@ class Topic:
             subscription.absences.give_up_all()  # the next owner would not know of these (I30)
         self.closing = True
         self._expiry_timer.close()
-        self.lanes.close()
+        self.forward_queues.close()
         self.replication.close()
         self.schedule.stop()
         farewell = NotOwner(f"{self._name} is moving to another broker; look it up again")
@@ -674,7 +674,7 @@ class Topic:
         self.closing = self.closed = True
         self.quota.close()
         self._expiry_timer.close()
-        self.lanes.close()
+        self.forward_queues.close()
         self.replication.close()
         self.pulls.close()
         if self._held_back_end is not None:

@@ -70,7 +70,7 @@ class TopicState:
         self._on_failed = on_failed
         self.subscriptions: Subscriptions[Subscription] = Subscriptions()
         self.sources = Deduplication(limits.remembered_batches, limits.automatic_sources)
-        self.access = ProducerAccess(limits.waiting_producers_a_topic)
+        self.access = ProducerAccess(limits.waiting_producers_per_topic)
         self.schedule = SchedulePositions(limits)
         self.replication = ReplicationState()
         self.checkpoint_position = BEFORE_FIRST

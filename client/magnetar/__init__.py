@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from magnetar._legacy_imports import find_earlier_paths
+from magnetar._legacy_imports import install_legacy_imports
 
 if TYPE_CHECKING:
     from magnetar.admin.schedule_values import ScheduleOutcome
@@ -136,4 +136,4 @@ def __getattr__(name: str) -> Any:
     return value
 
 
-find_earlier_paths()
+install_legacy_imports()

@@ -61,7 +61,7 @@ class _Same(Loader):
         module.__spec__ = self._spec  # the import system put that of the old name there
 
 
-class _EarlierPaths(MetaPathFinder):
+class _LegacyFinder(MetaPathFinder):
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
@@ -69,6 +69,6 @@ class _EarlierPaths(MetaPathFinder):
         return None if home is None else ModuleSpec(name, _Same(home))
 
 
-def find_earlier_paths() -> None:
+def install_legacy_imports() -> None:
     """Asked after all other finders, so it costs nothing where the new names are used."""
-    sys.meta_path.append(_EarlierPaths())
+    sys.meta_path.append(_LegacyFinder())

@@ -94,7 +94,7 @@ class Setting:
 
 
 @dataclass(frozen=True, slots=True)
-class Given:
+class RawSetting:
     """What somebody wrote for a key, and where."""
 
     key: str

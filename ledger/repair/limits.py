@@ -16,7 +16,7 @@ class RepairLimits:
         "How long a bookie may be down before its entries are copied to others.", section="Repair")
     rate_bytes: int = setting(
         32 << 20, 64 << 10, 64 << 30, "Bytes a second that each bookie checks or copies to repair.")
-    records_a_second: int = setting(
+    records_per_second: int = setting(
         500, 1, 1_000_000, "Ledger records that an audit or a scrub reads in a second.")
     check_interval_s: float = setting(
         5.0, 0.1, 3_600, "Pause between two checks for lost and leaving bookies.")

@@ -125,7 +125,7 @@ class _Connection:
         self._login = LoginCheck(server.logins)
         self._limits = server.limits
         self._patience = asyncio.get_running_loop().call_later(
-            self._limits.hello_patience_s, self._too_slow)
+            self._limits.handshake_timeout_s, self._too_slow)
 
     def _too_slow(self) -> None:
         self.refuse(NO_REQUEST, InvalidFrame("the client did not send HELLO in time"))

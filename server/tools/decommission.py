@@ -82,7 +82,7 @@ async def _wait_until_unused(
 ) -> list[LedgerId]:
     """Returns the ledgers `seen` on the bookie, with those that came since."""
     restored_below = (await Restorations(parts.store).read()).end
-    reads = Throttle(parts.clock, parts.limits.records_a_second)
+    reads = Throttle(parts.clock, parts.limits.records_per_second)
     obstacles = _Obstacles(parts, bookie)
 
     async def uses_it(ledger_id: LedgerId) -> bool:

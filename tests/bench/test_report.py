@@ -38,7 +38,7 @@ def test_a_ratio_is_taken_of_the_medians() -> None:
     measured = Measured(
         ROW,
         magnetar=({"through_per_s": 50.0}, {"through_per_s": 70.0}, {"through_per_s": 60.0}),
-        yardstick=({"through_per_s": 90.0}, {"through_per_s": 100.0}, {"through_per_s": 200.0}),
+        baseline=({"through_per_s": 90.0}, {"through_per_s": 100.0}, {"through_per_s": 200.0}),
     )
 
     assert measured.value(ROW.targets[0]) == 0.6
@@ -60,7 +60,7 @@ def test_the_report_names_every_target_and_can_be_read_by_programs() -> None:
     text = as_markdown([measured], {"cores": 2})
     parsed = json.loads(as_json([measured], {"cores": 2}, {}))
 
-    assert "| a row | through_per_s | 0.5 × | ≥ 0.6 × yardstick | no |" in text
+    assert "| a row | through_per_s | 0.5 × | ≥ 0.6 × baseline | no |" in text
     assert "| a row | p99_ms | 7 | ≤ 5 | no |" in text
     assert [target["met"] for target in parsed["rows"][0]["targets"]] == ["no", "no"]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from broker.api import InitialPosition
 from broker.forwarding.dead_letters import TopicDeadLetters
-from broker.forwarding.forward_queue import ForwardLane
+from broker.forwarding.forward_queue import ForwardQueue
 from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.entry import EntryView, parse_prefix
@@ -38,8 +38,8 @@ class Giver:
         return self.topic.dead_letters
 
     @property
-    def lane(self) -> ForwardLane:
-        [lane] = self.topic.lanes.of("s").values()
+    def lane(self) -> ForwardQueue:
+        [lane] = self.topic.forward_queues.of("s").values()
         return lane
 
     async def give(

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from broker.api import ITSELF, InitialPosition, OpenConsumer, Receipt
+from broker.api import SYSTEM, InitialPosition, OpenConsumer, Receipt
 from broker.publishing.producer_session import ProducerSession
 from magnetar.entry import parse_header
 from magnetar.errors import ConnectionFailed, MagnetarError
@@ -31,7 +31,7 @@ class MemoryForwarder:
 
     async def partitions(self, topic: str) -> int:
         for broker in self._brokers():
-            found = await broker.lookup(ITSELF, topic)  # type: ignore[attr-defined]
+            found = await broker.lookup(SYSTEM, topic)  # type: ignore[attr-defined]
             return int(found.partitions)
         raise ConnectionFailed("no broker is there")
 
@@ -39,7 +39,7 @@ class MemoryForwarder:
         for broker in self._brokers():
             with suppress(MagnetarError):
                 consumer = await broker.open_consumer(  # type: ignore[attr-defined]
-                    ITSELF,
+                    SYSTEM,
                     OpenConsumer(topic, subscription, initial_position=InitialPosition.EARLIEST),
                     lambda _deliveries: None, lambda _error: None)
                 consumer.close()
@@ -54,7 +54,7 @@ class MemoryForwarder:
             outlet = MemoryOutlet(self, topic)
             try:
                 outlet.session = await broker.open_producer(  # type: ignore[attr-defined]
-                    ITSELF, topic, producer_name, 0, outlet.took, outlet.ended
+                    SYSTEM, topic, producer_name, 0, outlet.took, outlet.ended
                 )
             except MagnetarError as failed:
                 error = failed

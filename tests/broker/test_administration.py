@@ -10,7 +10,7 @@ import pytest
 
 from broker.administration import stored_messages
 from broker.administration.routed import RoutedAdministration
-from broker.api import ITSELF
+from broker.api import SYSTEM
 from magnetar.admin.topic_values import TopicSummary
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import (
@@ -55,7 +55,7 @@ async def owner_and_other(
     between = Directly()
     nodes = [await made.broker("b1"), await made.broker("b2")]
     administrations = [between.add(node) for node in nodes]
-    await nodes[0].broker.open_producer(ITSELF, TOPIC, "p", 0, lambda _: None, lambda _: None)
+    await nodes[0].broker.open_producer(SYSTEM, TOPIC, "p", 0, lambda _: None, lambda _: None)
     yield nodes[0], nodes[1], administrations[1].topics, between
 
 

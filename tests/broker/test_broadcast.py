@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.api import ITSELF, InitialPosition, OpenConsumer, SubscriptionKind
+from broker.api import SYSTEM, InitialPosition, OpenConsumer, SubscriptionKind
 from magnetar.errors import ConsumerBusy, InvalidArgument
 from tests.broker.world import TOPIC, Node, Publisher, Subscriber, positions_of, settle, world
 
@@ -95,7 +95,7 @@ async def test_a_name_is_that_of_a_group_or_of_a_subscription() -> None:
                 node, "plain", kind=SubscriptionKind.BROADCAST, consumer_name="one")
         with pytest.raises(InvalidArgument, match="control characters"):
             await node.broker.open_consumer(
-                ITSELF, OpenConsumer(TOPIC, "g\x1fone"), lambda _: None, lambda _: None)
+                SYSTEM, OpenConsumer(TOPIC, "g\x1fone"), lambda _: None, lambda _: None)
 
 
 async def test_failed_messages_of_a_member_are_its_own() -> None:

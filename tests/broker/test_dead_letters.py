@@ -61,7 +61,7 @@ async def test_a_dead_letter_has_all_of_its_message_and_says_where_from_and_why(
         assert abs(letter.failed_at_ms - node.clock.wall_ms()) < 60_000
         assert giver.subscription.backlog_messages == 2
         assert giver.subscription.cursor.mask(0, 3) == 0b010
-        assert node.broker.lanes.counters.forwarded_messages == 1
+        assert node.broker.forwarding.counters.forwarded_messages == 1
 
 
 async def test_what_is_acknowledged_by_its_dead_letter_stays_so_on_the_next_owner() -> None:
@@ -116,21 +116,21 @@ async def test_what_cannot_go_out_waits_unacknowledged_says_why_and_goes_in_orde
 
         assert giver.done == []
         assert giver.subscription.backlog_messages == 5
-        assert giver.topic.lanes.waiting_messages == 5
-        assert "takes no more" in giver.topic.lanes.problems["s"]
-        assert node.broker.lanes.counters.forward_failures >= 2
+        assert giver.topic.forward_queues.waiting_messages == 5
+        assert "takes no more" in giver.topic.forward_queues.problems["s"]
+        assert node.broker.forwarding.counters.forward_failures >= 2
 
         made.forwarder.failure = None
         await giver.told(5)
 
         assert await dead_payloads(node) == [b"0", b"1", b"2", b"3", b"4"]
-        assert giver.subscription.backlog_messages == giver.topic.lanes.waiting_messages == 0
-        assert giver.topic.lanes.problems == {}
+        assert giver.subscription.backlog_messages == giver.topic.forward_queues.waiting_messages == 0
+        assert giver.topic.forward_queues.problems == {}
 
 
 async def test_waiting_dead_letters_keep_no_more_bytes_than_they_may() -> None:
     async with world() as made:
-        node = await made.broker(lane_limits=replace(LANE_LIMITS, kept_bytes=1_500))
+        node = await made.broker(queue_limits=replace(LANE_LIMITS, kept_bytes=1_500))
         publisher = await Publisher.open(node, "p")
         stored = [await publisher.publish(b"%d" % number * 500) for number in range(6)]
         giver = await Giver.open(node)
@@ -164,14 +164,14 @@ async def test_one_that_is_too_large_holds_back_its_key_only_until_the_limit_is_
 
         assert await dead_payloads(node) == [b"other", b"no key"]
         assert giver.lane.messages_aside == 3
-        await until(lambda: "max_message_size_bytes" in giver.topic.lanes.problems.get("s", ""))
+        await until(lambda: "max_message_size_bytes" in giver.topic.forward_queues.problems.get("s", ""))
         assert giver.done == []
 
         (await node.topic(DEAD)).policies = TopicPolicies(max_message_size_bytes=8_000)
         await giver.told()
 
         assert (await dead_payloads(node))[2:] == [b"large " * 1_000, b"k after", b"k last"]
-        assert giver.topic.lanes.problems == {}
+        assert giver.topic.forward_queues.problems == {}
 
 
 async def test_one_that_does_not_read_is_set_aside_and_others_go_on() -> None:
@@ -189,7 +189,7 @@ async def test_one_that_does_not_read_is_set_aside_and_others_go_on() -> None:
         await giver.told()
 
         assert await dead_payloads(node) == [b"good"]
-        await until(lambda: "checksum" in giver.topic.lanes.problems.get("s", ""))
+        await until(lambda: "checksum" in giver.topic.forward_queues.problems.get("s", ""))
 
         entry.body = whole
         await giver.told(2)
@@ -298,7 +298,7 @@ async def test_a_broker_that_lost_the_topic_sends_nothing() -> None:
 
         giver.topic.write_state = fenced  # type: ignore[method-assign, assignment]
         await giver.give(stored.ledger_id, stored.entry_id)
-        await until(lambda: "another owner" in giver.topic.lanes.problems.get("s", ""))
+        await until(lambda: "another owner" in giver.topic.forward_queues.problems.get("s", ""))
 
         assert made.forwarder.batches == []
         assert giver.done == []
@@ -322,7 +322,7 @@ async def test_what_waits_follows_the_subscription_to_another_dead_letter_topic(
 
         other = "persistent://public/default/other"
         assert await dead_payloads(node, other) == [b"0", b"1", b"2"]
-        assert giver.topic.lanes.problems == {}
+        assert giver.topic.forward_queues.problems == {}
 
 
 async def test_a_seek_takes_back_what_was_given_up() -> None:
@@ -338,7 +338,7 @@ async def test_a_seek_takes_back_what_was_given_up() -> None:
 
         await consumer.session.seek(initial_position=EARLIEST)
         made.forwarder.failure = None
-        await until(lambda: giver.topic.lanes.waiting_messages == 0)
+        await until(lambda: giver.topic.forward_queues.waiting_messages == 0)
 
         assert await dead_payloads(node) == []
         assert giver.subscription.backlog_messages == 1

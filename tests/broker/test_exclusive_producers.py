@@ -35,7 +35,7 @@ async def test_an_exclusive_producer_is_alone() -> None:
         shared = await Publisher.open(node)
         with pytest.raises(ProducerBusy, match="1 other producers"):
             await Publisher.open(node, access=EXCLUSIVE)
-        shared.session.close(for_good=True)
+        shared.session.close(permanently=True)
 
         exclusive = await Publisher.open(node, "e", access=EXCLUSIVE)
 
@@ -44,7 +44,7 @@ async def test_an_exclusive_producer_is_alone() -> None:
             with pytest.raises(ProducerBusy, match="exclusive producer, 'e'"):
                 await Publisher.open(node, "e", access=access)
         await exclusive.publish(b"alone")
-        exclusive.session.close(for_good=True)
+        exclusive.session.close(permanently=True)
         await (await Publisher.open(node)).publish(b"together")
 
 
@@ -82,7 +82,7 @@ async def test_who_waits_gets_its_turn_in_the_order_of_coming() -> None:
         topic = await node.topic()
         assert topic.publishing.door.waiting == 2 and topic.in_use
 
-        first.session.close(for_good=True)
+        first.session.close(permanently=True)
         second = await waiters[0]
         await settle()
         assert not waiters[1].done()
@@ -108,7 +108,7 @@ async def test_giving_up_leaves_the_queue() -> None:
 
         gone.cancel()
         await asyncio.gather(gone, return_exceptions=True)
-        first.session.close(for_good=True)
+        first.session.close(permanently=True)
 
         assert (await stays).session.topic_epoch == 2
 
@@ -190,7 +190,7 @@ async def test_an_older_epoch_is_refused_by_every_later_owner() -> None:
         old = await Publisher.open(node, "old", access=EXCLUSIVE)
         newer = await Publisher.open(node, "new", access=FENCING)
         await newer.publish(b"x")
-        newer.session.close(for_good=True)
+        newer.session.close(permanently=True)
         await made.kill(node)
         for name in ("b2", "b3"):
             owner = await made.broker(name)
@@ -207,7 +207,7 @@ async def test_an_older_epoch_is_refused_by_every_later_owner() -> None:
 async def test_who_left_for_good_is_not_expected_at_the_next_owner() -> None:
     async with world() as made:
         node = await made.broker("b1")
-        (await Publisher.open(node, access=EXCLUSIVE)).session.close(for_good=True)
+        (await Publisher.open(node, access=EXCLUSIVE)).session.close(permanently=True)
         await Publisher.open(node)  # comes only when that is durable
         await made.kill(node)
         successor = await made.broker("b2")
@@ -252,7 +252,7 @@ async def test_an_opening_that_fails_gives_the_topic_back() -> None:
         named = await Publisher.open(node, "n")
         again = await Publisher.open(node, "n")
         for one in (named, again):
-            one.session.close(for_good=True)
+            one.session.close(permanently=True)
 
         with pytest.raises(ProducerFenced, match="took over the name"):
             await Publisher.open(

@@ -87,7 +87,7 @@ async def test_a_released_outlet_is_used_again_unless_a_fresh_one_is_wanted() ->
 
 
 async def test_outlets_are_bounded_and_those_at_rest_make_room() -> None:
-    limits = ForwarderLimits(outlets=2)
+    limits = ForwarderLimits(max_producers=2)
     async with world() as made, served(made) as broker, forwarder_of(broker, limits) as forwarder:
         busy = await forwarder.open(ELSEWHERE, "one", fresh=True)
         (await forwarder.open(ELSEWHERE, "two", fresh=True)).release()
@@ -95,7 +95,7 @@ async def test_outlets_are_bounded_and_those_at_rest_make_room() -> None:
 
         waiting = asyncio.ensure_future(forwarder.open(ELSEWHERE, "four", fresh=True))
         await settle()
-        assert not waiting.done() and forwarder.outlets == 2
+        assert not waiting.done() and forwarder.open_producers == 2
 
         busy.discard()
         await waiting
@@ -105,21 +105,21 @@ async def test_outlets_are_bounded_and_those_at_rest_make_room() -> None:
 
 
 async def test_an_outlet_at_rest_for_long_is_closed() -> None:
-    limits = ForwarderLimits(rest_s=0.02)
+    limits = ForwarderLimits(idle_timeout_s=0.02)
     async with world() as made, served(made) as broker, forwarder_of(broker, limits) as forwarder:
         outlet = await forwarder.open(ELSEWHERE, "me", fresh=True)
-        assert forwarder.outlets == 1
+        assert forwarder.open_producers == 1
 
         outlet.release()
 
-        await until(lambda: forwarder.outlets == 0)
+        await until(lambda: forwarder.open_producers == 0)
 
 
 async def test_what_cannot_be_opened_raises_and_takes_no_room() -> None:
     async with world() as made, served(made) as broker, forwarder_of(broker) as forwarder:
         with pytest.raises(InvalidTopicName):
             await forwarder.open("a/b", "me", fresh=True)
-        assert forwarder.outlets == 0
+        assert forwarder.open_producers == 0
 
         await forwarder.close()
         with pytest.raises(AlreadyClosed):
@@ -131,7 +131,7 @@ async def test_dead_letters_go_to_another_broker_by_the_sdk() -> None:
         world() as made, served(made, "b1") as here, served(made, "b2") as there,
         forwarder_of(here) as forwarder,
     ):
-        here.node.broker.lanes = replace(here.node.broker.lanes, forwarder=forwarder)
+        here.node.broker.forwarding = replace(here.node.broker.forwarding, forwarder=forwarder)
         await there.node.topic(DEAD)
         await here.node.topic(TOPIC)
         publisher = await Publisher.open(here.node, "p")

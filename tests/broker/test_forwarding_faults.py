@@ -72,7 +72,7 @@ async def next_owner(made: World, number: int) -> Node:
     for node in list(made.nodes):
         await made.kill(node)
     return await made.broker(
-        f"b{number}", lane_limits=replace(LANE_LIMITS, parcel_messages=7))
+        f"b{number}", queue_limits=replace(LANE_LIMITS, max_batch_messages=7))
 
 
 async def give_all_up(node: Node) -> Giver:

@@ -10,7 +10,7 @@ from itertools import chain
 
 import pytest
 
-from broker.api import ITSELF
+from broker.api import SYSTEM
 from broker.ownership.ownership import ProbeResult
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
 from magnetar.errors import NotSupported, OperationTimeout
@@ -21,7 +21,7 @@ TOPIC = "non-persistent://public/default/ticks"
 
 
 async def owner_first(first: Served, second: Served) -> tuple[Served, Served]:
-    found = await first.node.broker.lookup(ITSELF, TOPIC)
+    found = await first.node.broker.lookup(SYSTEM, TOPIC)
     return (first, second) if found.owner_address == first.address else (second, first)
 
 

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from broker.administration.stats import topic_stats
-from broker.api import ITSELF, Access, AccessMode, InitialPosition, MessagePosition
+from broker.api import SYSTEM, Access, AccessMode, InitialPosition, MessagePosition
 from broker.ownership.ownership import ProbeResult, preferred
 from broker.settings import BrokerLimits
 from broker.topic.memory_keeper import MemoryKeeper
@@ -56,7 +56,7 @@ async def subscriber_of(node: Node, subscription: str = "s", **options: object) 
 async def owner_and_other(made: World, topic: str = NAME) -> tuple[Node, Node]:
     """Who serves the topic, of two brokers."""
     nodes = [await made.broker("b1"), await made.broker("b2")]
-    found = await nodes[0].broker.lookup(ITSELF, topic)
+    found = await nodes[0].broker.lookup(SYSTEM, topic)
     mine = [str(one.broker.address) == found.owner_address for one in nodes]
     return (nodes[0], nodes[1]) if mine[0] else (nodes[1], nodes[0])
 
@@ -203,7 +203,7 @@ async def test_every_broker_names_the_same_one() -> None:
         owner, other = await owner_and_other(made)
         names = [f"{NAME}-{number}" for number in range(40)]
         found = [
-            [(await node.broker.lookup(ITSELF, name)).owner_address for name in names]
+            [(await node.broker.lookup(SYSTEM, name)).owner_address for name in names]
             for node in (owner, other)
         ]
         assert found[0] == found[1] and len(set(found[0])) == 2
@@ -222,7 +222,7 @@ async def test_topics_move_when_brokers_come_and_go() -> None:
 
         second = await made.broker("b2")
 
-        found = [(await first.broker.lookup(ITSELF, name)).owner_address for name in names]
+        found = [(await first.broker.lookup(SYSTEM, name)).owner_address for name in names]
         moved = [address == str(second.broker.address) for address in found]
         assert any(moved) and not all(moved)
         assert [bool(one.ended) for one in publishers] == moved
@@ -239,12 +239,12 @@ async def test_a_broker_that_does_not_answer_is_passed_over(result: ProbeResult)
         owner, other = await owner_and_other(made)
         address = str(owner.broker.address)
         other.probe.result = ProbeResult.ALIVE
-        assert (await other.broker.lookup(ITSELF, NAME, address)).relay
-        assert await other.broker.owner_address(ITSELF, NAME) == owner.broker.address
+        assert (await other.broker.lookup(SYSTEM, NAME, address)).relay
+        assert await other.broker.owner_address(SYSTEM, NAME) == owner.broker.address
         other.probe.result = result
         other.clock.ahead_s += 2
 
-        found = await other.broker.lookup(ITSELF, NAME, address)
+        found = await other.broker.lookup(SYSTEM, NAME, address)
 
         assert found.owner_address == str(other.broker.address)
         publisher = await publisher_of(other)
@@ -282,7 +282,7 @@ async def test_the_next_choice_is_the_same_for_all_who_pass_one_over() -> None:
         for node in nodes:
             if node.broker.settings.broker_id != dead.broker_id:
                 node.probe.result = ProbeResult.REFUSED
-                found = await node.broker.lookup(ITSELF, NAME, str(dead.address))
+                found = await node.broker.lookup(SYSTEM, NAME, str(dead.address))
                 assert found.owner_address == str(following.address)
 
 
@@ -308,11 +308,11 @@ async def test_what_makes_no_sense_is_refused_clearly() -> None:
 async def test_creation_by_use_follows_the_policy() -> None:
     async with world() as made:
         node = await made.broker(policies=TopicPolicies(auto_create_topics=False))
-        for use in (node.broker.lookup(ITSELF, NAME), publisher_of(node), subscriber_of(node)):
+        for use in (node.broker.lookup(SYSTEM, NAME), publisher_of(node), subscriber_of(node)):
             with pytest.raises(TopicNotFound):
                 await use
         with pytest.raises(TopicNotFound):
-            await node.broker.lookup(ITSELF, NAME, create=False)
+            await node.broker.lookup(SYSTEM, NAME, create=False)
 
 
 async def test_an_idle_topic_ends() -> None:
@@ -324,7 +324,7 @@ async def test_an_idle_topic_ends() -> None:
         topic = await node.topic(NAME)
         node.clock.ahead_s += 2
 
-        await node.broker.upkeep.maintain(topic)
+        await node.broker.maintenance.maintain(topic)
 
         assert node.broker.registry.get(NAME) is None
         assert node.broker._memory.budget.used_bytes == 0

@@ -55,7 +55,7 @@ async def test_a_stored_message_above_every_limit_waits_alone(monkeypatch):
         await until(lambda: giver.subscription.backlog_messages == 1)
 
         assert await dead_payloads(node) == [bytes(1)]
-        await until(lambda: "skip the message" in giver.topic.lanes.problems.get("s", ""))
+        await until(lambda: "skip the message" in giver.topic.forward_queues.problems.get("s", ""))
 
 
 async def test_a_message_without_room_for_more_properties_waits_alone():
@@ -70,4 +70,4 @@ async def test_a_message_without_room_for_more_properties_waits_alone():
         await until(lambda: giver.subscription.backlog_messages == 1)
 
         assert await dead_payloads(node) == [b"good"]
-        await until(lambda: "properties" in giver.topic.lanes.problems.get("s", ""))
+        await until(lambda: "properties" in giver.topic.forward_queues.problems.get("s", ""))

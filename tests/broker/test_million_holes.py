@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from broker.api import ITSELF, Delivery, InitialPosition, MessagePosition, OpenConsumer
+from broker.api import SYSTEM, Delivery, InitialPosition, MessagePosition, OpenConsumer
 from broker.settings import BrokerLimits
 from broker.state.state_records import encode
 from tenants.policies import TopicPolicies
@@ -39,7 +39,7 @@ class Counter:
 
     async def open(self, node: Node) -> None:
         self.session = await node.broker.open_consumer(
-            ITSELF,
+            SYSTEM,
             OpenConsumer(TOPIC, "s", initial_position=InitialPosition.EARLIEST), self.deliver,
             lambda _: None,
         )

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from broker.api import (
-    ITSELF,
+    SYSTEM,
     HoldFailedKeys,
     InitialPosition,
     OpenConsumer,
@@ -354,5 +354,5 @@ async def test_a_dead_letter_topic_that_cannot_be_is_refused(wrong: str) -> None
 
         with pytest.raises(InvalidArgument, match="dead-letter topic"):
             await node.broker.open_consumer(
-                ITSELF,
+                SYSTEM,
                 OpenConsumer(TOPIC, "s", dead_letter_topic=wrong), lambda _: None, lambda _: None)

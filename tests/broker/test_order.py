@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.api import ITSELF
+from broker.api import SYSTEM
 from magnetar import Client, InitialPosition, Message
 from magnetar.errors import InvalidArgument
 from magnetar.topic import TopicName
@@ -89,7 +89,7 @@ async def test_a_topic_with_one_order_gets_no_partitions() -> None:
 
         with pytest.raises(InvalidArgument, match="global_order"):
             await node.broker.catalog.create_topic(ORDERS, 2)
-        assert (await node.broker.lookup(ITSELF, TOPIC)).partitions == 0
+        assert (await node.broker.lookup(SYSTEM, TOPIC)).partitions == 0
 
         other = TopicName.parse("other")
         await node.broker.catalog.create_topic(other, 1)

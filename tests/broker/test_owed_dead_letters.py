@@ -24,7 +24,7 @@ from tests.broker.world import (
 )
 
 FAST = BrokerLimits(
-    idle_unload_s=0.0, topic_round_reads_a_second=1e6, topic_round_visits_a_second=1e6,
+    idle_unload_s=0.0, topic_scan_reads_per_second=1e6, topic_scan_loads_per_second=1e6,
 )
 NOBODY = ConnectionFailed("nobody there")
 
@@ -68,11 +68,11 @@ async def test_a_topic_that_owes_some_is_loaded_without_anybody_asking(killed: b
         made.forwarder.failure = None
         second = await made.broker("b2", limits=FAST)
 
-        await second.broker.rounds.walk()
+        await second.broker.topic_scanner.walk()
         await until(lambda: len(made.forwarder.batches) > 0)
         await settle()
 
-        assert second.broker.rounds.visits == 1
+        assert second.broker.topic_scanner.visits == 1
         assert await dead_payloads(second) == [b"bad", b"worse"]
 
 
@@ -85,13 +85,13 @@ async def test_a_topic_that_owes_some_is_not_unloaded() -> None:
         for producer in list(topic.publishing.producers.values()):
             producer.close()
 
-        await node.broker.upkeep.maintain(topic)
+        await node.broker.maintenance.maintain(topic)
         assert not topic.closed
 
         made.forwarder.failure = None
-        await until(lambda: topic.lanes.waiting_messages == 0)
+        await until(lambda: topic.forward_queues.waiting_messages == 0)
         await until(lambda: not topic.in_use)
-        await node.broker.upkeep.maintain(topic)
+        await node.broker.maintenance.maintain(topic)
         assert topic.closed
 
 
@@ -105,9 +105,9 @@ async def test_a_consumer_of_another_type_makes_no_second_ones() -> None:
             one = await Subscriber.open(node, kind=kind, max_deliveries=1)
             await settle()
         topic = await node.topic()
-        assert topic.lanes.waiting_messages == 2
+        assert topic.forward_queues.waiting_messages == 2
         made.forwarder.failure = None
-        await until(lambda: topic.lanes.waiting_messages == 0)
+        await until(lambda: topic.forward_queues.waiting_messages == 0)
 
         assert await dead_payloads(node) == [b"bad", b"worse"]
         assert one.payloads == []
@@ -125,7 +125,7 @@ async def test_what_expires_after_it_was_given_up_is_written_once() -> None:
         await subscription.backlog_expiry.run()
         assert subscription.expiry.given_messages == 2
         made.forwarder.failure = None
-        await until(lambda: topic.lanes.waiting_messages == 0)
+        await until(lambda: topic.forward_queues.waiting_messages == 0)
 
         assert await dead_payloads(node) == [b"bad", b"worse"]
 
@@ -181,6 +181,6 @@ async def test_after_a_seek_they_are_given_up_anew() -> None:
 
         one.session.negative(positions_of(one.deliveries[2:], b"bad"))
         topic = await node.topic()
-        await until(lambda: topic.lanes.waiting_messages == 0 and bool(made.forwarder.batches))
+        await until(lambda: topic.forward_queues.waiting_messages == 0 and bool(made.forwarder.batches))
 
         assert await dead_payloads(node) == [b"bad"]

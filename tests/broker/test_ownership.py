@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.api import ITSELF, InitialPosition
+from broker.api import SYSTEM, InitialPosition
 from broker.ownership.ownership import ProbeResult
 from broker.settings import BrokerLimits
 from magnetar.errors import (
@@ -31,7 +31,7 @@ async def test_all_brokers_send_clients_of_a_new_topic_to_the_same_one() -> None
         nodes = [await made.broker(name) for name in ("b1", "b2", "b3")]
         for number in range(20):
             answers = {
-                (await node.broker.lookup(ITSELF, f"t{number}")).owner_address for node in nodes
+                (await node.broker.lookup(SYSTEM, f"t{number}")).owner_address for node in nodes
             }
             assert len(answers) == 1
         assert all(len(node.broker.registry) > 0 for node in nodes)
@@ -42,7 +42,7 @@ async def test_an_owned_topic_is_served_by_its_owner_only() -> None:
         one, two = await made.broker("b1"), await made.broker("b2")
         await Publisher.open(one)
 
-        found = await two.broker.lookup(ITSELF, "orders")
+        found = await two.broker.lookup(SYSTEM, "orders")
 
         assert found.owner_address == ONE and found.topic == TOPIC and not found.relay
         with pytest.raises(NotOwner):
@@ -53,13 +53,13 @@ async def test_names_and_policies_are_checked() -> None:
     async with world() as made:
         node = await made.broker(policies=TopicPolicies(auto_create_topics=False))
         with pytest.raises(InvalidTopicName):
-            await node.broker.lookup(ITSELF, "a b")
+            await node.broker.lookup(SYSTEM, "a b")
         with pytest.raises(TopicNotFound):
-            await node.broker.lookup(ITSELF, "non-persistent://public/default/x")
+            await node.broker.lookup(SYSTEM, "non-persistent://public/default/x")
         with pytest.raises(TopicNotFound):
-            await node.broker.lookup(ITSELF, "orders")
+            await node.broker.lookup(SYSTEM, "orders")
         with pytest.raises(TopicNotFound):
-            await node.broker.lookup(ITSELF, "nobody/knows/it")
+            await node.broker.lookup(SYSTEM, "nobody/knows/it")
 
 
 async def test_a_dead_owners_topics_are_taken_at_once() -> None:
@@ -70,7 +70,7 @@ async def test_a_dead_owners_topics_are_taken_at_once() -> None:
         await made.kill(one)
         await until(lambda: len(two.broker.directory.all()) == 1)
 
-        assert (await two.broker.lookup(ITSELF, "orders")).owner_address == TWO
+        assert (await two.broker.lookup(SYSTEM, "orders")).owner_address == TWO
 
         again = await Subscriber.open(two)
         await (await Publisher.open(two)).publish(b"y")
@@ -83,11 +83,11 @@ async def test_an_owner_that_answers_the_probe_keeps_its_topic() -> None:
         one, two = await made.broker("b1"), await made.broker("b2")
         await Publisher.open(one)
 
-        found = await two.broker.lookup(ITSELF, "orders", ONE)
+        found = await two.broker.lookup(SYSTEM, "orders", ONE)
 
         assert found.owner_address == ONE and found.relay
         assert [str(address) for address in two.probe.asked] == [ONE]
-        assert await two.broker.owner_address(ITSELF, "orders") == one.broker._address
+        assert await two.broker.owner_address(SYSTEM, "orders") == one.broker._address
 
 
 async def test_only_the_owner_is_probed() -> None:
@@ -95,7 +95,7 @@ async def test_only_the_owner_is_probed() -> None:
         one, two = await made.broker("b1"), await made.broker("b2")
         await Publisher.open(one)
 
-        found = await two.broker.lookup(ITSELF, "orders", "elsewhere.invalid:80")
+        found = await two.broker.lookup(SYSTEM, "orders", "elsewhere.invalid:80")
 
         assert found.owner_address == ONE and not found.relay
         assert two.probe.asked == []
@@ -108,13 +108,13 @@ async def test_an_owner_that_refuses_loses_its_topic_and_learns_of_it() -> None:
         await publisher.publish(b"x")
         two.probe.result = ProbeResult.REFUSED
 
-        found = await two.broker.lookup(ITSELF, "orders", ONE)
+        found = await two.broker.lookup(SYSTEM, "orders", ONE)
 
         assert found.owner_address == TWO
         assert (await two.topic()).guarded_dispatch_blocked() is None
         await until(lambda: bool(publisher.ended))
         assert one.broker.registry.get(TOPIC) is None
-        assert (await one.broker.lookup(ITSELF, "orders")).owner_address == TWO
+        assert (await one.broker.lookup(SYSTEM, "orders")).owner_address == TWO
 
 
 async def test_after_a_silent_owner_exclusive_dispatch_waits_and_publishing_does_not() -> None:
@@ -124,7 +124,7 @@ async def test_after_a_silent_owner_exclusive_dispatch_waits_and_publishing_does
         await Subscriber.open(one)
         two.probe.result = ProbeResult.SILENT
 
-        await two.broker.lookup(ITSELF, "orders", ONE)
+        await two.broker.lookup(SYSTEM, "orders", ONE)
         exclusive = await Subscriber.open(two)
         shared = await Subscriber.open(two, "shared", shared=True)
         await (await Publisher.open(two)).publish(b"x")
@@ -142,14 +142,14 @@ async def test_takeovers_are_limited_for_each_topic() -> None:
         two = await made.broker("b2", limits=BrokerLimits(takeover_pause_s=5))
         await Publisher.open(one)
         two.probe.result = ProbeResult.REFUSED
-        assert (await two.broker.lookup(ITSELF, "orders", ONE)).owner_address == TWO
+        assert (await two.broker.lookup(SYSTEM, "orders", ONE)).owner_address == TWO
         one.probe.result = ProbeResult.REFUSED
-        assert (await one.broker.lookup(ITSELF, "orders", TWO)).owner_address == ONE
+        assert (await one.broker.lookup(SYSTEM, "orders", TWO)).owner_address == ONE
         await until(lambda: two.broker.registry.get(TOPIC) is None)
 
-        assert (await two.broker.lookup(ITSELF, "orders", ONE)).owner_address == ONE
+        assert (await two.broker.lookup(SYSTEM, "orders", ONE)).owner_address == ONE
         two.clock.ahead_s += 6
-        assert (await two.broker.lookup(ITSELF, "orders", ONE)).owner_address == TWO
+        assert (await two.broker.lookup(SYSTEM, "orders", ONE)).owner_address == TWO
 
 
 async def test_a_suspended_session_stops_exclusive_dispatch_after_two_thirds() -> None:

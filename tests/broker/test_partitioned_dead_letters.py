@@ -78,8 +78,8 @@ async def test_what_waits_for_a_partition_stays_there_and_goes_when_it_can() -> 
         await given_up(node)
         await until(lambda: made.forwarder.openings > 6)
         topic = await node.topic()
-        assert topic.lanes.waiting_messages == 8
-        assert "not now" in topic.lanes.problems["s"]
+        assert topic.forward_queues.waiting_messages == 8
+        assert "not now" in topic.forward_queues.problems["s"]
 
         made.forwarder.failing.clear()
         subscription = await subscription_of(node)
@@ -128,7 +128,7 @@ async def test_what_waits_at_the_next_owner_follows_to_another_topic_too() -> No
         second = await next_owner(made, node)
         made.forwarder.gate.set()
         topic = await second.topic()
-        await until(lambda: topic.lanes.waiting_messages == 8)
+        await until(lambda: topic.forward_queues.waiting_messages == 8)
 
         subscription = await subscription_of(second)
         subscription.options.dead_letter_topic = OTHER
@@ -148,7 +148,7 @@ async def test_what_a_terminated_topic_refused_follows_to_another() -> None:
         await (await node.topic(DEAD)).terminate()
         made.forwarder.gate.set()
         topic = await node.topic()
-        await until(lambda: "terminated" in str(topic.lanes.problems))
+        await until(lambda: "terminated" in str(topic.forward_queues.problems))
 
         subscription.options.dead_letter_topic = OTHER
         await until(lambda: subscription.backlog_messages == 0)
@@ -169,8 +169,8 @@ async def test_a_topic_that_never_tells_again_keeps_nothing_back(restarted: bool
             node = await next_owner(made, node)
         made.forwarder.lose_answers = False
         topic = await node.topic()
-        await until(lambda: "takes no messages" in str(topic.lanes.problems))
-        await until(lambda: topic.lanes.waiting_messages == 8)
+        await until(lambda: "takes no messages" in str(topic.forward_queues.problems))
+        await until(lambda: topic.forward_queues.waiting_messages == 8)
 
         subscription = await subscription_of(node)
         subscription.options.dead_letter_topic = OTHER

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.api import ITSELF, OpenConsumer
+from broker.api import SYSTEM, OpenConsumer
 from broker.catalog.topic_catalog import CatalogTopic, TopicCatalog
 from magnetar.errors import (
     InvalidArgument,
@@ -38,8 +38,8 @@ async def test_a_lookup_of_the_base_tells_the_partitions_and_each_has_its_own_lo
         node = await made.broker()
         await node.broker.catalog.create_topic(ORDERS, 3)
 
-        assert (await node.broker.lookup(ITSELF, TOPIC)).partitions == 3
-        found = await node.broker.lookup(ITSELF, partition(2))
+        assert (await node.broker.lookup(SYSTEM, TOPIC)).partitions == 3
+        found = await node.broker.lookup(SYSTEM, partition(2))
         assert (found.partitions, found.topic) == (0, partition(2))
         first = await Publisher.open(node, topic=partition(0))
         second = await Publisher.open(node, topic=partition(1))
@@ -53,17 +53,17 @@ async def test_a_partition_that_the_topic_does_not_have_is_not_found() -> None:
         await node.broker.catalog.create_topic(ORDERS, 3)
 
         with pytest.raises(TopicNotFound, match="3 partitions, numbered from 0: no 3"):
-            await node.broker.lookup(ITSELF, partition(3))
+            await node.broker.lookup(SYSTEM, partition(3))
         with pytest.raises(TopicNotFound, match="no partitioned topic"):
-            await node.broker.lookup(ITSELF, "absent-partition-0")
-        await node.broker.lookup(ITSELF, "plain")
+            await node.broker.lookup(SYSTEM, "absent-partition-0")
+        await node.broker.lookup(SYSTEM, "plain")
         with pytest.raises(TopicNotFound, match="plain is not partitioned"):
-            await node.broker.lookup(ITSELF, "plain-partition-0")
+            await node.broker.lookup(SYSTEM, "plain-partition-0")
         with pytest.raises(InvalidArgument, match="orders-partition-0 to orders-partition-2"):
             await Publisher.open(node)
 
         await node.broker.catalog.grow_topic(ORDERS, 4)
-        assert (await node.broker.lookup(ITSELF, partition(3))).topic == partition(3)
+        assert (await node.broker.lookup(SYSTEM, partition(3))).topic == partition(3)
 
 
 async def test_a_partition_that_was_there_before_is_served() -> None:
@@ -71,7 +71,7 @@ async def test_a_partition_that_was_there_before_is_served() -> None:
         node = await made.broker()
         await TopicRepository(node.session).create(TopicRecord(partition(7)))
 
-        assert (await node.broker.lookup(ITSELF, partition(7))).topic == partition(7)
+        assert (await node.broker.lookup(SYSTEM, partition(7))).topic == partition(7)
 
 
 async def test_a_name_is_taken_once() -> None:
@@ -112,7 +112,7 @@ async def test_of_two_brokers_one_decides_what_a_name_is() -> None:
         )
 
         assert sum(isinstance(result, ResourceExists) for result in results) == 1
-        kinds = [(await node.broker.lookup(ITSELF, TOPIC)).partitions for node in (one, two)]
+        kinds = [(await node.broker.lookup(SYSTEM, TOPIC)).partitions for node in (one, two)]
         assert kinds[0] == kinds[1]
 
 
@@ -125,16 +125,16 @@ async def test_the_policy_decides_what_comes_into_being_by_use() -> None:
         await NamespaceRepository(node.session).create(
             NamespaceRecord("t", "none", {"auto_create_topics": False}))
 
-        assert (await node.broker.lookup(ITSELF, "a")).partitions == 4
-        assert (await node.broker.lookup(ITSELF, "t/plain/a")).partitions == 0
-        assert (await node.broker.lookup(ITSELF, "b-partition-3")).partitions == 0
-        assert (await node.broker.lookup(ITSELF, "b")).partitions == 4
+        assert (await node.broker.lookup(SYSTEM, "a")).partitions == 4
+        assert (await node.broker.lookup(SYSTEM, "t/plain/a")).partitions == 0
+        assert (await node.broker.lookup(SYSTEM, "b-partition-3")).partitions == 0
+        assert (await node.broker.lookup(SYSTEM, "b")).partitions == 4
         for wrong in ("c-partition-4", "t/plain/c-partition-0", "t/none/c", "t/none/c-partition-0"):
             with pytest.raises(TopicNotFound):
-                await node.broker.lookup(ITSELF, wrong)
+                await node.broker.lookup(SYSTEM, wrong)
 
         await node.broker.catalog.create_topic(TopicName.parse("t/none/made"), 2)
-        assert (await node.broker.lookup(ITSELF, "t/none/made-partition-1")).partitions == 0
+        assert (await node.broker.lookup(SYSTEM, "t/none/made-partition-1")).partitions == 0
 
 
 async def test_what_must_exist_is_not_made_but_for_a_partition_of_what_does() -> None:
@@ -142,16 +142,16 @@ async def test_what_must_exist_is_not_made_but_for_a_partition_of_what_does() ->
         node = await made.broker(policies=TopicPolicies(auto_create_partitions=4))
         for absent in (TOPIC, partition(0)):
             with pytest.raises(TopicNotFound):
-                await node.broker.lookup(ITSELF, absent, must_exist=True)
+                await node.broker.lookup(SYSTEM, absent, must_exist=True)
             with pytest.raises(TopicNotFound):
                 await node.broker.open_consumer(
-                    ITSELF,
+                    SYSTEM,
                     OpenConsumer(absent, "s", must_exist=True), lambda _: None, lambda _: None)
         assert await names(node) == []
 
         await node.broker.catalog.create_topic(ORDERS, 3)
 
-        found = await node.broker.lookup(ITSELF, partition(2), must_exist=True)
+        found = await node.broker.lookup(SYSTEM, partition(2), must_exist=True)
         assert found.topic == partition(2)
 
 
@@ -159,9 +159,9 @@ async def test_topics_are_listed_without_their_partitions() -> None:
     async with world() as made:
         node = await made.broker()
         await node.broker.catalog.create_topic(ORDERS, 3)
-        await node.broker.lookup(ITSELF, partition(1))
-        await node.broker.lookup(ITSELF, "orders-eu")
-        await node.broker.lookup(ITSELF, "zebras")
+        await node.broker.lookup(SYSTEM, partition(1))
+        await node.broker.lookup(SYSTEM, "orders-eu")
+        await node.broker.lookup(SYSTEM, "zebras")
 
         orders, eu, zebras = (
             CatalogTopic(TOPIC, 3), CatalogTopic(f"{TOPIC}-eu"),
@@ -184,7 +184,7 @@ async def test_no_partition_comes_into_being_while_the_topic_is_deleted() -> Non
             ORDERS.with_partition(0), ORDERS.with_partition(1)
         ]
         with pytest.raises(TopicNotFound, match="being deleted"):
-            await node.broker.lookup(ITSELF, partition(0))
+            await node.broker.lookup(SYSTEM, partition(0))
         with pytest.raises(ResourceExists, match="being deleted"):
             await catalog.create_topic(ORDERS, 2)
         assert await names(node) == []
@@ -195,7 +195,7 @@ async def test_no_partition_comes_into_being_while_the_topic_is_deleted() -> Non
         with pytest.raises(TopicNotFound):
             await catalog.close_partitions(ORDERS)
         await catalog.create_topic(ORDERS)
-        assert (await node.broker.lookup(ITSELF, TOPIC)).partitions == 0
+        assert (await node.broker.lookup(SYSTEM, TOPIC)).partitions == 0
 
 
 @pytest.mark.parametrize("operation", ["create", "get"])

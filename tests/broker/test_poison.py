@@ -105,13 +105,13 @@ async def test_poison_holds_back_its_own_key_only_even_without_a_dead_letter_top
         handler = await subscribed(client, ConsumerType.KeyShared)
         handler_task = asyncio.ensure_future(handler.run())
         topic = await broker.node.topic()
-        await until(lambda: len(handler.handled) == 20 and bool(topic.lanes.problems))
+        await until(lambda: len(handler.handled) == 20 and bool(topic.forward_queues.problems))
         await settle()
 
         assert handler.failures[b"poison"] == 3
         assert b"behind it" not in handler.handled
         assert await backlog(broker) == 2
-        assert "takes no more" in topic.lanes.problems["s"]
+        assert "takes no more" in topic.forward_queues.problems["s"]
 
         made.forwarder.failing.clear()
         await until(lambda: b"behind it" in handler.handled)

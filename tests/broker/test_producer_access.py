@@ -61,13 +61,13 @@ def test_only_what_fences_puts_anybody_out() -> None:
 def test_a_link_lost_may_come_back_until_somebody_else_came() -> None:
     access = ProducerAccess(10)
     first = entered(access, "e", EXCLUSIVE)
-    access.leave(first, for_good=False)
+    access.leave(first, permanently=False)
 
     again = entered(access, "e", EXCLUSIVE, first.topic_epoch)
     assert again.topic_epoch == 1 and access.holder is again
-    access.leave(again, for_good=False)
+    access.leave(again, permanently=False)
     shared = entered(access, "s", SHARED)
-    access.leave(shared, for_good=True)
+    access.leave(shared, permanently=True)
 
     with pytest.raises(ProducerFenced, match="others published since"):
         access.enter(Admission("e", EXCLUSIVE, 1))
@@ -76,7 +76,7 @@ def test_a_link_lost_may_come_back_until_somebody_else_came() -> None:
 def test_who_said_goodbye_does_not_come_back() -> None:
     access = ProducerAccess(10)
     first = entered(access, "e", EXCLUSIVE)
-    access.leave(first, for_good=True)
+    access.leave(first, permanently=True)
 
     with pytest.raises(ProducerFenced):
         access.enter(Admission("e", EXCLUSIVE, first.topic_epoch))
@@ -90,7 +90,7 @@ def test_a_second_stream_of_the_same_one_ends_the_first() -> None:
     second = entered(access, "e", EXCLUSIVE, first.topic_epoch)
 
     assert isinstance(first.fenced, ConnectionFailed)
-    access.leave(first, for_good=True)
+    access.leave(first, permanently=True)
     assert access.holder is second
 
 
@@ -120,7 +120,7 @@ def test_after_a_change_of_owner_the_exclusive_one_is_expected(mode: AccessMode)
     assert access.enter(waiting).answer is Answer.QUEUED
     back = Admission("e", EXCLUSIVE, first.topic_epoch)
     assert access.enter(back).answer is Answer.REGAINED
-    assert access.leave(back, for_good=True) is waiting and waiting.topic_epoch == 2
+    assert access.leave(back, permanently=True) is waiting and waiting.topic_epoch == 2
 
 
 def test_who_waits_has_the_topic_when_nobody_came_back() -> None:
@@ -213,14 +213,14 @@ class Doors(RuleBasedStateMachine):
         self.inside = {again}
 
     @precondition(lambda self: self.inside or self.queue)
-    @rule(which=st.integers(0, 9), for_good=st.booleans())
-    def leaves(self, which: int, for_good: bool) -> None:
+    @rule(which=st.integers(0, 9), permanently=st.booleans())
+    def leaves(self, which: int, permanently: bool) -> None:
         there = [*sorted(self.inside, key=lambda one: one.name), *self.queue]
         admission = there[which % len(there)]
         self.inside.discard(admission)
         if admission in self.queue:
             self.queue.remove(admission)
-        self._changed(lambda: self.access.leave(admission, for_good=for_good))
+        self._changed(lambda: self.access.leave(admission, permanently=permanently))
 
     @rule()
     def the_owner_changes(self) -> None:

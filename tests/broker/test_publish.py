@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.api import ITSELF, ChecksumMismatch
+from broker.api import SYSTEM, ChecksumMismatch
 from broker.settings import BrokerLimits
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import EntryView, parse_prefix
@@ -52,7 +52,7 @@ async def test_receipts_of_one_turn_go_out_together() -> None:
         node = await made.broker()
         calls: list[int] = []
         session = await node.broker.open_producer(
-            ITSELF,
+            SYSTEM,
             "orders", "", 0, lambda receipts: calls.append(len(receipts)), lambda _error: None
         )
         publisher = Publisher(session=session)
@@ -335,7 +335,7 @@ async def test_stopping_a_broker_settles_what_is_in_flight_and_lets_go() -> None
 
         assert len(publisher.receipts) == 20
         assert isinstance(publisher.ended[0], NotOwner)
-        found = await other.broker.lookup(ITSELF, "orders")
+        found = await other.broker.lookup(SYSTEM, "orders")
         assert found.owner_address == "127.0.0.1:7002"
         assert len(await stored(other)) == 20
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from broker.api import ITSELF, InitialPosition, MessagePosition
+from broker.api import SYSTEM, InitialPosition, MessagePosition
 from broker.log.stored_entry import StoredEntry
 from broker.settings import BrokerLimits
 from broker.subscriptions.backlog import expire_messages
@@ -267,7 +267,7 @@ async def test_a_failed_load_leaves_no_log_behind(monkeypatch: pytest.MonkeyPatc
 
         monkeypatch.setattr(TopicState, "load", load)
         with pytest.raises(EntryUnknown):
-            await node.broker.lookup(ITSELF, TOPIC)
+            await node.broker.lookup(SYSTEM, TOPIC)
         with pytest.raises(LedgerFenced):
             await opened[0].update_record(lambda record: record)
 
@@ -284,7 +284,7 @@ async def test_whoever_waits_for_a_load_that_is_given_up_is_told(
             await asyncio.Event().wait()
 
         monkeypatch.setattr(TopicState, "load", load)
-        lookup = asyncio.create_task(node.broker.lookup(ITSELF, TOPIC))
+        lookup = asyncio.create_task(node.broker.lookup(SYSTEM, TOPIC))
         await loading.wait()
         node.broker.registry.abandon_all()
 

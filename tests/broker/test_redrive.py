@@ -215,7 +215,7 @@ async def test_dead_letters_are_kept_for_a_redrive_though_others_acknowledge_the
 
 async def test_a_large_run_goes_in_order_within_bounds() -> None:
     async with world() as made:
-        node = await made.broker(lane_limits=replace(LANE_LIMITS, parcel_messages=64))
+        node = await made.broker(queue_limits=replace(LANE_LIMITS, max_batch_messages=64))
         expected = [b"%d" % number for number in range(9_000)]
         publisher = await Publisher.open(node, "p", topic=DEAD)
         for start in range(0, 9_000, 500):
@@ -235,12 +235,12 @@ async def test_a_topic_with_messages_on_their_way_is_in_use_and_lanes_are_not_ke
         topic = await node.topic(DEAD)
         made.forwarder.failing[TOPIC] = TopicTerminated("orders takes no more")
         run = asyncio.ensure_future(redrive(node))
-        await until(lambda: bool(topic.lanes.problems))
-        assert topic.lanes.waiting_messages == 1 and topic.in_use
+        await until(lambda: bool(topic.forward_queues.problems))
+        assert topic.forward_queues.waiting_messages == 1 and topic.in_use
 
         made.forwarder.failing.clear()
         await run
         await redrive(node)
 
-        assert not topic.lanes.of("redrive")
+        assert not topic.forward_queues.of("redrive")
         assert not topic.in_use

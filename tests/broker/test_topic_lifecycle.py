@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from broker.api import ITSELF, InitialPosition
+from broker.api import SYSTEM, InitialPosition
 from broker.catalog.topic_deletion import TopicDeletion
 from broker.settings import BrokerLimits
 from magnetar.errors import (
@@ -369,7 +369,7 @@ async def test_an_interrupted_deletion_is_finished_by_whoever_comes_next(
         await made.kill(node)
 
         other = await made.broker("b2")
-        await other.broker.lookup(ITSELF, TOPIC)
+        await other.broker.lookup(SYSTEM, TOPIC)
 
         assert await ledgers_left(made, record.every_ledger) == []
         fresh, _ = await made.ground.topics.get(TOPIC)
@@ -386,7 +386,7 @@ async def test_a_topic_being_deleted_is_gone_already_where_none_comes_into_being
         other = await made.broker("b2", policies=NO_AUTO)
 
         with pytest.raises(TopicNotFound):
-            await other.broker.lookup(ITSELF, TOPIC)
+            await other.broker.lookup(SYSTEM, TOPIC)
 
         with pytest.raises(NotFound):
             await made.ground.topics.get(TOPIC)
@@ -399,10 +399,10 @@ async def test_while_its_owner_deletes_a_topic_others_wait_for_it() -> None:
         await (await Publisher.open(node)).publish(b"x")
         await interrupt(node, 0)
 
-        found = await other.broker.lookup(ITSELF, TOPIC)
+        found = await other.broker.lookup(SYSTEM, TOPIC)
 
         assert found.owner_address == "127.0.0.1:7001"
-        looking = asyncio.ensure_future(node.broker.lookup(ITSELF, TOPIC))
+        looking = asyncio.ensure_future(node.broker.lookup(SYSTEM, TOPIC))
         await settle()
         assert not looking.done()
         looking.cancel()
@@ -421,7 +421,7 @@ async def test_a_zombie_of_the_former_owner_is_fenced_before_its_ledgers_go() ->
         await node.broker._brokers.unregister(node.broker.settings.broker_id)
 
         other = await made.broker("b2")
-        await other.broker.lookup(ITSELF, TOPIC)
+        await other.broker.lookup(SYSTEM, TOPIC)
 
         results: list[object] = []
         zombie.append(b"late", results.append)
@@ -481,7 +481,7 @@ async def test_an_idle_topic_is_not_let_go_while_it_is_being_deleted() -> None:
         deleting = asyncio.ensure_future(node.broker.lifecycle.delete(TOPIC))
         await until(lambda: topic.closing)
 
-        await node.broker.upkeep.maintain(topic)
+        await node.broker.maintenance.maintain(topic)
         go_on.set()
         await deleting
 

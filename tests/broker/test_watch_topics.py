@@ -10,7 +10,7 @@ from typing import Any
 import grpc
 import pytest
 
-from broker.api import ITSELF
+from broker.api import SYSTEM
 from broker.catalog.namespace_watch import TopicWatcher
 from broker.catalog.topic_catalog import CatalogTopic
 from broker.settings import BrokerLimits
@@ -72,7 +72,7 @@ async def test_first_all_there_are_then_every_change() -> None:
         watching = await Watching.open(node, ANY)
         await watching.sees({ORDERS: 3, full("zebras"): 0})
         assert len(watching.told) == 1
-        await other.broker.lookup(ITSELF, "by-use")
+        await other.broker.lookup(SYSTEM, "by-use")
         await watching.sees({ORDERS: 3, full("zebras"): 0, full("by-use"): 0})
         await other.broker.catalog.grow_topic(named("orders"), 5)
         await watching.sees({ORDERS: 5, full("zebras"): 0, full("by-use"): 0})
@@ -91,7 +91,7 @@ async def test_partitions_that_come_into_being_are_no_news() -> None:
         watching = await Watching.open(node, ANY)
         await watching.sees({ORDERS: 2})
 
-        await node.broker.lookup(ITSELF, "orders-partition-1")
+        await node.broker.lookup(SYSTEM, "orders-partition-1")
         await settle()
 
         assert watching.told == [{ORDERS: 2}]
@@ -105,9 +105,9 @@ async def test_only_what_matches_is_told() -> None:
         await orders.sees({})
         await eu.sees({})
 
-        await node.broker.lookup(ITSELF, "orders-us")
+        await node.broker.lookup(SYSTEM, "orders-us")
         await orders.sees({full("orders-us"): 0})
-        await node.broker.lookup(ITSELF, "orders-eu")
+        await node.broker.lookup(SYSTEM, "orders-eu")
         await orders.sees({full("orders-us"): 0, full("orders-eu"): 0})
         await eu.sees({full("orders-eu"): 0})
 
@@ -127,7 +127,7 @@ async def test_topics_are_watched_by_name_without_listing() -> None:
         node.broker.catalog.partitions_by_topic = refuse  # type: ignore[method-assign]
         await other.broker.catalog.grow_topic(named("orders"), 4)
         await watching.sees({ORDERS: 4})
-        await other.broker.lookup(ITSELF, "later")
+        await other.broker.lookup(SYSTEM, "later")
         await watching.sees({ORDERS: 4, full("later"): 0})
         await other.broker.catalog.close_partitions(named("orders"))
         await other.broker.catalog.forget_topic(named("orders"))
@@ -161,7 +161,7 @@ async def test_one_listing_serves_everybody_and_a_burst() -> None:
 
 async def test_a_change_nobody_was_told_of_is_found_by_reading_again() -> None:
     async with world() as made:
-        node = await made.broker(limits=replace(QUICK, listing_again_s=0.02))
+        node = await made.broker(limits=replace(QUICK, relist_interval_s=0.02))
         watching = await Watching.open(node, ANY)
         await watching.sees({})
 
@@ -218,7 +218,7 @@ async def test_nobody_left_leaves_no_watch_and_no_task() -> None:
 async def test_what_cannot_be_watched_is_refused() -> None:
     async with world() as made:
         node = await made.broker(limits=replace(
-            QUICK, topic_watchers=2, topics_a_watch=1, watched_names=1
+            QUICK, topic_watchers=2, topics_per_watch=1, watched_names=1
         ))
         for pattern, topics, namespace, error in (
             ("(", (), NAMESPACE, InvalidArgument),
@@ -241,8 +241,8 @@ async def test_what_cannot_be_watched_is_refused() -> None:
             await Watching.open(node, ANY)
         node.broker.topic_watches.close(first.watcher)
         wide = await Watching.open(node, ANY)
-        await node.broker.lookup(ITSELF, "a")
-        await node.broker.lookup(ITSELF, "b")
+        await node.broker.lookup(SYSTEM, "a")
+        await node.broker.lookup(SYSTEM, "b")
         await until(lambda: bool(wide.ended))
         assert "matches 2 topics, above 1" in str(wide.ended[0])
 

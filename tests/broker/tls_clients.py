@@ -8,7 +8,7 @@ from typing import Any
 
 import aiohttp
 
-from broker.api import ITSELF
+from broker.api import SYSTEM
 from broker.node import BrokerNode
 from magnetar import Client
 from magnetar.runtime.tls import TlsSettings, client_context
@@ -37,6 +37,6 @@ async def topic_of(owner: BrokerNode, name: str, asked: BrokerNode) -> str:
         await asyncio.sleep(0.01)
     for number in itertools.count():
         topic = f"persistent://public/default/{name}-{number}"
-        if (await owner.broker.lookup(ITSELF, topic)).here:
+        if (await owner.broker.lookup(SYSTEM, topic)).here:
             break
     return topic

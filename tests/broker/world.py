@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 
 from broker.api import (
-    ITSELF,
     SHARED_ACCESS,
+    SYSTEM,
     Access,
     ConsumerEvent,
     Delivery,
@@ -23,7 +23,7 @@ from broker.api import (
 from broker.balance.peer import Connect, unreachable
 from broker.broker import Broker
 from broker.dispatch.consumer_session import ConsumerSession
-from broker.forwarding.forward_queue import LaneLimits
+from broker.forwarding.forward_queue import QueueLimits
 from broker.ownership.ownership import Decision, ProbeResult, Verdict
 from broker.publishing.producer_session import ProducerSession
 from broker.settings import BrokerLimits, BrokerSettings
@@ -47,7 +47,7 @@ from tests.ledger.cluster import LIMITS, Cluster, cluster, until
 
 TOPIC = "persistent://public/default/orders"
 NO_POLICIES = TopicPolicies()
-LANE_LIMITS = LaneLimits(retry_first_s=0.002, retry_most_s=0.02)
+LANE_LIMITS = QueueLimits(retry_min_s=0.002, retry_max_s=0.02)
 
 
 class TestClock(SystemClock):
@@ -95,7 +95,7 @@ class Node:
 
     async def topic(self, name: str = TOPIC) -> Topic:
         """Loaded here, at once."""
-        await self.broker.lookup(ITSELF, name)
+        await self.broker.lookup(SYSTEM, name)
         if self.broker.registry.get(name) is None:  # the hash prefers another broker
             await self.broker._open(TopicName.parse(name))
         topic = self.broker.registry.get(name)
@@ -129,7 +129,7 @@ class World:
     async def broker(
         self, name: str = "b1", policies: TopicPolicies = NO_POLICIES,
         limits: BrokerLimits | None = None, address: Address | None = None,
-        lane_limits: LaneLimits = LANE_LIMITS, connect: Connect = unreachable,
+        queue_limits: QueueLimits = LANE_LIMITS, connect: Connect = unreachable,
     ) -> Node:
         session = self.ground.embedded.open_session()
         directory = BookieDirectory(BookieRepository(session))
@@ -144,7 +144,7 @@ class World:
         broker = Broker(
             session, ledgers, resolver, clock, chance, settings, probe,
             address or Address("127.0.0.1", 7000 + int(name.strip("b"))),
-            forwarder=self.forwarder, lane_limits=lane_limits, on_replaced=self.replaced.append,
+            forwarder=self.forwarder, queue_limits=queue_limits, on_replaced=self.replaced.append,
             connect=connect,
         )
         await broker.start()
@@ -211,7 +211,7 @@ class Publisher:
     ) -> Publisher:
         made = cls()
         made.session = await node.broker.open_producer(
-            ITSELF, topic, name, epoch, made.receipts.extend, made.ended.append, access
+            SYSTEM, topic, name, epoch, made.receipts.extend, made.ended.append, access
         )
         made.next_sequence_id = made.session.last_sequence_id + 1
         return made
@@ -254,7 +254,7 @@ class Subscriber:
         request = replace(request, **options)  # type: ignore[arg-type]
         made = cls()
         made.session = await node.broker.open_consumer(
-            ITSELF, request, made.deliveries.extend, made.ended.append, lambda: made.backlog_bytes,
+            SYSTEM, request, made.deliveries.extend, made.ended.append, lambda: made.backlog_bytes,
             made.events.append,
         )
         made.session.add_permits(permits)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from magnetar.cli import server_packages as rooms
-from magnetar.cli.server_packages import FOLDER, ROOMS
+from magnetar.cli.server_packages import FOLDER, SERVER_PACKAGES
 from magnetar.errors import NotSupported
 
 LIMIT_S = 60
@@ -30,16 +30,16 @@ def run(
 @pytest.fixture
 def strangers(tmp_path: Path) -> Path:
     """A folder with somebody's own modules of the rooms' names, none of which may be imported."""
-    for name in ROOMS[::2]:
+    for name in SERVER_PACKAGES[::2]:
         (tmp_path / name).mkdir()
         (tmp_path / name / "__init__.py").write_text("raise SystemExit(f'imported {__file__}')")
-    for name in ROOMS[1::2]:
+    for name in SERVER_PACKAGES[1::2]:
         (tmp_path / f"{name}.py").write_text("raise SystemExit(f'imported {__file__}')")
     return tmp_path
 
 
 def test_a_command_of_clients_imports_no_room(strangers: Path) -> None:
-    code = f"import sys, magnetar.cli.app; print(*{set(ROOMS)} & sys.modules.keys())"
+    code = f"import sys, magnetar.cli.app; print(*{set(SERVER_PACKAGES)} & sys.modules.keys())"
 
     done = run(strangers, "-c", code)
 
@@ -58,7 +58,7 @@ def test_a_server_passes_over_what_a_plug_in_imported_under_such_a_name(tmp_path
     (tmp_path / "tenants.py").touch()
     (tmp_path / "ledger").mkdir()
     code = (
-        "import ledger, tenants; from magnetar.cli.server_packages import open_rooms; open_rooms();"
+        "import ledger, tenants; from magnetar.cli.server_packages import load_server_packages; load_server_packages();"
         "import ledger.wire, tenants.policies; print(ledger.__path__[0])"
     )
 
@@ -69,7 +69,7 @@ def test_a_server_passes_over_what_a_plug_in_imported_under_such_a_name(tmp_path
 
 def test_what_a_server_starts_finds_the_rooms_too(strangers: Path) -> None:
     code = (
-        "import subprocess, sys; from magnetar.cli.server_packages import open_rooms; open_rooms();"
+        "import subprocess, sys; from magnetar.cli.server_packages import load_server_packages; load_server_packages();"
         "subprocess.run([sys.executable, '-P', '-c', 'import bookie; print(bookie.__path__[0])'])"
     )
 
@@ -88,7 +88,7 @@ def test_missing_libraries_of_servers_are_named_with_what_installs_them(
     monkeypatch.setattr(rooms, "requires", lambda _name: wanted)
 
     with pytest.raises(NotSupported) as refused:
-        rooms.open_rooms()
+        rooms.load_server_packages()
 
     assert str(refused.value).endswith(f"{sys.executable} -m pip install 'not.there<2,>=1'")
 

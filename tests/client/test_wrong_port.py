@@ -14,7 +14,7 @@ import serverlib.http_server
 from magnetar import Client
 from magnetar.errors import NotSupported
 from magnetar.runtime import tcp
-from magnetar.runtime.log_throttle import MAX_KNOWN, Strangers
+from magnetar.runtime.log_throttle import MAX_KNOWN, LogThrottle
 from magnetar.runtime.network import Address
 from magnetar.runtime.tcp import TcpNetwork
 from serverlib.http_server import open_admin_port
@@ -24,7 +24,7 @@ from tests.runtime.peer import Peer
 
 @pytest.fixture
 async def admin_port(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Address]:
-    monkeypatch.setattr(serverlib.http_server._one_line, "_strangers", Strangers())
+    monkeypatch.setattr(serverlib.http_server._one_line, "_strangers", LogThrottle())
     runner = web.AppRunner(web.Application(), access_log=None)
     yield await open_admin_port(runner, Address("127.0.0.1", 0))
     await runner.cleanup()
@@ -59,7 +59,7 @@ async def test_a_command_at_an_admin_port_does_not_ask_whether_anybody_is_there(
 async def test_a_client_at_a_bookies_port_is_told_and_costs_a_line(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(tcp, "_strangers", Strangers())
+    monkeypatch.setattr(tcp, "_strangers", LogThrottle())
     listener = await TcpNetwork().listen(Address("127.0.0.1", 0), Peer().accept)
     for _ in range(3):
         async with Client(f"magnetar://{listener.address}") as client:
@@ -89,6 +89,6 @@ async def test_other_errors_of_an_admin_port_keep_their_traceback(
 
 
 def test_so_many_strangers_are_remembered() -> None:
-    strangers = Strangers()
-    assert all(strangers.is_news(f"host-{number}") for number in range(MAX_KNOWN + 1))
-    assert strangers.is_news("host-0") and not strangers.is_news(f"host-{MAX_KNOWN}")
+    strangers = LogThrottle()
+    assert all(strangers.should_log(f"host-{number}") for number in range(MAX_KNOWN + 1))
+    assert strangers.should_log("host-0") and not strangers.should_log(f"host-{MAX_KNOWN}")

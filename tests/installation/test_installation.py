@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from magnetar.cli.server_packages import ROOMS
+from magnetar.cli.server_packages import SERVER_PACKAGES
 from tests.documented_programs import EXAMPLES, URL_IN_README
 from tests.installation.environment import INSTALLING_LIMIT_S, Environment
 
@@ -78,10 +78,10 @@ def packages(clone: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def write_own_modules(folder: Path) -> None:
-    for name in ROOMS[::2]:
+    for name in SERVER_PACKAGES[::2]:
         (folder / name).mkdir()
         (folder / name / "__init__.py").write_text("owner = 'the user'\n")
-    for name in ROOMS[1::2]:
+    for name in SERVER_PACKAGES[1::2]:
         (folder / f"{name}.py").write_text("owner = 'the user'\n")
 
 
@@ -95,8 +95,8 @@ def use(environment: Environment, url: str) -> None:
     assert environment.run("magnetar", "consume", "greetings", "-s", "s", "-n", "1") == "hello\n"
     for example in EXAMPLES:
         environment.run("python", "-c", example.replace(URL_IN_README, url))
-    owners = ", ".join(f"{name}.owner" for name in ROOMS)
-    program = f"import magnetar.sync, {', '.join(ROOMS)}; print({{{owners}}})"
+    owners = ", ".join(f"{name}.owner" for name in SERVER_PACKAGES)
+    program = f"import magnetar.sync, {', '.join(SERVER_PACKAGES)}; print({{{owners}}})"
     assert environment.run("python", "-c", program) == "{'the user'}\n"
 
 
@@ -180,7 +180,7 @@ def test_an_upgrade_leaves_nothing_of_the_former_servers(
     (about / "INSTALLER").write_text("pip\n")
     (about / "entry_points.txt").write_text(
         "[magnetar.commands]\nserver = server.commands:register\n")
-    files = [f"{room}/__init__.py" for room in ROOMS]
+    files = [f"{room}/__init__.py" for room in SERVER_PACKAGES]
     for file in files:
         (site / file).parent.mkdir()
         (site / file).write_text("raise SystemExit('the former one')")
@@ -193,6 +193,6 @@ def test_an_upgrade_leaves_nothing_of_the_former_servers(
         environment.run("magnetar", "produce", "greetings", "-m", "hello")
     environment.install("--upgrade", "--find-links", str(packages), "magnetar-server")
 
-    assert [room for room in ROOMS if (site / room / "__init__.py").exists()] == []
+    assert [room for room in SERVER_PACKAGES if (site / room / "__init__.py").exists()] == []
     with environment.standalone() as url:
         use(environment, url)

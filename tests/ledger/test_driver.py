@@ -307,7 +307,7 @@ async def test_bookies_without_room_are_not_failed_but_asked_again() -> None:
 
 async def test_a_bookie_without_room_for_too_long_is_replaced() -> None:
     async with cluster("k1", "k2", "k3", "k4") as made:
-        made.store = made.new_store(limits=replace(LIMITS, overload_patience_s=0.01))
+        made.store = made.new_store(limits=replace(LIMITS, overload_timeout_s=0.01))
         writer = await made.store.create(THREE)
         spare = outsider(made, writer)
         made.bookies[writer.metadata.fragments[0].ensemble[0]].add_status = Status.OVERLOADED

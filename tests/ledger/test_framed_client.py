@@ -38,7 +38,7 @@ from tests.ledger.memory_bookies import MemoryBookie
 KEY, K1, LEDGER = b"k" * 32, BookieId("k1"), LedgerId(3)
 HERE = Address("127.0.0.1", 7)
 FAST = BookieClientLimits(
-    add_timeout_s=0.03, read_timeout_s=0.03, connect_timeout_s=0.1, sweep_s=0.005,
+    add_timeout_s=0.03, read_timeout_s=0.03, connect_timeout_s=0.1, timeout_check_interval_s=0.005,
     backoff_min_s=0.001, backoff_max_s=0.002,
 )
 
@@ -209,7 +209,7 @@ async def test_silence_is_unknown_after_the_deadline() -> None:
 
 async def test_what_an_idle_link_swallowed_is_soon_sent_again_on_a_new_one() -> None:
     bookie = ScriptedBookie()
-    calls = client(bookie, BookieClientLimits(idle_s=0.0, proof_s=0.01, sweep_s=0.005))
+    calls = client(bookie, BookieClientLimits(idle_s=0.0, ping_timeout_s=0.01, timeout_check_interval_s=0.005))
     assert await calls.add(K1, add(0)) is Status.OK
     bookie.links[0].forgotten = True  # by a firewall: no word to either side
 
@@ -225,7 +225,7 @@ async def test_what_an_idle_link_swallowed_is_soon_sent_again_on_a_new_one() -> 
 async def test_a_link_that_was_heard_of_just_now_need_not_prove_itself() -> None:
     bookie = ScriptedBookie()
     calls = client(bookie, BookieClientLimits(
-        idle_s=60.0, proof_s=0.0, add_timeout_s=0.05, read_timeout_s=0.05, sweep_s=0.005))
+        idle_s=60.0, ping_timeout_s=0.0, add_timeout_s=0.05, read_timeout_s=0.05, timeout_check_interval_s=0.005))
     assert await calls.add(K1, add(0)) is Status.OK
     bookie.mute = True
     assert await calls.add(K1, add(1)) is Status.UNKNOWN

@@ -42,10 +42,10 @@ ROOT_TOKEN = KEY.sign({"sub": "root"})
 ACCESS = AccessSettings(AccessControlMode.ENFORCE, f"env:{SECRET_VARIABLE}", superusers=("root",))
 ONE_COPY = TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1)
 LIMITS = BrokerLimits(
-    maintenance_interval_s=2, schedule_round_interval_s=2, listing_pause_s=0.05, goodbye_s=0.1,
+    maintenance_interval_s=2, schedule_scan_interval_s=2, listing_pause_s=0.05, close_grace_s=0.1,
     probe_timeout_s=10, balance=BalanceLimits(settle_s=0.1, call_timeout_s=30),
     replication=ReplicationLimits(
-        acknowledgement_delay_s=0.01, heartbeat_s=5, retry_most_s=0.3, round_interval_s=2))
+        acknowledgement_delay_s=0.01, heartbeat_s=5, retry_max_s=0.3, scan_interval_s=2))
 """Short pauses between rounds, and no short timeouts."""
 
 
@@ -168,7 +168,7 @@ class Site:
         session = self._store.open_session()
         settings = BrokerSettings(
             BrokerId(f"b{number}"), listen=Address(*self._ports[number].getsockname()),
-            limits=LIMITS, forwarding=ForwarderLimits(rest_s=1), access=ACCESS)
+            limits=LIMITS, forwarding=ForwarderLimits(idle_timeout_s=1), access=ACCESS)
         node = BrokerNode(
             settings, session, TcpNetwork(), SystemClock(), self._new_random(), defaults=ONE_COPY)
         self._brokers[number] = node, session

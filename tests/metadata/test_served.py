@@ -374,7 +374,7 @@ def test_frames_survive_their_coding() -> None:
 
 
 async def test_a_link_without_a_hello_is_dropped(served: Served) -> None:
-    served.server.limits = MetadataLimits(hello_patience_s=0.01)
+    served.server.limits = MetadataLimits(handshake_timeout_s=0.01)
     closed = Signal()
     replies: list[Reply] = []
     await served.network.connect(

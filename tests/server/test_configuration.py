@@ -23,13 +23,13 @@ from broker.settings import (
     BrokerLimits,
     BrokerSettings,
     ForwarderLimits,
-    LaneLimits,
     PullLimits,
+    QueueLimits,
 )
 from ledger.limits import BookieClientLimits, LedgerLimits
 from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument
-from magnetar.setting import Given, Setting, with_settings
+from magnetar.setting import RawSetting, Setting, with_settings
 from metadata.limits import MetadataLimits
 from server.configuration import (
     PROCESSES,
@@ -43,7 +43,7 @@ from server.configuration import (
 PAGE = Path(__file__).resolve().parents[2] / "docs/operating/configuration.md"
 Started = Callable[[], AbstractAsyncContextManager[str]]
 PARTS = (
-    BrokerSettings, BrokerLimits, BlockLimits, PullLimits, ForwarderLimits, LaneLimits,
+    BrokerSettings, BrokerLimits, BlockLimits, PullLimits, ForwarderLimits, QueueLimits,
     AdministrationLimits, LedgerLimits, BookieClientLimits, BookieSettings, BookieLimits,
     ServerLimits,
 )
@@ -102,7 +102,7 @@ async def test_a_server_takes_every_setting_of_the_page(
             BookieSettings: "bookie.", BookieLimits: "bookie.",
             ServerLimits: "bookie.connections.", BlockLimits: "schedule_blocks.",
             AdministrationLimits: "administration.", PullLimits: "pull.",
-            ForwarderLimits: "forwarding.", LaneLimits: "forwarding.",
+            ForwarderLimits: "forwarding.", QueueLimits: "forwarding.",
             LedgerLimits: "ledger.", BookieClientLimits: "bookie_links.",
         }
         if type(one) is BookieLimits:  # a small disk has shorter files
@@ -130,7 +130,7 @@ async def test_a_metadata_server_takes_every_setting_of_the_page(
 def test_the_command_line_comes_before_the_environment_and_that_before_the_file() -> None:
     environment = {"MAGNETAR_BROKER_RELAYS": "20", "MAGNETAR_BROKER_TOPICS": "20"}
     held = configured(
-        "broker", [Given(key, 10, "the file") for key in ("relays", "topics", "pull.calls")],
+        "broker", [RawSetting(key, 10, "the file") for key in ("relays", "topics", "pull.calls")],
         from_environment("broker", environment, ()), from_flags(["Relays = 30"]))
 
     assert [(held[key].value, held[key].where) for key in ("relays", "topics", "pull.calls")] == [

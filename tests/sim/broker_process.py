@@ -7,10 +7,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from broker.api import ITSELF, Delivery
+from broker.api import SYSTEM, Delivery
 from broker.broker import Broker
 from broker.dispatch.consumer_session import ConsumerSession
-from broker.forwarding.forward_queue import LaneLimits
+from broker.forwarding.forward_queue import QueueLimits
 from broker.ownership.ownership import ProbeResult
 from broker.publishing.producer_session import ProducerSession
 from broker.schedule.interface import ScheduleAnswer
@@ -30,13 +30,13 @@ if TYPE_CHECKING:
     from tests.sim.cluster_world import ClusterWorld
 
 BROKER_PORT = 6650
-LANE_LIMITS = LaneLimits(
-    parcel_bytes=1_500, parcel_messages=2, kept_bytes=2_000, retry_first_s=0.1, retry_most_s=0.5)
+LANE_LIMITS = QueueLimits(
+    max_batch_bytes=1_500, max_batch_messages=2, kept_bytes=2_000, retry_min_s=0.1, retry_max_s=0.5)
 REPLICATION = ReplicationLimits(
-    window_bytes=3_000, frame_bytes=600, heartbeat_s=0.8, timeout_s=1.5, retry_most_s=0.2,
-    round_interval_s=0.5)
+    window_bytes=3_000, frame_bytes=600, heartbeat_s=0.8, timeout_s=1.5, retry_max_s=0.2,
+    scan_interval_s=0.5)
 LISTED_AT_ONCE = 7
-BLOCKS = BlockLimits(message_bytes=400, messages=4, tombs=2, names=3)
+BLOCKS = BlockLimits(message_bytes=400, messages=4, tombstones=2, names=3)
 
 
 class SimProbe:
@@ -103,7 +103,7 @@ class BrokerProcess(LedgerUser):
             self.store, ledgers, PolicyResolver(self.store, defaults=self.world.policies),
             self.clock, self.chance(), BrokerSettings(BrokerId(self.name), limits=limits),
             SimProbe(self.network), address,
-            forwarder=SimForwarder(self.network, address, self.world.rare), lane_limits=LANE_LIMITS,
+            forwarder=SimForwarder(self.network, address, self.world.rare), queue_limits=LANE_LIMITS,
             connect=partial(balancing.SimPeer, self.network),
         )
         await broker.start()
@@ -250,7 +250,7 @@ class Conversation:
 
     async def _look_up(self, message: messages.Lookup) -> None:
         try:
-            result = await self._broker.lookup(ITSELF, message.topic, message.unreachable_address)
+            result = await self._broker.lookup(SYSTEM, message.topic, message.unreachable_address)
             self._link.send_object(messages.LookedUp(result))
         except MagnetarError as error:
             self._link.send_object(messages.LookedUp(None, error))
@@ -258,7 +258,7 @@ class Conversation:
     async def _open(self, message: messages.OpenProducer | messages.Subscribe) -> None:
         if isinstance(message, messages.OpenProducer):
             producer = await self._broker.open_producer(
-                ITSELF, message.topic, message.name, message.epoch,
+                SYSTEM, message.topic, message.name, message.epoch,
                 lambda receipts: self._link.send_object(messages.Receipts(receipts)), self._end,
             )
             if self._closed:
@@ -271,7 +271,7 @@ class Conversation:
             ))
         else:
             consumer = await self._broker.open_consumer(
-                ITSELF, message.request, self._deliver, self._end)
+                SYSTEM, message.request, self._deliver, self._end)
             if self._closed:
                 consumer.close()
                 return
@@ -283,7 +283,7 @@ class Conversation:
         """Pass the stream on to the owner, as the real relay does."""
         produces = isinstance(message, messages.OpenProducer)
         topic = message.topic if produces else message.request.topic
-        owner = await self._broker.owner_address(ITSELF, topic)
+        owner = await self._broker.owner_address(SYSTEM, topic)
         if owner is None:
             await self._open(message)
             return

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 
 from broker.http.credentials import REST
-from broker.protocol_handler import Served
+from broker.protocol_handler import HandlerContext
 
 if TYPE_CHECKING:
     from broker.http.rest.serving import Router
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 class RestApi:
     """Every route; `served` returns None while the broker starts."""
 
-    def __init__(self, served: Callable[[], Served | None]) -> None:
+    def __init__(self, served: Callable[[], HandlerContext | None]) -> None:
         self._served = served
         self._router: Router | None = None
         self._loading = asyncio.Lock()

@@ -19,6 +19,7 @@ from magnetar.errors import InvalidArgument, NotOwner, ResourceNotFound, TopicNo
 from magnetar.setting import values_of
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration, leader_of
+from serverlib.setting_aliases import with_aliases
 
 BUNDLE: Final = "_".join(BOUNDARIES)
 
@@ -82,7 +83,7 @@ async def _ready(call: Call) -> str:
 
 
 async def _configuration(call: Call) -> dict[str, str]:
-    return {key: str(value) for key, value in values_of(call.broker.settings)}
+    return with_aliases({key: str(value) for key, value in values_of(call.broker.settings)})
 
 
 async def _changed_configuration(_: Call) -> dict[str, str]:

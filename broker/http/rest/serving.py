@@ -17,7 +17,7 @@ from aiohttp import web
 from pydantic import TypeAdapter
 
 from broker.access.audit import audited
-from broker.access.context import asking
+from broker.access.context import current_principal
 from broker.administration.limits import REQUEST_ITEMS
 from broker.http.credentials import principal_of
 from broker.http.rest.fields import ANY_VALUE, Defaults, Intent, check_fields
@@ -26,7 +26,7 @@ from broker.http.rest.path_parts import parsed_path, path_pattern, resource_of
 from broker.http.rest.refusals import no_route, refusal
 from broker.http.rest.route import JSON, Call, Route
 from broker.http.rest.routes import ROUTES
-from broker.protocol_handler import Served
+from broker.protocol_handler import HandlerContext
 from magnetar.errors import NotOwner
 
 BODY_TYPES: Final = "application/json, or leave the header Content-Type out"
@@ -54,13 +54,13 @@ class _Endpoint:
         self._answer = None if route.answer is None else _adapter(route.answer)
 
     async def call(
-        self, request: web.Request, parts: Mapping[str, str], served: Served | None
+        self, request: web.Request, parts: Mapping[str, str], served: HandlerContext | None
     ) -> web.StreamResponse:
         if served is None:
             raise NotOwner("this broker is starting; try again, or ask another")
         route, limits = self.route, served.broker.settings.limits.administration
         principal = await principal_of(served.broker.access, request)
-        asking.set(principal)
+        current_principal.set(principal)
         with served.administration.admission.call():
             async with asyncio.timeout(limits.timeout_s):
                 path = parsed_path(parts)
@@ -95,7 +95,7 @@ class Router:
     def __init__(self, routes: Iterable[Route]) -> None:
         self._endpoints = [(path_pattern(route.path), _Endpoint(route)) for route in routes]
 
-    async def answer(self, request: web.Request, served: Served | None) -> web.StreamResponse:
+    async def answer(self, request: web.Request, served: HandlerContext | None) -> web.StreamResponse:
         """`served` is None while the broker starts."""
         allowed, path = set(), request.rel_url.raw_path
         if request.method == "GET":  # in a change, it may stand for a name that was left empty

@@ -10,7 +10,7 @@ from typing import Any, Final
 import grpc
 from google.protobuf.message import Message
 
-from broker.access.context import asking
+from broker.access.context import current_principal
 from broker.access.control import AccessControl
 from broker.administration.limits import REACH_S
 from broker.administration.operation_values import PeerAdministration
@@ -55,7 +55,7 @@ class Peers:
 
     def metadata(self) -> Metadata:
         """The gRPC metadata for a call made by the current task."""
-        return passed_on(self._access(), asking.get())
+        return passed_on(self._access(), current_principal.get())
 
     async def let_go(self) -> None:
         """Close what is above the limit."""

@@ -14,7 +14,7 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from broker.access.audit import audited
-from broker.access.context import asking
+from broker.access.context import current_principal
 from broker.access.rules import Resource
 from broker.administration.assembly import Administration
 from broker.administration.limits import REQUEST_BYTES, REQUEST_ITEMS
@@ -108,7 +108,7 @@ class AdminService:
             request = request_type.FromString(frame)
         except DecodeError as error:
             raise InvalidFrame(f"invalid {name} request: {error}") from error
-        asking.set(principal)
+        current_principal.set(principal)
         await self._broker.permit(principal, OPERATIONS[name], _resource_of(request))
         if name not in LONG_LISTS:
             _check_lengths(request)

@@ -89,7 +89,7 @@ class RunBuilder:
         return block
 
     def add_tombstone(self, mark: ScheduleMark) -> bytes | None:
-        block = self.end_tombstones() if len(self._tombstones) >= self._limits.tombs else None
+        block = self.end_tombstones() if len(self._tombstones) >= self._limits.tombstones else None
         self._tombstones.append(mark)
         return block
 

@@ -18,8 +18,8 @@ from typing import Final
 
 from magnetar.errors import NotSupported
 
-ROOMS: Final = ("serverlib", "metadata", "ledger", "bookie", "tenants", "broker", "server")
-INSTALLED: Final = "_rooms"
+SERVER_PACKAGES: Final = ("serverlib", "metadata", "ledger", "bookie", "tenants", "broker", "server")
+INSTALLED: Final = "_server"
 """The folder inside `magnetar` into which `setup.py` puts the rooms."""
 
 _PACKAGE: Final = Path(__file__).resolve().parents[1]
@@ -27,14 +27,14 @@ FOLDER: Final = _PACKAGE / INSTALLED if (_PACKAGE / INSTALLED).is_dir() else _PA
 _FOR_SERVERS: Final = re.compile(r"""extra == ["']server["']""")
 
 
-def open_rooms() -> None:
-    """Make the names in `ROOMS` mean the servers' parts, in this process and in those it starts.
+def load_server_packages() -> None:
+    """Make the names in `SERVER_PACKAGES` mean the servers' parts, in this process and in those it starts.
 
     Raises `NotSupported` where only the client's libraries are installed."""
     require_libraries()
     for name, module in list(sys.modules.items()):
         # A plug-in's: it keeps what it imported, and its commands are not the one that runs.
-        if name.partition(".")[0] in ROOMS and not _is_ours(module):
+        if name.partition(".")[0] in SERVER_PACKAGES and not _is_ours(module):
             del sys.modules[name]
     sys.path.insert(0, str(FOLDER))
     inherited = os.environ.get("PYTHONPATH")

@@ -45,7 +45,7 @@ from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 
-GOODBYE_S = 1.0
+CLOSE_GRACE_S = 1.0
 """Time to say goodbye on a new connection, if the last one was lost before."""
 TIMED_OUT = "acknowledgement timeout"
 
@@ -348,7 +348,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         if await self._say(self._put_goodbye):
             return
         with suppress(MagnetarError, TimeoutError):
-            async with asyncio.timeout(GOODBYE_S):
+            async with asyncio.timeout(CLOSE_GRACE_S):
                 await self._ask(lambda request, _: self._put_goodbye(request))
 
     def _put_goodbye(self, request: pb.ConsumeRequest) -> None:

@@ -11,13 +11,13 @@ QUIET_S: Final = 60.0
 MAX_KNOWN: Final = 1_000
 
 
-class Strangers(Recent):
+class LogThrottle(Recent):
     """Hosts that were logged lately."""
 
     def __init__(self) -> None:
         super().__init__(SystemClock(), QUIET_S, MAX_KNOWN)
 
-    def is_news(self, host: str) -> bool:
+    def should_log(self, host: str) -> bool:
         """Whether to log it now."""
         if host in self:
             return False

@@ -20,7 +20,7 @@ from functools import partial
 from typing import Final, cast
 
 from magnetar.errors import ConnectionFailed
-from magnetar.runtime.log_throttle import Strangers
+from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.runtime.network import Accept, Address, Buffer, FrameLink, OnClosed, OnFrame
 from magnetar.runtime.ports import (
     BACKLOG,
@@ -56,7 +56,7 @@ _NO_HTTP: Final = (
 """What a browser, curl or a gRPC client can show to whoever took the wrong port."""
 
 _log = logging.getLogger(__name__)
-_strangers = Strangers()
+_strangers = LogThrottle()
 
 
 def _ignore_frame(_: memoryview) -> None:
@@ -229,7 +229,7 @@ class TcpLink(asyncio.Protocol):
         self.abort()
 
     def _say_once(self, what: str) -> None:
-        if _strangers.is_news(self._peer.rpartition(":")[0]):
+        if _strangers.should_log(self._peer.rpartition(":")[0]):
             _log.warning(what, self._peer)
 
     def _flush_tick(self) -> None:
@@ -319,7 +319,7 @@ class TcpNetwork:
             except (ssl.SSLError, ConnectionResetError) as error:
                 if isinstance(error, ssl.SSLError) or not tls.admit_plain(str(address)):
                     problem = f"cannot connect to {address}: {explain(error, host)}"
-                    if _strangers.is_news(str(address)):
+                    if _strangers.should_log(str(address)):
                         _log.warning(problem)
                     raise ConnectionFailed(problem) from error
         return (await loop.create_connection(make, host, port))[1]

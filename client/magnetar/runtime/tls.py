@@ -16,7 +16,7 @@ from typing import Final
 
 from magnetar.enums import TlsMode
 from magnetar.errors import InvalidArgument
-from magnetar.runtime.log_throttle import Strangers
+from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.runtime.pem import key_kind, load_pair, read_certificates
 
 _OTHER_HOST: Final = (62, 64)
@@ -77,8 +77,8 @@ class Tls:
         self._host = host
         self._calls_peers = calls_peers
         self._uses_grpc = uses_grpc
-        self._unencrypted = Strangers()
-        self._failures = Strangers()
+        self._unencrypted = LogThrottle()
+        self._failures = LogThrottle()
         self._lock = threading.Lock()
         self._seen = self._contents()
         self._loaded = self._load()
@@ -92,13 +92,13 @@ class Tls:
                     self._loaded, self._seen = self._load(), contents
             except InvalidArgument as error:
                 # Tried again at the next handshake: the certificate may not be valid yet.
-                if self._failures.is_news(str(error)):
+                if self._failures.should_log(str(error)):
                     _log.error("keeping the previous TLS certificate: %s", error)
             return self._loaded
 
     def admit_plain(self, peer: str) -> bool:
         """Whether to go on with a peer that does not use TLS. Logs each once a minute."""
-        if self._unencrypted.is_news(peer):
+        if self._unencrypted.should_log(peer):
             outcome = "refused" if self.required else "would be refused with --tls-mode required"
             _log.warning("%s does not use TLS: %s", peer, outcome)
         return not self.required

@@ -13,7 +13,7 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
-from magnetar.runtime.log_throttle import Strangers
+from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.runtime.network import Address
 from magnetar.runtime.ports import open_sockets
 
@@ -40,7 +40,7 @@ class TlsServer:
         self._admit_plain = admit_plain
         self._loop = asyncio.get_running_loop()
         self._handshakes: dict[asyncio.Task[None], None] = {}
-        self._failed = Strangers()
+        self._failed = LogThrottle()
         self.sockets = open_sockets(address)
         for listening in self.sockets:
             listening.setblocking(False)
@@ -92,7 +92,7 @@ class TlsServer:
                     await self._loop.connect_accepted_socket(
                         self._protocol, socket.socket(fileno=accepted.detach()), ssl=context)
         except OSError as error:
-            if isinstance(error, ssl.SSLError) and self._failed.is_news(host):
+            if isinstance(error, ssl.SSLError) and self._failed.should_log(host):
                 _log.warning("the TLS handshake with %s failed: %s", host, error)
 
     async def _peek(self, accepted: socket.socket) -> bytes:

@@ -13,7 +13,7 @@ import grpc
 import pytest
 
 from broker.access.control import AccessControl
-from broker.access.reauthorization import Admissions, Ending
+from broker.access.reauthorization import Ending, Reauthorizer
 from broker.access.rules import Resource
 from broker.api import NotPermitted, Principal
 from broker.settings import AccessSettings
@@ -131,7 +131,7 @@ async def test_what_is_revoked_while_a_stream_opens_ends_it() -> None:
         async def check(self, principal: Principal, operation: str, resource: Resource) -> None:
             raise NotPermitted("revoked")
 
-    admissions = Admissions(Taken(AccessControlMode.ENFORCE), SystemClock())
+    admissions = Reauthorizer(Taken(AccessControlMode.ENFORCE), SystemClock())
     ended: list[MagnetarError] = []
     admissions.add(Principal("peer", "app"), "topics.produce", Resource(), Ending(ended.append))
     await admissions.judge()

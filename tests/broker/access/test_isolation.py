@@ -134,7 +134,7 @@ async def test_dead_letters_wait_while_their_role_may_not_publish(
     consumer.negative_acknowledge(await consumer.receive(WAIT_MS))
 
     async def problem() -> str:
-        while not (problems := (await node.broker.existing_topic(ORDERS)).lanes.problems):
+        while not (problems := (await node.broker.existing_topic(ORDERS)).forward_queues.problems):
             assert await arrived(root) == 0
             await asyncio.sleep(0.01)
         return problems["s"]

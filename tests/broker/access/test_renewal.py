@@ -284,8 +284,8 @@ async def test_a_producer_keeps_its_place_over_its_reconnect(start, relayed, mod
     door = it.owner.broker.registry.get(it.topic).publishing.door
     await until(lambda: door.waiting)
     if relayed:  # as when only the relay can tell, because a password changed
-        judge = admissions.Admissions.judge
-        monkeypatch.setattr(admissions.Admissions, "judge", lambda self: (
+        judge = admissions.Reauthorizer.judge
+        monkeypatch.setattr(admissions.Reauthorizer, "judge", lambda self: (
             asyncio.sleep(0) if self is it.owner.broker._admissions else judge(self)))
     await it.lapse()
     await leader.send(b"1")

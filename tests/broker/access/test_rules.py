@@ -6,7 +6,7 @@ import pytest
 
 from broker.access.control import AccessControl
 from broker.access.rules import CONSUME, PRODUCE, RULES, Need, Resource
-from broker.api import ITSELF, NotPermitted, Principal
+from broker.api import SYSTEM, NotPermitted, Principal
 from broker.http.credentials import OPERATIONS as PAGES
 from broker.http.rest.routes import ROUTES
 from broker.rpc.operations import OPERATIONS
@@ -21,7 +21,7 @@ from metadata.tenants import (
     TenantRecord,
     TenantRepository,
 )
-from tenants.grants import GrantBook
+from tenants.grants import GrantCache
 
 ORDERS = "persistent://shop/sales/orders"
 
@@ -72,7 +72,7 @@ async def test_a_role_may_do_what_it_was_granted(
     await TenantRepository(session).create(TenantRecord("shop", ("boss",)))
     await NamespaceRepository(session).create(NamespaceRecord("shop", "sales", {}, (
         Grant("app", ("produce",)), Grant("reader", ("consume",), ORDERS, "bill-"))))
-    book = GrantBook(session)
+    book = GrantCache(session)
     access = AccessControl(AccessControlMode.ENFORCE, ["root"], None, book)
     what = Resource.named(**resource)
     try:
@@ -81,7 +81,7 @@ async def test_a_role_may_do_what_it_was_granted(
         else:
             with pytest.raises(NotPermitted, match=f"role '{role}' .*(grant|--superuser)"):
                 await access.check(Principal("peer", role), operation, what)
-        await access.check(ITSELF, operation, what)
+        await access.check(SYSTEM, operation, what)
         if RULES.get(operation) is not Need.NOTHING:
             with pytest.raises(Unauthorized, match="who are you"):
                 await access.check(Principal("peer", problem="who are you"), operation, what)

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 
 from broker.access.opening import access_control
-from broker.api import ITSELF, NotPermitted, Principal
+from broker.api import SYSTEM, NotPermitted, Principal
 from magnetar import InitialPosition
 from magnetar.admin.transport import ask
 from magnetar.errors import InvalidArgument, NotOwner, Unauthorized
@@ -159,7 +159,7 @@ async def test_only_brokers_publish_at_a_standby(both) -> None:
     for role in ("app", "root"):
         with pytest.raises(NotOwner, match="standby"):
             await open_producer(Principal("host", role))
-    (await open_producer(ITSELF)).close()
+    (await open_producer(SYSTEM)).close()
 
 
 @pytest.mark.parametrize("role", ["auth0|42", "Billing Service"])

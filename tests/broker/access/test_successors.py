@@ -45,7 +45,7 @@ async def test_grants_end_with_their_topic(node, root, partitions, interrupted, 
             raise ConnectionLoss("the metadata store is away")
 
         broker = node.broker
-        delete = broker.rounds.finish_partitioned if partitions else broker.lifecycle.delete
+        delete = broker.topic_scanner.finish_partitioned if partitions else broker.lifecycle.delete
         with monkeypatch.context() as patch, pytest.raises(ConnectionLoss):
             patch.setattr(NamespaceRepository, "update", lost)
             if partitions:
@@ -89,7 +89,7 @@ async def test_topic_policies_of_a_half_deleted_namespace_do_not_reach_the_next(
 @pytest.mark.parametrize("noticed", [True, False], ids=["noticed", "re-created at once"])
 async def test_a_non_persistent_topic_ends_with_its_namespace(node, root, noticed, monkeypatch):
     if not noticed:
-        monkeypatch.setattr(node.broker.upkeep, "follow_policies", lambda: None)
+        monkeypatch.setattr(node.broker.maintenance, "follow_policies", lambda: None)
     async with client(node, "boss") as first:
         await first.subscribe(TICKS, "s")
         await (await first.create_producer(TICKS)).send(b"old")

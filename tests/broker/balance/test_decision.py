@@ -12,7 +12,7 @@ from broker.balance.decision import Allowed, History, Move, decide
 from broker.settings import BalanceLimits
 from magnetar.admin.values import BrokerLoad, TopicLoad
 
-AT_ONCE = BalanceLimits(least_load=10, patience_s=0)
+AT_ONCE = BalanceLimits(min_load=10, trigger_delay_s=0)
 ANYWHERE: Allowed = defaultdict(lambda: frozenset("abcdefgh"))
 
 
@@ -66,7 +66,7 @@ def test_between_the_two_ratios_balancing_goes_on_but_does_not_start() -> None:
 
 
 def test_a_short_burst_moves_nothing() -> None:
-    limits, history = replace(AT_ONCE, patience_s=5), History()
+    limits, history = replace(AT_ONCE, trigger_delay_s=5), History()
     uneven, even = brokers(a=[50, 50], b=[]), brokers(a=[50], b=[50])
     for now_s, loads in [(0, uneven), (4, uneven), (5, even), (6, uneven), (10, uneven)]:
         moves, history = decide(loads, ANYWHERE, history, now_s, limits)

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
-from broker.api import ITSELF, Access, AccessMode, ConsumerEvent
+from broker.api import SYSTEM, Access, AccessMode, ConsumerEvent
 from broker.balance.peer import Peer
 from broker.settings import BalanceLimits, BrokerLimits
 from magnetar.errors import ConnectionFailed, ResourceInUse, TopicMoved
@@ -202,7 +202,7 @@ async def test_a_topic_that_waits_for_a_silent_former_owner_does_not_move() -> N
 
 async def test_only_the_leader_moves_and_only_topics_that_rested_and_lose_nothing() -> None:
     async with world() as made:
-        leader, busy = await pair(made, least_load=0, patience_s=0, rest_s=600)
+        leader, busy = await pair(made, min_load=0, trigger_delay_s=0, cooldown_s=600)
         for name, messages in {"volatile": 5, "durable": 4}.items():
             await Subscriber.open(busy, topic=name, durable=name == "durable", permits=0)
             await (await Publisher.open(busy, topic=name)).publish(*[b"x"] * messages)
@@ -219,7 +219,7 @@ async def test_only_the_leader_moves_and_only_topics_that_rested_and_lose_nothin
 
 async def test_the_leader_lets_no_waiting_producer_overtake_shared_ones() -> None:
     async with world() as made:
-        node, _ = await pair(made, rest_s=0)
+        node, _ = await pair(made, cooldown_s=0)
         shared, queued = await Publisher.open(node), asyncio.Event()
         await shared.publish(b"a")
         waiting = asyncio.ensure_future(Publisher.open(
@@ -235,7 +235,7 @@ async def test_the_leader_lets_no_waiting_producer_overtake_shared_ones() -> Non
 async def owners(node: Node, namespace: str) -> set[str]:
     """Where new topics of both kinds go."""
     return {
-        (await node.broker.lookup(ITSELF, f"{kind}://{namespace}/t{number}")).owner_address
+        (await node.broker.lookup(SYSTEM, f"{kind}://{namespace}/t{number}")).owner_address
         for kind in ("persistent", "non-persistent") for number in range(10)}
 
 

@@ -6,7 +6,7 @@ import aiohttp
 import pytest
 
 from broker import health
-from broker.api import ITSELF
+from broker.api import SYSTEM
 from broker.settings import BrokerLimits
 from magnetar import Client
 from magnetar.errors import LedgerError, NotOwner
@@ -41,7 +41,7 @@ async def publisher_at(node):
 async def assert_served_by(node, *askers):
     await until(lambda: all(one.broker.directory.get("b1").draining for one in askers))
     for asker in askers:
-        assert (await asker.broker.lookup(ITSELF, TOPIC)).owner_address == str(node.broker.address)
+        assert (await asker.broker.lookup(SYSTEM, TOPIC)).owner_address == str(node.broker.address)
     assert (await node.topic()).log.end_ordinal >= 1
 
 

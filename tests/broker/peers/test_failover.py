@@ -9,7 +9,7 @@ import pytest
 import typer
 
 from broker.administration.failover import Failover
-from broker.api import ITSELF
+from broker.api import SYSTEM
 from magnetar import Client, DeadLetterPolicy, InitialPosition
 from magnetar.cli.admin import clusters
 from magnetar.cli.formats import Format
@@ -87,7 +87,7 @@ async def test_a_standby_refuses_producers_but_writes_its_dead_letters():
         await (await east.client.create_producer("t")).send(b"poison")
         await fail_over(east, "east")
         with pytest.raises(NotOwner, match="west is on standby; publish to east"):
-            await west.node.broker.open_producer(ITSELF, "t", "", 0, print, print)
+            await west.node.broker.open_producer(SYSTEM, "t", "", 0, print, print)
         earliest = {"initial_position": InitialPosition.Earliest}
         dead = await west.client.subscribe("dead", "s", **earliest)
         consumer = await west.client.subscribe(

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from broker.api import ITSELF
+from broker.api import SYSTEM
 from broker.rpc.producer_stream import ProducerStream
 from magnetar import Client
 from magnetar.entry import encode_batch
@@ -80,7 +80,7 @@ async def test_frames_with_an_unknown_field_wait_too(limited: Limited) -> None:
             yield pb.ProduceRequest(batches=[batch]).SerializeToString() + field_15
         await asyncio.Event().wait()
 
-    stream = ProducerStream(limited.node.broker, ITSELF, SimpleNamespace(write=asyncio.Queue().put))
+    stream = ProducerStream(limited.node.broker, SYSTEM, SimpleNamespace(write=asyncio.Queue().put))
     serving = asyncio.ensure_future(
         stream.run(pb.OpenProducer(topic=TOPIC, producer_name="p"), frames()))
     try:

@@ -23,7 +23,7 @@ from tests.broker.peers.sites import eventually
 TOPIC = "persistent://public/default/orders"
 WAIT_MS = 30_000
 LIMITS = BrokerLimits(replication=ReplicationLimits(
-    acknowledgement_delay_s=0.001, heartbeat_s=0.05, retry_most_s=0.05, round_interval_s=0.1))
+    acknowledgement_delay_s=0.001, heartbeat_s=0.05, retry_max_s=0.05, scan_interval_s=0.1))
 
 
 @dataclass

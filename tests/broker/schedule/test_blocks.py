@@ -49,7 +49,7 @@ def messages() -> bytes:
 
 def build() -> tuple[list[bytes], Foot]:
     """A run with several blocks of each kind, as its ledger would hold it."""
-    builder = RunBuilder(BlockLimits(messages=2, tombs=2, names=2))
+    builder = RunBuilder(BlockLimits(messages=2, tombstones=2, names=2))
     blocks: list[bytes | None] = []
     for mark, index in zip(MARKS, (1, 0, 2), strict=True):
         blocks.append(builder.add(mark, Due(VIEW, index, SchedulePlace(3, 4, index))))

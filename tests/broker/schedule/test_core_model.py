@@ -41,7 +41,7 @@ from tests.broker.schedule.memory_runs import MemoryRuns
 
 FIRST_LEDGER = 7
 RECORDS_A_LEDGER = 5
-SMALL = BlockLimits(message_bytes=1 << 20, messages=3, tombs=2, names=2)
+SMALL = BlockLimits(message_bytes=1 << 20, messages=3, tombstones=2, names=2)
 LOOP = asyncio.new_event_loop()
 Result = TypeVar("Result")
 

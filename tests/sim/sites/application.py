@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
 from broker.api import (
-    ITSELF,
+    SYSTEM,
     Delivery,
     InitialPosition,
     MessagePosition,
@@ -49,7 +49,7 @@ class Application:
         while True:
             with suppress(MagnetarError), ExitStack() as sessions:
                 if not self._site.subscribed:
-                    await self._broker.lookup(ITSELF, TOPIC)
+                    await self._broker.lookup(SYSTEM, TOPIC)
                 if topic := self._broker.registry.get(TOPIC):
                     await self._use(topic, sessions)
             await asyncio.sleep(0.05)

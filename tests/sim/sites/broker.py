@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from broker.api import ITSELF
+from broker.api import SYSTEM
 from broker.replication.link import TopicShape
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.runtime.network import Address
@@ -92,7 +92,7 @@ class SiteBroker(BrokerProcess):
         assert self.broker is not None
         try:
             opening = pb.OpenReplication.FromString(await link.read())
-            await self.broker.replicate(ITSELF, opening, link)
+            await self.broker.replicate(SYSTEM, opening, link)
         except MagnetarError as error:
             self.world.trace.note("link ends", f"{self._port.name} {error!r}")
         except Exception as error:

@@ -13,7 +13,7 @@ from magnetar.cli.operating.option_groups import with_options
 from magnetar.cli.operating.servers import MetadataUrl, cluster_commands
 from magnetar.cli.operating.tls_options import CERTIFICATE_OPTIONS, METADATA_CREDENTIALS
 from magnetar.cli.printing import counted, dump, plain, table
-from magnetar.cli.server_packages import open_rooms
+from magnetar.cli.server_packages import load_server_packages
 from magnetar.ids import BookieId
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def health(
     context: typer.Context, metadata: MetadataUrl, output: OutputFormat = Format.TABLE
 ) -> None:
     """Show what is wrong, and what to do. The exit status is 1 if anything is."""
-    open_rooms()
+    load_server_packages()
     from server.tools.health import health
 
     found = run_tool(context, health)
@@ -75,7 +75,7 @@ def fsck(
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Read and check every copy of every ledger. The exit status is 1 if a problem remains."""
-    open_rooms()
+    load_server_packages()
     from server.tools.fsck import fsck
 
     report = run_tool(context, lambda cluster: fsck(
@@ -92,7 +92,7 @@ def decommission(
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Move a bookie's entries away, and remove it. Copying continues if you interrupt this."""
-    open_rooms()
+    load_server_packages()
     from server.tools import decommission as tool
 
     name = BookieId(bookie)

@@ -12,7 +12,7 @@ from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.servers import Changes, ConfigFile, settings_of
 from magnetar.cli.parsing.option_sources import place_of, tell_where
 from magnetar.cli.printing import dump, table
-from magnetar.cli.server_packages import open_rooms
+from magnetar.cli.server_packages import load_server_packages
 
 app = typer.Typer(help="Show the settings of servers.", no_args_is_help=True)
 
@@ -43,10 +43,14 @@ def show(
     """Print each setting, its value, and where that comes from.
 
     It reads the same files and variables as the server would."""
-    open_rooms()
+    load_server_packages()
     rows = [*_rows(_as_started(context, process), process, changes)]
     if output.structured:
-        dump(output, {row["key"]: {"value": row["plain"], "from": row["from"]} for row in rows})
+        from serverlib.setting_aliases import with_aliases
+
+        values = {row["key"]: {"value": row["plain"], "from": row["from"]} for row in rows}
+        # Copies, or YAML would print references.
+        dump(output, {key: {**value} for key, value in with_aliases(values).items()})
     else:
         table([{key: row[key] for key in ("key", "value", "from")} for row in rows], "")
 

@@ -11,7 +11,7 @@ from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.cluster_tools import print_report, run_tool, with_credentials
 from magnetar.cli.operating.servers import MetadataUrl
 from magnetar.cli.printing import dump, plain, readable, record, table, when
-from magnetar.cli.server_packages import open_rooms
+from magnetar.cli.server_packages import load_server_packages
 from magnetar.ids import LedgerId
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ def inspect(
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Show a ledger's topic, state, length and bookies."""
-    open_rooms()
+    load_server_packages()
     from server.tools import ledgers
 
     found = run_tool(context, lambda cluster: ledgers.inspect(cluster, LedgerId(ledger)))
@@ -54,7 +54,7 @@ def verify(
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Read and check every copy of a ledger. The exit status is 1 if a problem remains."""
-    open_rooms()
+    load_server_packages()
     from server.tools import ledgers
 
     report = run_tool(
@@ -75,7 +75,7 @@ def read(
     An open ledger is read as far as its bookies know it to be confirmed."""
     if last is not None and last < first:
         raise typer.BadParameter(f"--last {last} is before --first {first}")
-    open_rooms()
+    load_server_packages()
     from server.tools import ledgers
 
     async def print_entries(cluster: Cluster) -> None:

@@ -11,7 +11,7 @@ from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.cluster_tools import with_credentials
 from magnetar.cli.operating.servers import MetadataUrl
 from magnetar.cli.printing import counted, dump, plain, size, table
-from magnetar.cli.server_packages import open_rooms
+from magnetar.cli.server_packages import load_server_packages
 
 
 @with_json_switch
@@ -21,7 +21,7 @@ def scan(
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Check a stopped bookie's log files. The exit status is 1 if one is damaged."""
-    open_rooms()
+    load_server_packages()
     import asyncio
 
     from server.tools.log_scan import scan_folder
@@ -52,7 +52,7 @@ def export(
     metadata: MetadataUrl = "",
 ) -> None:
     """Save a stopped cluster's metadata to a file."""
-    open_rooms()
+    load_server_packages()
     import asyncio
 
     from server.tools.export_file import Nodes, write_export
@@ -76,7 +76,7 @@ def import_(
     ] = 1,
 ) -> None:
     """Load exported metadata into an empty store. Run it again if it was interrupted."""
-    open_rooms()
+    load_server_packages()
     import asyncio
 
     from server.tools.export_file import read_export

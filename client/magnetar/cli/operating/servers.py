@@ -27,7 +27,7 @@ from magnetar.cli.options import LogFormat, LogLevel
 from magnetar.cli.parsing.option_sources import ServerCommand, variables_of
 from magnetar.cli.parsing.settings_file import use_file
 from magnetar.cli.parsing.units import in_unit
-from magnetar.cli.server_packages import open_rooms
+from magnetar.cli.server_packages import load_server_packages
 
 LOOPBACK = "127.0.0.1"
 
@@ -118,7 +118,7 @@ cluster_commands = typer.Typer(help="Prepare, check and change a cluster.", no_a
 def _begin(log_level: LogLevel, log_format: LogFormat) -> None:
     """Open the rooms, log from `log_level` on, and collect no garbage: what loading the rooms makes
     lives as long as the process. `server.process` collects again once it serves."""
-    open_rooms()
+    load_server_packages()
     from server.logs import configure_logging
 
     configure_logging(log_level, log_format=log_format)
@@ -289,7 +289,7 @@ def initialize(
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Make the cluster's records. Run again, it changes nothing but the policies named."""
-    open_rooms()
+    load_server_packages()
     import asyncio
 
     from magnetar.cli.printing import dump, record
@@ -311,7 +311,7 @@ def rotate_key(
             help="How long to wait for each process to confirm.")] = 30.0,
 ) -> None:
     """Replace the cluster key without a restart."""
-    open_rooms()
+    load_server_packages()
     import asyncio
 
     from server.cluster_commands import rotate_cluster_key
@@ -332,7 +332,7 @@ def protect(
     """Restrict the cluster's nodes in ZooKeeper to its own users.
 
     All brokers and bookies must already run with --metadata-credentials."""
-    open_rooms()
+    load_server_packages()
     import asyncio
 
     from server.cluster_commands import protect_metadata

@@ -13,7 +13,7 @@ import typer
 
 from magnetar.cli.messaging.lines import read_text
 from magnetar.cli.parsing.words import spelt_here
-from magnetar.setting import Given
+from magnetar.setting import RawSetting
 
 _HEADER: Final = re.compile(r"\s*\[\s*([^\[\]]+?)\s*\]\s*(?:#.*)?$")
 _PART: Final = re.compile(r"""[\w-]+|"[^"]*"|'[^']*'""")
@@ -43,11 +43,11 @@ class SettingsFile:
         except (OSError, ValueError) as error:
             raise typer.BadParameter(f"cannot read {path}: {error}") from error
         self._lines = dict(_places(text))
-        self._settings: dict[str, list[Given]] = {}
+        self._settings: dict[str, list[RawSetting]] = {}
         self.options = self._known(root, tables, ())
         """By command, as the command line takes defaults."""
 
-    def settings(self, command: str) -> list[Given]:
+    def settings(self, command: str) -> list[RawSetting]:
         """The keys in a server command's table that are not options of the command."""
         return self._settings.get(command, [])
 
@@ -83,12 +83,12 @@ class SettingsFile:
                 raise typer.BadParameter(self._unknown(key, {*parts, *options}, path) + hint)
         return found
 
-    def _flat(self, value: object, path: tuple[str, ...]) -> Iterator[Given]:
+    def _flat(self, value: object, path: tuple[str, ...]) -> Iterator[RawSetting]:
         if isinstance(value, dict):
             for key, part in value.items():
                 yield from self._flat(part, (*path, _plain(key)))
         else:
-            yield Given(".".join(path[1:]), value, self.place(*path))
+            yield RawSetting(".".join(path[1:]), value, self.place(*path))
 
     def _unknown(self, key: str, known: set[str], path: tuple[str, ...]) -> str:
         near = get_close_matches(spelt_here(key).replace("-", "_"), known, 1)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from rocksdict import Options, Rdict, WriteBatch, WriteOptions
 
-from bench.yardstick.wire import FRAME, check
+from bench.baseline.wire import FRAME, check
 
 Entries = list[tuple[int, bytes]]
 GROUP_FRAMES = 256

@@ -1,4 +1,4 @@
-"""The yardstick's processes, and one measurement with them."""
+"""The baseline's processes, and one measurement with them."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ LOADS: Final = {
 }
 
 
-class YardstickCluster:
+class BaselineCluster:
     """Three bookies and a broker; stopped by process id."""
 
     def __init__(self, directory: Path) -> None:
@@ -49,7 +49,7 @@ class YardstickCluster:
         self._children: list[Child] = []
 
     def _start(self, name: str, role: str, port: int, argument: str) -> Child:
-        command = [sys.executable, "-m", "bench.yardstick", "--role", role, str(port), argument]
+        command = [sys.executable, "-m", "bench.baseline", "--role", role, str(port), argument]
         child = start(name, command, self._directory / f"{name}.log", tree_environment())
         self._children.append(child)
         return child
@@ -59,12 +59,12 @@ class YardstickCluster:
         try:
             ports = [free_port() for _ in range(BOOKIES)]
             for number, port in enumerate(ports):
-                data = str(self._directory / f"yardstick-{number}")
-                self._start(f"yardstick-bookie-{number}", "bookie", port, data)
+                data = str(self._directory / f"baseline-{number}")
+                self._start(f"baseline-bookie-{number}", "bookie", port, data)
             for child in self._children:
                 child.wait_until_ready("ready")
             listed = ",".join(map(str, ports))
-            broker = self._start("yardstick-broker", "broker", self._port, listed)
+            broker = self._start("baseline-broker", "broker", self._port, listed)
             broker.wait_until_ready("ready")
         except BaseException:
             self.stop()
@@ -72,13 +72,13 @@ class YardstickCluster:
 
     def consumer(self, count: int) -> Child:
         """A process that takes `count` messages from now on, ready when this returns."""
-        child = self._start("yardstick-consumer", "drink", self._port, str(count))
+        child = self._start("baseline-consumer", "drink", self._port, str(count))
         child.wait_until_ready("ready")
         return child
 
     def producer(self, load: Load) -> Child:
         argument = f"{load.kind},{load.first},{load.second}"
-        return self._start("yardstick-producer", "load", self._port, argument)
+        return self._start("baseline-producer", "load", self._port, argument)
 
     def stop(self) -> None:
         for child in self._children:
@@ -94,6 +94,6 @@ class YardstickCluster:
 
 def measured(directory: Path, load: Load) -> Figures:
     """A cluster of its own, one load, and what it showed; raises ProcessFailed."""
-    with YardstickCluster(directory) as cluster:
+    with BaselineCluster(directory) as cluster:
         consumer = cluster.consumer(load.messages) if load.consume else None
         return answer(cluster.producer(load), consumer, load.messages)

@@ -8,10 +8,10 @@ from typing import Any
 
 import grpc
 
-from bench.yardstick.wire import CHANNEL_OPTIONS, DELIVERY_BYTES, FRAME, LINK_BUFFER_BYTES, check
+from bench.baseline.wire import CHANNEL_OPTIONS, DELIVERY_BYTES, FRAME, LINK_BUFFER_BYTES, check
 
-METHOD_PRODUCE = "/yardstick/produce"
-METHOD_CONSUME = "/yardstick/consume"
+METHOD_PRODUCE = "/baseline/produce"
+METHOD_CONSUME = "/baseline/consume"
 
 
 class Link(asyncio.Protocol):
@@ -125,7 +125,7 @@ async def serve(port: int, bookie_ports: list[int]) -> grpc.aio.Server:
         "produce": grpc.stream_stream_rpc_method_handler(broker.produce),
         "consume": grpc.stream_stream_rpc_method_handler(broker.consume),
     }
-    handler = grpc.method_handlers_generic_handler("yardstick", handlers)
+    handler = grpc.method_handlers_generic_handler("baseline", handlers)
     server.add_generic_rpc_handlers((handler,))
     server.add_insecure_port(f"127.0.0.1:{port}")
     await server.start()

@@ -1,4 +1,4 @@
-"""The yardstick's clients: a producer at full speed, a paced one, and a consumer."""
+"""The baseline's clients: a producer at full speed, a paced one, and a consumer."""
 
 from __future__ import annotations
 
@@ -9,9 +9,8 @@ from typing import Any
 
 import grpc
 
-from bench.percentiles import Figures, latencies_ms
-from bench.yardstick.broker import METHOD_CONSUME, METHOD_PRODUCE
-from bench.yardstick.wire import (
+from bench.baseline.broker import METHOD_CONSUME, METHOD_PRODUCE
+from bench.baseline.wire import (
     BATCH_BYTES,
     CHANNEL_OPTIONS,
     IN_FLIGHT_BATCHES,
@@ -21,6 +20,7 @@ from bench.yardstick.wire import (
     encode,
     payloads,
 )
+from bench.percentiles import Figures, latencies_ms
 
 
 def _call(port: int, method: str) -> Any:
@@ -120,7 +120,7 @@ async def drink(port: int, count: int) -> Figures:
     call = _call(port, METHOD_CONSUME)
     await call.write(b"go")
     await call.read()
-    print("yardstick consumer ready", flush=True)
+    print("baseline consumer ready", flush=True)
     seen = seen_bytes = 0
     while seen < count:
         frame = await call.read()

@@ -1,4 +1,4 @@
-"""`python -m bench.yardstick`: measure alone, or play one role in a process of its own."""
+"""`python -m bench.baseline`: measure alone, or play one role in a process of its own."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from pathlib import Path
 
 import uvloop
 
-from bench.yardstick import bookie, broker, load
-from bench.yardstick.cluster import LOADS, measured
-from bench.yardstick.wire import SWITCH_INTERVAL_S
+from bench.baseline import bookie, broker, load
+from bench.baseline.cluster import LOADS, measured
+from bench.baseline.wire import SWITCH_INTERVAL_S
 
 
 async def play(role: str, port: int, argument: str) -> None:
@@ -22,12 +22,12 @@ async def play(role: str, port: int, argument: str) -> None:
     gc.set_threshold(50_000, 20, 20)
     if role == "bookie":
         server = await bookie.serve(port, Path(argument))
-        print("yardstick bookie ready", flush=True)
+        print("baseline bookie ready", flush=True)
         await server.serve_forever()
     elif role == "broker":
         ports = [int(bookie_port) for bookie_port in argument.split(",")]
         grpc_server = await broker.serve(port, ports)
-        print("yardstick broker ready", flush=True)
+        print("baseline broker ready", flush=True)
         await grpc_server.wait_for_termination()
     elif role == "drink":
         print(json.dumps(await load.drink(port, int(argument))), flush=True)
@@ -39,7 +39,7 @@ async def play(role: str, port: int, argument: str) -> None:
 
 def measure() -> None:
     for name, wanted in LOADS.items():
-        with tempfile.TemporaryDirectory(prefix="magnetar-yardstick-") as folder:
+        with tempfile.TemporaryDirectory(prefix="magnetar-baseline-") as folder:
             print(f"{name:24} {measured(Path(folder), wanted)}", flush=True)
 
 

@@ -1,4 +1,4 @@
-"""Frames and entries of the yardstick, and the limits both sides keep."""
+"""Frames and entries of the baseline, and the limits both sides keep."""
 
 from __future__ import annotations
 
