@@ -42,13 +42,13 @@ from metadata.limits import MetadataLimits
 from metadata.served.client import MetadataServer
 from metadata.store import MetadataStore
 from server.advertised import say_if_hidden
-from server.configuration import BOOKIE_IN_STANDALONE
 from server.interfaces import running_system
 from server.metadata_http import MetadataHttp
 from server.process import end_process
 from server.security import Security
 from server.waiting import session_when_available
 from serverlib.http_server import UNGUARDED, PortGuard
+from serverlib.setting_aliases import BOOKIE_IN_STANDALONE
 from tenants.policies import TopicPolicies
 
 STANDALONE_POLICIES: Final = TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from broker.administration.backlog_comparison import left_behind
-from broker.administration.interface import TopicOperations
+from broker.administration.routed import RoutedTopics
 from broker.broker import Broker
 from broker.peers.sharing import Sharing
 from broker.replication.replicator import connecting_to
@@ -35,7 +35,7 @@ class Failover:
     """`transport` reaches a peer by its name."""
 
     def __init__(
-        self, broker: Broker, tenants: TenantAdministration, topics: TopicOperations,
+        self, broker: Broker, tenants: TenantAdministration, topics: RoutedTopics,
         sharing: Sharing, transport: Callable[[str], Transport],
     ) -> None:
         self._clock = broker.clock

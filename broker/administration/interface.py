@@ -11,65 +11,18 @@ the gRPC service also match this port.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Protocol
 
 from magnetar.admin.schedule_values import ScheduleOutcome, SchedulePage
 from magnetar.admin.topic_values import (
     PeekedMessages,
-    SpaceReport,
     StoredMessage,
     SubscriptionStats,
-    TopicInfo,
-    TopicPage,
-    TopicStats,
     Where,
 )
 from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
-
-
-class TopicOperations(Protocol):
-    """Topics as a whole."""
-
-    async def create(
-        self, topic: str, partitions: int = 0, properties: Mapping[str, str] | None = None
-    ) -> TopicInfo:
-        """Raises ResourceExists, and ResourceNotFound without its namespace."""
-
-    async def grow(self, topic: str, partitions: int) -> TopicInfo:
-        """Add partitions. Raises InvalidArgument for fewer partitions than there are, and for a
-        topic without partitions."""
-
-    async def list(
-        self, namespace: str, pattern: str = "", *, page_size: int = 0, page: str = ""
-    ) -> TopicPage:
-        """Topics by name, including those that are in a broker's memory only. `pattern` is a glob
-        for the last part of the name. Raises ResourceNotFound."""
-
-    async def get(self, topic: str) -> TopicInfo:
-        """The topic's data in the metadata; loads nothing."""
-
-    async def stats(self, topic: str) -> TopicStats:
-        """The statistics of its owner."""
-
-    async def terminate(self, topic: str) -> tuple[MessageId, ...]:
-        """Take no more messages, permanently; returns the last message of each partition that has
-        one."""
-
-    async def truncate(self, topic: str) -> int:
-        """Delete all current messages; returns how many."""
-
-    async def unload(self, topic: str) -> None:
-        """Have the owner close it; it is loaded anew when it is used. Raises NotSupported for one
-        that is only in memory, which would lose its messages."""
-
-    async def delete(self, topic: str, force: bool = False) -> None:
-        """Delete it with its messages and policies. Raises ResourceInUse while it has subscriptions
-        or connected producers or readers, unless `force`."""
-
-    async def why_space(self, topic: str) -> SpaceReport:
-        """Why its ledgers are kept."""
 
 
 class SubscriptionOperations(Protocol):
@@ -159,19 +112,3 @@ class ScheduleOperations(Protocol):
         self, topic: str, scheduled_id: ScheduledId, deliver_at_ms: int
     ) -> ScheduleOutcome:
         """Deliver it at this time instead."""
-
-
-class TopicAdministration(Protocol):
-    """Everything that can be done with topics."""
-
-    @property
-    def topics(self) -> TopicOperations: ...
-
-    @property
-    def subscriptions(self) -> SubscriptionOperations: ...
-
-    @property
-    def messages(self) -> MessageOperations: ...
-
-    @property
-    def schedule(self) -> ScheduleOperations: ...

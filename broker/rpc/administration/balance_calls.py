@@ -8,7 +8,6 @@ from google.protobuf.message import Message
 
 from broker.balance.balancer import Balancer
 from broker.balance.peer import Peer
-from broker.rpc.administration.calls import Calls
 from broker.rpc.administration.peers import Peers
 from broker.settings import BrokerLimits
 from magnetar.admin.codec import fill, read
@@ -27,31 +26,22 @@ class BalanceCalls:
     def __init__(self, balancer: Balancer) -> None:
         self._balancer = balancer
 
-    def calls(self) -> Calls:
-        """By method name."""
-        return {
-            "GetBrokerLoad": (pb.BrokerRequest, pb.BrokerLoadReply, self._load),
-            "DrainBroker": (pb.DrainBrokerRequest, pb.CountReply, self._drain),
-            "ExpectTopic": (pb.MoveTopicRequest, pb.DoneReply, self._expect),
-            "HandOffTopic": (pb.MoveTopicRequest, pb.DoneReply, self._hand_off),
-        }
-
     def _peer(self, request: Request) -> Peer:
         peer = self._balancer.peer(request.broker_id)
         if request.forwarded and peer is not self._balancer:
             raise NotOwner(f"another broker has the address of {request.broker_id} now")
         return peer
 
-    async def _load(self, request: pb.BrokerRequest, reply: pb.BrokerLoadReply) -> None:
+    async def GetBrokerLoad(self, request: pb.BrokerRequest, reply: pb.BrokerLoadReply) -> None:
         fill(reply.load, await self._peer(request).load())
 
-    async def _drain(self, request: pb.DrainBrokerRequest, reply: pb.CountReply) -> None:
+    async def DrainBroker(self, request: pb.DrainBrokerRequest, reply: pb.CountReply) -> None:
         reply.count = await self._peer(request).drain(not request.resume)
 
-    async def _expect(self, request: pb.MoveTopicRequest, _: pb.DoneReply) -> None:
+    async def ExpectTopic(self, request: pb.MoveTopicRequest, _: pb.DoneReply) -> None:
         await self._peer(request).expect(request.topic)
 
-    async def _hand_off(self, request: pb.MoveTopicRequest, _: pb.DoneReply) -> None:
+    async def HandOffTopic(self, request: pb.MoveTopicRequest, _: pb.DoneReply) -> None:
         await self._peer(request).hand_off(request.topic, request.target_id)
 
 

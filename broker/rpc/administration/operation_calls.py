@@ -9,7 +9,6 @@ from broker.administration.operation_values import (
     Proposal,
 )
 from broker.api import InitialPosition, Joining, SubscriptionKind
-from broker.rpc.administration.calls import Calls
 from magnetar.admin.transport import Transport, ask
 from magnetar.errors import NotSupported
 from magnetar.wire import admin_pb2 as pb
@@ -23,15 +22,7 @@ class OperationCalls:
     def __init__(self, here: PartitionOperations) -> None:
         self._here = here
 
-    def calls(self) -> Calls:
-        """By method name."""
-        return {
-            "PrepareOperation": (
-                pb.PrepareOperationRequest, pb.PrepareOperationReply, self._prepare),
-            "ApplyOperation": (pb.ApplyOperationRequest, pb.CountReply, self._apply),
-        }
-
-    async def _prepare(
+    async def PrepareOperation(
         self, request: pb.PrepareOperationRequest, reply: pb.PrepareOperationReply
     ) -> None:
         try:
@@ -52,7 +43,7 @@ class OperationCalls:
                 name=one.name, type=one.type, created_ms=one.created_ms, in_use=one.in_use,
                 replicated=one.replicated, settings=_settings_message(one.settings))
 
-    async def _apply(self, request: pb.ApplyOperationRequest, reply: pb.CountReply) -> None:
+    async def ApplyOperation(self, request: pb.ApplyOperationRequest, reply: pb.CountReply) -> None:
         reply.count = await self._here.apply(request.topic, request.key, request.operation_id)
 
 

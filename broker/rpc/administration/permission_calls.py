@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from broker.rpc.administration.calls import Calls
 from magnetar.admin.codec import fill
 from magnetar.admin.values import Permission
 from magnetar.errors import InvalidArgument
@@ -16,28 +15,20 @@ class PermissionCalls:
     def __init__(self, permissions: PermissionAdministration) -> None:
         self._permissions = permissions
 
-    def calls(self) -> Calls:
-        """By method name."""
-        return {
-            "GrantPermission": (pb.GrantPermissionRequest, pb.PermissionsReply, self._grant),
-            "RevokePermission": (pb.RevokePermissionRequest, pb.PermissionsReply, self._revoke),
-            "ListPermissions": (pb.ListPermissionsRequest, pb.PermissionsReply, self._list),
-        }
-
-    async def _grant(self, request: pb.GrantPermissionRequest, reply: pb.PermissionsReply) -> None:
+    async def GrantPermission(self, request: pb.GrantPermissionRequest, reply: pb.PermissionsReply) -> None:
         _check_one_place(request)
         _answer(reply, await self._permissions.grant(
             request.role, request.actions, tenant=request.tenant, namespace=request.namespace,
             topic=request.topic, subscription_prefix=request.subscription_prefix))
 
-    async def _revoke(
+    async def RevokePermission(
         self, request: pb.RevokePermissionRequest, reply: pb.PermissionsReply
     ) -> None:
         _check_one_place(request)
         _answer(reply, await self._permissions.revoke(
             request.role, tenant=request.tenant, namespace=request.namespace, topic=request.topic))
 
-    async def _list(self, request: pb.ListPermissionsRequest, reply: pb.PermissionsReply) -> None:
+    async def ListPermissions(self, request: pb.ListPermissionsRequest, reply: pb.PermissionsReply) -> None:
         _check_one_place(request)
         _answer(reply, await self._permissions.list(
             tenant=request.tenant, namespace=request.namespace))

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator, MutableMapping, MutableSequence
+from collections.abc import Awaitable, Callable, Iterator, MutableMapping, MutableSequence
 from contextlib import nullcontext
 from copy import deepcopy
 from itertools import islice
 from typing import Any
 
 import grpc
+from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import DecodeError
 
 from broker.access.audit import audited
@@ -22,7 +23,6 @@ from broker.api import NotServing, Principal
 from broker.broker import Broker
 from broker.rpc.administration.access_calls import AccessCalls
 from broker.rpc.administration.balance_calls import BalanceCalls
-from broker.rpc.administration.calls import Calls, Fill
 from broker.rpc.administration.cluster_calls import ClusterCalls
 from broker.rpc.administration.operation_calls import OperationCalls
 from broker.rpc.administration.permission_calls import PermissionCalls
@@ -37,6 +37,8 @@ from broker.settings import AdministrationLimits
 from magnetar.admin.transport import READS, SERVICE
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotOwner, OperationTimeout
 from magnetar.wire import admin_pb2, broker_pb2
+
+Fill = Callable[[Any, Any], Awaitable[None]]
 
 SHOWN_CHARACTERS = 500
 """Requests are truncated to this length in the log."""
@@ -59,28 +61,30 @@ class AdminService:
         self._broker = broker
         self._timeout_s = limits.timeout_s
         self._admission = administration.admission
-        self._methods: Calls = {
-            **TenantCalls(administration).calls(), **TopicCalls(administration).calls(),
-            **PermissionCalls(administration.permissions).calls(),
-            **BalanceCalls(broker.balancer).calls(),
-            **AccessCalls(administration.access).calls(), **ClusterCalls(administration).calls(),
-            **OperationCalls(administration.here.operations).calls(),
-            **UnclaimedCalls(administration.unclaimed).calls(),
-        }
+        self._groups = (
+            TenantCalls(administration), TopicCalls(administration),
+            PermissionCalls(administration.permissions), BalanceCalls(broker.balancer),
+            AccessCalls(administration.access), ClusterCalls(administration),
+            OperationCalls(administration.here.operations),
+            UnclaimedCalls(administration.unclaimed),
+        )
         self.calls = 0
         self.failed_calls = 0
 
     def handlers(self) -> grpc.GenericRpcHandler:
         """To be added to a grpc.aio server."""
         methods: dict[str, Any] = {
-            name: grpc.unary_unary_rpc_method_handler(self._handler(name, *call))
-            for name, call in self._methods.items()
+            method.name: grpc.unary_unary_rpc_method_handler(self._handler(method))
+            for method in admin_pb2.DESCRIPTOR.services_by_name["Admin"].methods
         }
         return grpc.method_handlers_generic_handler(SERVICE, methods)
 
-    def _handler(
-        self, name: str, request_type: type[Any], reply_type: type[Any], work: Fill
-    ) -> Any:
+    def _handler(self, method: MethodDescriptor) -> Any:
+        name = method.name
+        request_type = getattr(admin_pb2, method.input_type.name)
+        reply_type = getattr(admin_pb2, method.output_type.name)
+        (work,) = (getattr(group, name) for group in self._groups if hasattr(group, name))
+
         async def handle(frame: bytes, context: Context) -> bytes:
             reply = reply_type()
             self.calls += 1

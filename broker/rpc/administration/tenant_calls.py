@@ -6,7 +6,6 @@ from collections.abc import Mapping
 
 from broker.administration.assembly import Administration
 from broker.administration.listing import split_namespace
-from broker.rpc.administration.calls import Calls
 from magnetar.admin.codec import fill, policy_message, policy_of
 from magnetar.admin.values import PolicyValue
 from magnetar.errors import InvalidArgument
@@ -22,27 +21,7 @@ class TenantCalls:
         self._policies = administration.policies
         self._members = administration.members
 
-    def calls(self) -> Calls:
-        """By method name."""
-        return {
-            "CreateTenant": (pb.CreateTenantRequest, pb.TenantReply, self._create_tenant),
-            "ListTenants": (pb.ListTenantsRequest, pb.NamesReply, self._list_tenants),
-            "GetTenant": (pb.GetTenantRequest, pb.TenantReply, self._get_tenant),
-            "DeleteTenant": (pb.DeleteTenantRequest, pb.DoneReply, self._delete_tenant),
-            "CreateNamespace": (
-                pb.CreateNamespaceRequest, pb.NamespaceReply, self._create_namespace),
-            "ListNamespaces": (pb.ListNamespacesRequest, pb.NamesReply, self._list_namespaces),
-            "GetNamespace": (pb.GetNamespaceRequest, pb.NamespaceReply, self._get_namespace),
-            "DeleteNamespace": (pb.DeleteNamespaceRequest, pb.DoneReply, self._delete_namespace),
-            "SetPolicies": (pb.SetPoliciesRequest, pb.PoliciesReply, self._set_policies),
-            "GetPolicies": (pb.GetPoliciesRequest, pb.PoliciesReply, self._get_policies),
-            "EffectivePolicies": (
-                pb.GetPoliciesRequest, pb.EffectivePoliciesReply, self._effective_policies),
-            "ListBrokers": (pb.ListBrokersRequest, pb.ListBrokersReply, self._list_brokers),
-            "ListBookies": (pb.ListBookiesRequest, pb.ListBookiesReply, self._list_bookies),
-        }
-
-    async def _create_tenant(
+    async def CreateTenant(
         self, request: pb.CreateTenantRequest, reply: pb.TenantReply
     ) -> None:
         fill(reply.tenant, await self._tenants.create_tenant(
@@ -51,39 +30,39 @@ class TenantCalls:
             properties=dict(request.properties),
         ))
 
-    async def _list_tenants(self, _: pb.ListTenantsRequest, reply: pb.NamesReply) -> None:
+    async def ListTenants(self, _: pb.ListTenantsRequest, reply: pb.NamesReply) -> None:
         reply.names.extend(await self._tenants.list_tenants())
 
-    async def _get_tenant(self, request: pb.GetTenantRequest, reply: pb.TenantReply) -> None:
+    async def GetTenant(self, request: pb.GetTenantRequest, reply: pb.TenantReply) -> None:
         fill(reply.tenant, await self._tenants.get_tenant(request.tenant))
 
-    async def _delete_tenant(self, request: pb.DeleteTenantRequest, _: pb.DoneReply) -> None:
+    async def DeleteTenant(self, request: pb.DeleteTenantRequest, _: pb.DoneReply) -> None:
         await self._tenants.delete_tenant(request.tenant)
 
-    async def _create_namespace(
+    async def CreateNamespace(
         self, request: pb.CreateNamespaceRequest, reply: pb.NamespaceReply
     ) -> None:
         tenant, name = split_namespace(request.namespace)
         policies = {key: policy_of(value) for key, value in request.policies.items()}
         fill(reply.namespace, await self._tenants.create_namespace(tenant, name, policies))
 
-    async def _list_namespaces(
+    async def ListNamespaces(
         self, request: pb.ListNamespacesRequest, reply: pb.NamesReply
     ) -> None:
         reply.names.extend(await self._tenants.list_namespaces(request.tenant))
 
-    async def _get_namespace(
+    async def GetNamespace(
         self, request: pb.GetNamespaceRequest, reply: pb.NamespaceReply
     ) -> None:
         found = await self._tenants.get_namespace(*split_namespace(request.namespace))
         fill(reply.namespace, found)
 
-    async def _delete_namespace(
+    async def DeleteNamespace(
         self, request: pb.DeleteNamespaceRequest, _: pb.DoneReply
     ) -> None:
         await self._tenants.delete_namespace(*split_namespace(request.namespace))
 
-    async def _set_policies(
+    async def SetPolicies(
         self, request: pb.SetPoliciesRequest, reply: pb.PoliciesReply
     ) -> None:
         changes = {
@@ -99,7 +78,7 @@ class TenantCalls:
             await self._tenants.change_cluster_policies(changes)
         await self._get(namespace, topic, reply)
 
-    async def _get_policies(
+    async def GetPolicies(
         self, request: pb.GetPoliciesRequest, reply: pb.PoliciesReply
     ) -> None:
         await self._get(*_level(request), reply)
@@ -117,20 +96,20 @@ class TenantCalls:
         for name, value in found.items():
             reply.policies[name].CopyFrom(policy_message(value))
 
-    async def _effective_policies(
+    async def EffectivePolicies(
         self, request: pb.GetPoliciesRequest, reply: pb.EffectivePoliciesReply
     ) -> None:
         namespace, topic = _level(request)
         for one in await self._policies.effective(namespace=namespace, topic=topic):
             fill(reply.policies.add(), one)
 
-    async def _list_brokers(
+    async def ListBrokers(
         self, _: pb.ListBrokersRequest, reply: pb.ListBrokersReply
     ) -> None:
         for one in await self._members.brokers():
             fill(reply.brokers.add(), one)
 
-    async def _list_bookies(
+    async def ListBookies(
         self, _: pb.ListBookiesRequest, reply: pb.ListBookiesReply
     ) -> None:
         for one in await self._members.bookies():

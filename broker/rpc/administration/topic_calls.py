@@ -5,9 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from broker.administration.assembly import Administration
-from broker.administration.interface import TopicAdministration
 from broker.administration.routing import OwnerAdministration
-from broker.rpc.administration.calls import Calls
 from magnetar.admin.codec import fill, id_message, id_of, scheduled_id_of, where_of
 from magnetar.admin.schedule import OUTCOME
 from magnetar.admin.schedule_values import ScheduleOutcome
@@ -27,104 +25,61 @@ class TopicCalls:
     """`topics` does any call; `here` those that another broker passed on, which end here."""
 
     def __init__(self, administration: Administration) -> None:
-        self._topics: TopicAdministration = administration.topics
+        self._topics = administration.topics
         self._here: OwnerAdministration = administration.here
         self._clock = administration.clock
         self._subscribing = administration.subscribing
         self._patterns = administration.patterns
-
-    def calls(self) -> Calls:
-        """By method name."""
-        return {
-            "CreateTopic": (pb.CreateTopicRequest, pb.TopicInfoReply, self._create_topic),
-            "GrowTopic": (pb.GrowTopicRequest, pb.TopicInfoReply, self._grow_topic),
-            "ListTopics": (pb.ListTopicsRequest, pb.ListTopicsReply, self._list_topics),
-            "GetTopic": (pb.TopicRequest, pb.TopicInfoReply, self._get_topic),
-            "TopicStats": (pb.TopicRequest, pb.TopicStatsReply, self._topic_stats),
-            "TerminateTopic": (pb.TopicRequest, pb.MessageIdsReply, self._terminate_topic),
-            "UnloadTopic": (pb.TopicRequest, pb.DoneReply, self._unload_topic),
-            "TruncateTopic": (pb.TopicRequest, pb.CountReply, self._truncate_topic),
-            "DeleteTopic": (pb.DeleteTopicRequest, pb.DoneReply, self._delete_topic),
-            "WhySpace": (pb.TopicRequest, pb.WhySpaceReply, self._why_space),
-            "CreateSubscription": (
-                pb.CreateSubscriptionRequest, pb.DoneReply, self._create_subscription),
-            "ListSubscriptions": (pb.TopicRequest, pb.NamesReply, self._list_subscriptions),
-            "SubscriptionStats": (
-                pb.SubscriptionRequest, pb.SubscriptionStatsReply, self._subscription_stats),
-            "DeleteSubscription": (
-                pb.DeleteSubscriptionRequest, pb.DoneReply, self._delete_subscription),
-            "SubscribePattern": (
-                pb.SubscriberRequest, pb.SubscribePatternReply, self._subscribe_pattern),
-            "Unsubscribe": (pb.SubscriberRequest, pb.DoneReply, self._unsubscribe),
-            "SeekSubscription": (
-                pb.SeekSubscriptionRequest, pb.DoneReply, self._seek_subscription),
-            "SkipMessages": (pb.SkipMessagesRequest, pb.CountReply, self._skip_messages),
-            "ReplicateSubscription": (pb.SubscriptionRequest, pb.DoneReply, self._replicate),
-            "ClearBacklog": (pb.SubscriptionRequest, pb.CountReply, self._clear_backlog),
-            "ExpireMessages": (pb.ExpireMessagesRequest, pb.CountReply, self._expire_messages),
-            "PeekMessages": (pb.PeekMessagesRequest, pb.PeekMessagesReply, self._peek_messages),
-            "GetMessage": (pb.GetMessageRequest, pb.GetMessageReply, self._get_message),
-            "FirstMessageIds": (
-                pb.FirstMessageIdsRequest, pb.MessageIdsReply, self._first_message_ids),
-            "LastMessageIds": (pb.TopicRequest, pb.MessageIdsReply, self._last_message_ids),
-            "ListScheduled": (
-                pb.ListScheduledRequest, pb.ListScheduledReply, self._list_scheduled),
-            "CountScheduled": (pb.TopicRequest, pb.CountReply, self._count_scheduled),
-            "CancelScheduled": (
-                pb.CancelScheduledRequest, pb.ScheduleOutcomeReply, self._cancel_scheduled),
-            "MoveScheduled": (
-                pb.MoveScheduledRequest, pb.ScheduleOutcomeReply, self._move_scheduled),
-        }
 
     def _for(self, request: Forwardable) -> OwnerAdministration:
         return self._here if request.forwarded else self._topics
 
     # --- topics
 
-    async def _create_topic(
+    async def CreateTopic(
         self, request: pb.CreateTopicRequest, reply: pb.TopicInfoReply
     ) -> None:
         fill(reply.topic, await self._topics.topics.create(
             request.topic, request.partitions, dict(request.properties)
         ))
 
-    async def _grow_topic(self, request: pb.GrowTopicRequest, reply: pb.TopicInfoReply) -> None:
+    async def GrowTopic(self, request: pb.GrowTopicRequest, reply: pb.TopicInfoReply) -> None:
         fill(reply.topic, await self._topics.topics.grow(request.topic, request.partitions))
 
-    async def _list_topics(
+    async def ListTopics(
         self, request: pb.ListTopicsRequest, reply: pb.ListTopicsReply
     ) -> None:
         fill(reply, await self._for(request).topics.list(
             request.namespace, request.pattern, page_size=request.page_size, page=request.page
         ))
 
-    async def _get_topic(self, request: pb.TopicRequest, reply: pb.TopicInfoReply) -> None:
+    async def GetTopic(self, request: pb.TopicRequest, reply: pb.TopicInfoReply) -> None:
         fill(reply.topic, await self._topics.topics.get(request.topic))
 
-    async def _topic_stats(self, request: pb.TopicRequest, reply: pb.TopicStatsReply) -> None:
+    async def TopicStats(self, request: pb.TopicRequest, reply: pb.TopicStatsReply) -> None:
         fill(reply.stats, await self._for(request).topics.stats(request.topic))
 
-    async def _terminate_topic(
+    async def TerminateTopic(
         self, request: pb.TopicRequest, reply: pb.MessageIdsReply
     ) -> None:
         for message_id in await self._for(request).topics.terminate(request.topic):
             reply.message_ids.append(id_message(message_id))
 
-    async def _truncate_topic(self, request: pb.TopicRequest, reply: pb.CountReply) -> None:
+    async def TruncateTopic(self, request: pb.TopicRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).topics.truncate(request.topic)
 
-    async def _unload_topic(self, request: pb.TopicRequest, _: pb.DoneReply) -> None:
+    async def UnloadTopic(self, request: pb.TopicRequest, _: pb.DoneReply) -> None:
         await self._for(request).topics.unload(request.topic)
 
-    async def _delete_topic(self, request: pb.DeleteTopicRequest, _: pb.DoneReply) -> None:
+    async def DeleteTopic(self, request: pb.DeleteTopicRequest, _: pb.DoneReply) -> None:
         await self._for(request).topics.delete(request.topic, request.force)
 
-    async def _why_space(self, request: pb.TopicRequest, reply: pb.WhySpaceReply) -> None:
+    async def WhySpace(self, request: pb.TopicRequest, reply: pb.WhySpaceReply) -> None:
         fill(reply.report, await self._for(request).topics.why_space(request.topic))
 
     # --- subscriptions
 
-    async def _create_subscription(
+    async def CreateSubscription(
         self, request: pb.CreateSubscriptionRequest, _: pb.DoneReply
     ) -> None:
         start = (
@@ -134,10 +89,10 @@ class TopicCalls:
             request.topic, request.subscription, start
         )
 
-    async def _list_subscriptions(self, request: pb.TopicRequest, reply: pb.NamesReply) -> None:
+    async def ListSubscriptions(self, request: pb.TopicRequest, reply: pb.NamesReply) -> None:
         reply.names.extend(await self._for(request).subscriptions.list(request.topic))
 
-    async def _subscription_stats(
+    async def SubscriptionStats(
         self, request: pb.SubscriptionRequest, reply: pb.SubscriptionStatsReply
     ) -> None:
         subscriptions = self._for(request).subscriptions
@@ -145,14 +100,14 @@ class TopicCalls:
             request.topic, request.subscription, member=request.member
         ))
 
-    async def _delete_subscription(
+    async def DeleteSubscription(
         self, request: pb.DeleteSubscriptionRequest, _: pb.DoneReply
     ) -> None:
         await self._for(request).subscriptions.delete(
             request.topic, request.subscription, request.force, member=request.member
         )
 
-    async def _subscribe_pattern(
+    async def SubscribePattern(
         self, request: pb.SubscriberRequest, reply: pb.SubscribePatternReply
     ) -> None:
         if request.topic:  # permissions were checked for the topic, not for the namespace
@@ -160,14 +115,14 @@ class TopicCalls:
         reply.subscribed_ms = await self._patterns.subscribe(
             request.namespace, request.pattern, request.subscription, request.member)
 
-    async def _unsubscribe(self, request: pb.SubscriberRequest, _: pb.DoneReply) -> None:
+    async def Unsubscribe(self, request: pb.SubscriberRequest, _: pb.DoneReply) -> None:
         if request.topic:
             await self._subscribing.leave(request.topic, request.subscription, request.member)
         else:
             await self._patterns.unsubscribe(
                 request.namespace, request.pattern, request.subscription, request.member)
 
-    async def _seek_subscription(
+    async def SeekSubscription(
         self, request: pb.SeekSubscriptionRequest, _: pb.DoneReply
     ) -> None:
         if not request.HasField("where"):
@@ -176,31 +131,31 @@ class TopicCalls:
             request.topic, request.subscription, where_of(request.where), member=request.member
         )
 
-    async def _skip_messages(
+    async def SkipMessages(
         self, request: pb.SkipMessagesRequest, reply: pb.CountReply
     ) -> None:
         reply.count = await self._for(request).subscriptions.skip(
             request.topic, request.subscription, request.messages, member=request.member
         )
 
-    async def _replicate(self, request: pb.SubscriptionRequest, _reply: pb.DoneReply) -> None:
+    async def ReplicateSubscription(self, request: pb.SubscriptionRequest, _reply: pb.DoneReply) -> None:
         await self._for(request).subscriptions.replicate(request.topic, request.subscription)
 
-    async def _clear_backlog(
+    async def ClearBacklog(
         self, request: pb.SubscriptionRequest, reply: pb.CountReply
     ) -> None:
         reply.count = await self._for(request).subscriptions.clear_backlog(
             request.topic, request.subscription, member=request.member
         )
 
-    async def _expire_messages(
+    async def ExpireMessages(
         self, request: pb.ExpireMessagesRequest, reply: pb.CountReply
     ) -> None:
         reply.count = await self._for(request).subscriptions.expire(
             request.topic, request.subscription, request.older_than_ms, member=request.member
         )
 
-    async def _peek_messages(
+    async def PeekMessages(
         self, request: pb.PeekMessagesRequest, reply: pb.PeekMessagesReply
     ) -> None:
         found = await self._for(request).subscriptions.peek(
@@ -213,21 +168,21 @@ class TopicCalls:
 
     # --- messages
 
-    async def _get_message(
+    async def GetMessage(
         self, request: pb.GetMessageRequest, reply: pb.GetMessageReply
     ) -> None:
         fill(reply.message, await self._for(request).messages.get(
             request.topic, id_of(request.message_id)
         ))
 
-    async def _first_message_ids(
+    async def FirstMessageIds(
         self, request: pb.FirstMessageIdsRequest, reply: pb.MessageIdsReply
     ) -> None:
         messages = self._for(request).messages
         for message_id in await messages.first_ids(request.topic, request.from_ms):
             reply.message_ids.append(id_message(message_id))
 
-    async def _last_message_ids(
+    async def LastMessageIds(
         self, request: pb.TopicRequest, reply: pb.MessageIdsReply
     ) -> None:
         for message_id in await self._for(request).messages.last_ids(request.topic):
@@ -235,7 +190,7 @@ class TopicCalls:
 
     # --- the schedule
 
-    async def _list_scheduled(
+    async def ListScheduled(
         self, request: pb.ListScheduledRequest, reply: pb.ListScheduledReply
     ) -> None:
         fill(reply, await self._for(request).schedule.list(
@@ -243,17 +198,17 @@ class TopicCalls:
             page_size=request.page_size, page=request.page,
         ))
 
-    async def _count_scheduled(self, request: pb.TopicRequest, reply: pb.CountReply) -> None:
+    async def CountScheduled(self, request: pb.TopicRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).schedule.count(request.topic)
 
-    async def _cancel_scheduled(
+    async def CancelScheduled(
         self, request: pb.CancelScheduledRequest, reply: pb.ScheduleOutcomeReply
     ) -> None:
         reply.outcome = _outcome(await self._for(request).schedule.cancel(
             request.topic, scheduled_id_of(request.scheduled_id)
         ))
 
-    async def _move_scheduled(
+    async def MoveScheduled(
         self, request: pb.MoveScheduledRequest, reply: pb.ScheduleOutcomeReply
     ) -> None:
         at_ms = request.deliver_at_ms

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from broker.administration.unclaimed import UnclaimedAdministration
-from broker.rpc.administration.calls import Calls
 from magnetar.admin.codec import fill
 from magnetar.wire import admin_pb2 as pb
 
@@ -14,20 +13,12 @@ class UnclaimedCalls:
     def __init__(self, unclaimed: UnclaimedAdministration) -> None:
         self._unclaimed = unclaimed
 
-    def calls(self) -> Calls:
-        """By method name."""
-        return {
-            "ListUnclaimed": (pb.ListUnclaimedRequest, pb.ListUnclaimedReply, self._list),
-            "AdoptLedgers": (pb.AdoptLedgersRequest, pb.CountReply, self._adopt),
-            "DropLedgers": (pb.DropLedgersRequest, pb.CountReply, self._drop),
-        }
-
-    async def _list(self, _: pb.ListUnclaimedRequest, reply: pb.ListUnclaimedReply) -> None:
+    async def ListUnclaimed(self, _: pb.ListUnclaimedRequest, reply: pb.ListUnclaimedReply) -> None:
         for ledger in await self._unclaimed.list():
             fill(reply.ledgers.add(), ledger)
 
-    async def _adopt(self, request: pb.AdoptLedgersRequest, reply: pb.CountReply) -> None:
+    async def AdoptLedgers(self, request: pb.AdoptLedgersRequest, reply: pb.CountReply) -> None:
         reply.count = await self._unclaimed.adopt(request.topic, request.ledger_ids)
 
-    async def _drop(self, request: pb.DropLedgersRequest, reply: pb.CountReply) -> None:
+    async def DropLedgers(self, request: pb.DropLedgersRequest, reply: pb.CountReply) -> None:
         reply.count = await self._unclaimed.drop(request.ledger_ids)
