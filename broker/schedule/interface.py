@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import Protocol
 
 from magnetar.entry import SchedulePlace
 
@@ -44,30 +42,3 @@ class SchedulePage:
 
     messages: tuple[ScheduledMessage, ...]
     cursor: str
-
-
-class ScheduleAdministration(Protocol):
-    """A loaded topic's schedule. Every method may raise NotOwner once the topic is closing."""
-
-    @property
-    def count(self) -> int:
-        """Number of pending messages, in constant time."""
-
-    @property
-    def next_due_ms(self) -> int | None:
-        """When the first pending message is due, if there is one."""
-
-    async def cancel(self, places: Sequence[SchedulePlace]) -> list[ScheduleAnswer]:
-        """Cancel messages. Returns CANCELLED, DELIVERED or UNKNOWN for each, once that is
-        durable."""
-
-    async def move(self, place: SchedulePlace, deliver_at_ms: int) -> ScheduleAnswer:
-        """Change a message's delivery time. Returns once the outcome is durable. Raises
-        InvalidArgument for an invalid time."""
-
-    async def list(
-        self, *, from_ms: int = 0, until_ms: int | None = None, limit: int = 100,
-        cursor: str = "",
-    ) -> SchedulePage:
-        """Up to `limit` messages due from `from_ms` to just before `until_ms`. A `cursor` continues
-        an earlier page; an invalid one raises InvalidArgument."""

@@ -38,7 +38,7 @@ _Elsewhere = ScheduleMark | Known | None
 
 
 class Requests:
-    """Implements the requests of `ScheduleAdministration` for one topic."""
+    """Implements the requests of administration for one topic."""
 
     def __init__(self, schedule: Schedule) -> None:
         self._schedule = schedule

@@ -317,7 +317,7 @@ class Schedule:
 
         self._store.append(body, done)
 
-    # --- `ScheduleAdministration`
+    # --- administration
 
     async def cancel(self, places: Sequence[SchedulePlace]) -> list[ScheduleAnswer]:
         return await self._requests.cancel(places)

@@ -73,8 +73,6 @@ class Upkeep:
         self._merged: set[LedgerId] = set()
         """The inputs of the running merge."""
         self._stopped = False
-        self.flushes = 0
-        self.merges = 0
         self.blocked_reason: str | None = None
 
     # --- choosing work
@@ -181,7 +179,6 @@ class Upkeep:
             run = None
             if frozen.changes or not table.is_empty:
                 run = await self._until_written(lambda: self.write_table(frozen))
-                self.flushes += 1
             self._core.thaw(run)
             self._core.history.written(frozen.changes)
             self._core.history.forget(self._is_needed)
@@ -279,7 +276,6 @@ class Upkeep:
         try:
             run = await self._until_written(lambda: self.write_merged(runs))
             self._core.replace_runs([one.ledger_id for one in runs], run)
-            self.merges += 1
         except Exception as error:
             self._ended("merge", error)
         finally:

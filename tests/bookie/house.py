@@ -8,7 +8,6 @@ import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
-from bookie.index import MemoryIndex
 from bookie.limits import BookieLimits
 from bookie.storage import BookieStorage
 from ledger.wire import (
@@ -22,6 +21,7 @@ from ledger.wire import (
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import SystemClock
 from tests.bookie.memory_disk import MemoryDisk
+from tests.sim.memory_index import MemoryIndex
 
 LEDGER = LedgerId(7)
 ONCE_IS_ENOUGH = -math.inf

@@ -6,7 +6,6 @@ import asyncio
 import random
 
 from bookie.http import BookieHttp
-from bookie.index import MemoryIndex
 from bookie.node import BookieNode
 from bookie.settings import BookieSettings
 from ledger.wire import AddRequest, ReadRequest, Status
@@ -18,6 +17,7 @@ from metadata.bookies import BookieRepository
 from metadata.embedded.store import EmbeddedSession, EmbeddedStore
 from tests.bookie.house import LIMITS, ONCE_IS_ENOUGH
 from tests.bookie.memory_disk import MemoryDisk
+from tests.sim.memory_index import MemoryIndex
 
 BOOKIE = BookieId("b1")
 SETTINGS = BookieSettings(

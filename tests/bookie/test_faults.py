@@ -9,7 +9,6 @@ import random
 import pytest
 
 from bookie.catch_up import catch_up
-from bookie.index import MemoryIndex
 from bookie.ledger_state import ALL_LEDGERS, NO_LEDGERS
 from bookie.log_files import file_name
 from bookie.record import FILE_HEADER_BYTES, RECORD_HEADER_BYTES
@@ -20,6 +19,7 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.disk import HostShort
 from tests.bookie.house import LEDGER, LIMITS, House, house, request
 from tests.bookie.memory_disk import MemoryDisk
+from tests.sim.memory_index import MemoryIndex
 
 SMALL_FILES = dataclasses.replace(LIMITS, file_bytes=1500, cache_bytes=0)
 

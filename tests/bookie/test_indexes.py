@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from bookie.index import Index, IndexBatch, MemoryIndex
+from bookie.index import Index, IndexBatch
 from bookie.record import FileId, Location, LogPosition
 from bookie.rocks_index import RocksIndex
 from ledger.wire import Status
@@ -22,6 +22,7 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.disk import HostShort
 from magnetar.runtime.file_disk import FileDisk
 from tests.bookie.house import LIMITS, House, request
+from tests.sim.memory_index import MemoryIndex
 
 Make = Callable[[], Index]
 

@@ -12,7 +12,6 @@ import pytest
 
 from bookie.http import BookieHttp
 from bookie.identity import COOKIE_NAME, WrongIdentity
-from bookie.index import MemoryIndex
 from bookie.ledger_state import NO_LEDGERS
 from bookie.node import BookieNode
 from ledger.wire import Status
@@ -24,6 +23,7 @@ from metadata.cluster import initialize_cluster
 from metadata.ledgers import LedgerRepository
 from tests.bookie.memory_disk import MemoryDisk
 from tests.bookie.place import BOOKIE, SETTINGS, Place, add, status_of
+from tests.sim.memory_index import MemoryIndex
 
 
 @pytest.fixture

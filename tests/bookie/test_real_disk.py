@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from bookie.index import Index, MemoryIndex
+from bookie.index import Index
 from bookie.limits import BookieLimits
 from bookie.rocks_index import RocksIndex
 from bookie.storage import BookieStorage
@@ -21,6 +21,7 @@ from magnetar.errors import StorageError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.file_disk import FileDisk
+from tests.sim.memory_index import MemoryIndex
 
 ROOT = Path(__file__).parents[2]
 LIMITS = BookieLimits(read_only_below_bytes=0, reserve_bytes=0, file_bytes=1 << 20, cache_bytes=0)

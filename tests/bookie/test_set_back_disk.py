@@ -9,7 +9,6 @@ from dataclasses import replace
 
 import pytest
 
-from bookie.index import MemoryIndex
 from bookie.node import BookieNode
 from bookie.record import LogPosition
 from ledger.wire import Status
@@ -22,6 +21,7 @@ from metadata.ledgers import LedgerRepository
 from tests.bookie.house import LIMITS, House, request
 from tests.bookie.memory_disk import MemoryDisk
 from tests.bookie.place import BOOKIE, SETTINGS, Place, add, status_of
+from tests.sim.memory_index import MemoryIndex
 
 LEDGER = 1
 QUICK = replace(SETTINGS, mark_interval_s=0.005, admin_listen=None)

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from bookie.identity import WrongIdentity
-from bookie.index import MemoryIndex
 from bookie.restore_detector import TOLD_NAME
 from ledger.wire import Status
 from magnetar.errors import NotFound
@@ -26,6 +25,7 @@ from metadata.unclaimed_ledgers import UnclaimedLedgers
 from tests.bookie.memory_disk import MemoryDisk
 from tests.bookie.place import BOOKIE, SETTINGS, Place, add, status_of
 from tests.metadata.backups import Nodes, copy_of, restored
+from tests.sim.memory_index import MemoryIndex
 
 
 async def allocate(place: Place, count: int) -> list[LedgerId]:

@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from bookie.index import MemoryIndex
 from bookie.node import BookieNode
 from bookie.settings import BookieSettings
 from broker.node import BrokerNode
@@ -22,6 +21,7 @@ from metadata.embedded.store import EmbeddedStore
 from tenants.policies import TopicPolicies
 from tests.bookie.house import LIMITS
 from tests.bookie.memory_disk import MemoryDisk
+from tests.sim.memory_index import MemoryIndex
 
 ANY_PORT = Address("127.0.0.1", 0)
 

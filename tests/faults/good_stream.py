@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from bookie.index import MemoryIndex
 from bookie.node import BookieNode
 from bookie.settings import BookieSettings
 from broker.node import BrokerNode
@@ -25,6 +24,7 @@ from metadata.served.client import MetadataServer
 from tenants.policies import TopicPolicies
 from tests.bookie.house import LIMITS
 from tests.bookie.memory_disk import MemoryDisk
+from tests.sim.memory_index import MemoryIndex
 
 ANY_PORT = Address("127.0.0.1", 0)
 BOOKIE = BookieId("bookie-1")

@@ -8,7 +8,6 @@ import socket
 from dataclasses import dataclass, field
 from random import Random
 
-from bookie.index import MemoryIndex
 from bookie.node import BookieNode
 from bookie.settings import BookieSettings
 from broker.node import BrokerNode
@@ -35,6 +34,7 @@ from tenants.policies import TopicPolicies
 from tests.bookie.house import LIMITS as BOOKIE_LIMITS
 from tests.bookie.memory_disk import MemoryDisk
 from tests.lifecycle.verdict import PATIENCE_S
+from tests.sim.memory_index import MemoryIndex
 
 SECRET_VARIABLE = "LIFECYCLE_TOKEN_KEY"
 KEY = Key("HS256", b"a secret of thirty-two bytes or more")

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from bookie.identity import COOKIE_NAME
-from bookie.index import MemoryIndex
 from metadata.bookie_marks import decode_mark
 from metadata.ledgers import LedgerMetadata
 from metadata.paths import bookie_mark
 from tests.sim.disk import Snapshot
+from tests.sim.memory_index import MemoryIndex
 from tests.sim.operator_tools import Decommission, Fsck
 
 if TYPE_CHECKING:

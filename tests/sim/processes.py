@@ -6,7 +6,7 @@ import random
 from typing import TYPE_CHECKING
 
 from bookie.identity import COOKIE_NAME
-from bookie.index import IndexBatch, MemoryIndex
+from bookie.index import IndexBatch
 from bookie.limits import BookieLimits
 from bookie.node import BookieNode
 from bookie.settings import BookieSettings
@@ -17,6 +17,7 @@ from magnetar.ids import BookieId
 from magnetar.runtime.network import Address
 from tests.sim.clock import SimClock
 from tests.sim.disk import Snapshot
+from tests.sim.memory_index import MemoryIndex
 from tests.sim.network import Host, SimNetwork
 from tests.sim.store import SimStore
 
