@@ -22,35 +22,35 @@ PROMISES: dict[str, dict[str, str]] = {
         "the message is never delivered again": ACKNOWLEDGED,
         "other keys are never held up": "manual/consuming::a_failed_message_holds_up_only_its_key",
         "a consumer that never acknowledges stops at its limit":
-            "broker/unacknowledged_bounds::a_consumer_holds_no_more_than_it_may",
+            "broker/dispatch/unacknowledged_bounds::a_consumer_holds_no_more_than_it_may",
     },
     "cookbook/administration.md": {
         "A member that never returns keeps its backlog": MEMBER_AWAY,
         "The result is certain": CERTAIN,
     },
     "cookbook/connecting.md": {
-        "unless it was never used": "client/forked_programs::what_a_child_inherits",
+        "unless it was never used": "client/sync/forked_programs::what_a_child_inherits",
     },
     "cookbook/consuming.md": {
         "is never delivered again": ACKNOWLEDGED,
         "a message that is not acknowledged is delivered again after any crash":
             f"{ACKNOWLEDGED}"
-            " features/row_81_at_least_once::every_message_is_seen_although_everything_is_killed",
+            " features/at_least_once::every_message_is_seen_although_everything_is_killed",
         "No repetition while you have a message":
             "manual/consuming::a_consumer_does_not_get_again_what_it_has",
     },
     "cookbook/dead_letters.md": {
         "acknowledges the original only once the copy is as durable": COPIED_ONCE,
         "Dead letters stay until they are redriven":
-            "broker/kept_dead_letters::only_a_limit_of_their_own_topic_discards_dead_letters",
+            "broker/forwarding/kept_dead_letters::only_a_limit_of_their_own_topic_discards_dead_letters",
         "If you will never redrive":
             "manual/dead_letters::a_deleted_redrive_subscription_is_not_created_again",
         "no message is lost or written twice":
             "manual/dead_letters::a_redrive_that_is_repeated_moves_each_message_once"
-            " broker/forwarding_faults::every_redriven_message_arrives_once_and_in_order",
+            " broker/forwarding/forwarding_faults::every_redriven_message_arrives_once_and_in_order",
         "No message is lost.": COPIED_ONCE,
         "No message is copied twice":
-            f"{COPIED_ONCE} broker/forwarding_faults::every_dead_letter_arrives_once_and_in_order",
+            f"{COPIED_ONCE} broker/forwarding/forwarding_faults::every_dead_letter_arrives_once_and_in_order",
     },
     "cookbook/delayed_messages.md": {
         "no message is delivered before its time":
@@ -59,21 +59,21 @@ PROMISES: dict[str, dict[str, str]] = {
     },
     "cookbook/filters.md": {
         "unwanted messages never cross the network":
-            "broker/filters::only_matching_messages_cross_over_with_their_ids",
+            "broker/dispatch/filters::only_matching_messages_cross_over_with_their_ids",
         "this subscription never gets the message":
             "manual/consuming::filtered_messages_stay_acknowledged_under_a_wider_filter",
     },
     "cookbook/limits.md": {
         "always means that the message is durable":
             f"{STORED_ONCE}"
-            " features/row_12_reliability::nothing_confirmed_is_lost_and_no_gap_arises",
+            " features/reliability::nothing_confirmed_is_lost_and_no_gap_arises",
     },
     "cookbook/listeners.md": {
         "stops without losing any": "manual/consuming::a_listener_stops_without_losing_a_message",
     },
     "cookbook/many_topics.md": {
         "are consumed from their first message":
-            "broker/topic_subscriptions::a_pattern_takes_topics_created_while_it_was_stopped",
+            "broker/catalog/topic_subscriptions::a_pattern_takes_topics_created_while_it_was_stopped",
     },
     "cookbook/non_persistent.md": {
         "Always write the domain": NO_PROMISE,
@@ -83,23 +83,23 @@ PROMISES: dict[str, dict[str, str]] = {
         "covers a new partition from its first message":
             "manual/consuming::a_consumer_misses_nothing_of_new_partitions",
         "a refused call changes nothing":
-            "broker/topic_subscriptions::a_refused_deletion_keeps_the_whole_backlog"
-            " broker/topic_subscriptions::a_refused_termination_ends_no_partition",
+            "broker/catalog/topic_subscriptions::a_refused_deletion_keeps_the_whole_backlog"
+            " broker/catalog/topic_subscriptions::a_refused_termination_ends_no_partition",
         "without touching messages that were published since":
-            "broker/topic_subscriptions::an_interrupted_call_is_finished_and_spares_later_messages",
+            "broker/catalog/topic_subscriptions::an_interrupted_call_is_finished_and_spares_later_messages",
     },
     "cookbook/producers.md": {
         "Nobody else publishes while it is open":
             "manual/producing::an_exclusive_producer_keeps_every_partition"
             " manual/producing::an_exclusive_producer_has_partitions_that_are_added",
         "applies to its messages as always":
-            "broker/access_modes::a_shared_producer_waits_out_an_exclusive_one",
+            "broker/publishing/access_modes::a_shared_producer_waits_out_an_exclusive_one",
         "Every failed message is reported":
-            "client/failed_sends::messages_queued_in_a_fenced_producer_are_reported_once",
+            "client/sending/failed_sends::messages_queued_in_a_fenced_producer_are_reported_once",
         "whatever happens to connections": STORED_ONCE,
         "a key always goes to the same partition": STORED_ONCE,
         "the topic can never be partitioned":
-            f"{UNPARTITIONED} broker/order::a_topic_with_one_order_gets_no_partitions",
+            f"{UNPARTITIONED} broker/dispatch/order::a_topic_with_one_order_gets_no_partitions",
     },
     "cookbook/pull.md": {
         "one message always fits": PULLED,
@@ -108,23 +108,23 @@ PROMISES: dict[str, dict[str, str]] = {
         "so it never expires before":
             "manual/consuming::a_delayed_message_does_not_expire_before_it_is_due",
         "never decreases within a partition":
-            "broker/expiry::a_clock_that_goes_back_lets_messages_live_longer",
+            "broker/subscriptions/expiry::a_clock_that_goes_back_lets_messages_live_longer",
     },
     "cookbook/subscriptions.md": {
         "no message is processed twice without need":
-            "broker/failover::a_join_that_moves_a_partition_waits_for_what_is_out",
+            "broker/dispatch/failover_subscriptions::a_join_that_moves_a_partition_waits_for_what_is_out",
         "never more than they asked for":
-            f"{PULLED} broker/shared_dispatch::a_batch_is_split_by_what_consumers_asked_for",
+            f"{PULLED} broker/dispatch/shared_dispatch::a_batch_is_split_by_what_consumers_asked_for",
         "two keys never wait for each other because of equal hashes":
             "manual/consuming::a_key_does_not_wait_for_another_with_the_same_hash",
         "Reconnecting changes no option":
-            "broker/topic_subscriptions::"
+            "broker/catalog/topic_subscriptions::"
             "a_worker_that_reconnects_first_keeps_the_policy_of_another",
         "a member that never returns is kept": MEMBER_AWAY,
         "two consumers never work at the same time":
-            "broker/ownership::"
+            "broker/ownership/ownership::"
             "after_a_silent_owner_exclusive_dispatch_waits_and_publishing_does_not"
-            " broker/ownership::a_suspended_session_stops_exclusive_dispatch_after_two_thirds",
+            " broker/ownership/ownership::a_suspended_session_stops_exclusive_dispatch_after_two_thirds",
     },
     "operating/authentication.md": {
         "The key decides the algorithm, never the token":
@@ -135,7 +135,7 @@ PROMISES: dict[str, dict[str, str]] = {
             "broker/access/renewal::every_stream_stays_open_over_renewals",
     },
     "operating/balancing.md": {
-        "One topic is never split": "broker/ownership::an_owned_topic_is_served_by_its_owner_only",
+        "One topic is never split": "broker/ownership/ownership::an_owned_topic_is_served_by_its_owner_only",
     },
     "operating/cluster.md": {
         "and none is lost":
@@ -145,14 +145,14 @@ PROMISES: dict[str, dict[str, str]] = {
             "bookie/identity::a_second_disk_under_the_same_id_is_refused",
     },
     "operating/encryption.md": {
-        "Host names are always checked": "broker/tls::a_certificate_for_another_host_is_refused",
+        "Host names are always checked": "broker/rpc/tls::a_certificate_for_another_host_is_refused",
     },
     "operating/metrics.md": {
         "Always 1; the label": "manual/operating::the_version_metric_is_1",
     },
     "operating/repair.md": {
         "never deleted while that broker's session lives":
-            "server/orphans::a_ledger_stays_writable_while_its_creator_lives",
+            "server/tools/orphans::a_ledger_stays_writable_while_its_creator_lives",
     },
     "operating/replication.md": {
         "a publish never waits for another site": REPLICATED,
