@@ -2,10 +2,10 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode zookeeper help setup demo test test-all lint types sim sim-mutants lifecycle lifecycle-mutants chaos bench proto reference packages images clean
+.PHONY: bytecode zookeeper help setup demo test test-all lint format types sim sim-mutants lifecycle lifecycle-mutants chaos bench proto reference packages images clean
 
 python := .venv/bin/python
-rooms := client/magnetar serverlib metadata ledger bookie tenants broker server
+packages := client/magnetar serverlib metadata ledger bookie tenants broker server
 installed := .venv/.set-up
 
 help: ## Show this list
@@ -18,7 +18,7 @@ $(installed): pyproject.toml constraints.txt scripts/setup
 
 # As pip does for a package. With PYTHONDONTWRITEBYTECODE, each process would compile all it imports.
 bytecode: $(installed)
-	@$(python) -m compileall -q $(rooms)
+	@$(python) -m compileall -q $(packages)
 
 demo: bytecode ## Send flights through a cluster, kill a bookie and a broker, compare the result
 	@$(python) -m demo
@@ -33,12 +33,17 @@ test: bytecode zookeeper lint types ## Run what every change must pass: style, t
 test-all: bytecode zookeeper lint types ## Run all tests, including the slow ones
 	@$(python) -m pytest -n 2 --dist loadfile
 
-lint: $(installed) ## Check the style, and which rooms import which
+lint: $(installed) ## Check style, formatting and the dependencies between packages
 	@$(python) -m ruff check .
+	@$(python) -m ruff format --check --quiet .
 	@.venv/bin/lint-imports --no-logo --no-cache
 
-types: $(installed) ## Run mypy --strict on all rooms
-	@$(python) -m mypy $(rooms)
+format: $(installed) ## Format the code and sort its imports
+	@$(python) -m ruff check --quiet --select I --fix .
+	@$(python) -m ruff format --quiet .
+
+types: $(installed) ## Run mypy --strict on the source
+	@$(python) -m mypy $(packages)
 
 SEEDS ?= 200
 sim: $(installed) ## Run the simulator over SEEDS seeds from SEED on, or from a random one (make sim SEEDS=2000 SEED=1)

@@ -23,9 +23,14 @@ class BuildWithServerPackages(build_py):
         if self.editable_mode:
             return
         inside = f"magnetar.{INSTALLED}"
-        rooms = find_packages(include=[*SERVER_PACKAGES, *(f"{room}.*" for room in SERVER_PACKAGES)])
+        rooms = find_packages(
+            include=[*SERVER_PACKAGES, *(f"{room}.*" for room in SERVER_PACKAGES)]
+        )
         self.packages = [*(self.packages or ()), *(f"{inside}.{room}" for room in rooms)]
-        self.package_dir = {**self.package_dir, **{f"{inside}.{room}": room for room in SERVER_PACKAGES}}
+        self.package_dir = {
+            **self.package_dir,
+            **{f"{inside}.{room}": room for room in SERVER_PACKAGES},
+        }
 
     def run(self) -> None:
         if not self.editable_mode:

@@ -93,7 +93,9 @@ def _cluster(
         zookeeper.start()
         try:
             with ProcessCluster(
-                Path(folder), brokers=brokers, bookies=bookies,
+                Path(folder),
+                brokers=brokers,
+                bookies=bookies,
                 metadata_url=f"zk://{zookeeper.address}/bench",
             ) as cluster:
                 yield cluster, zookeeper
@@ -112,9 +114,21 @@ def _load(cluster: ProcessCluster, prefix: str, rate: float) -> Iterator[Figures
     clients: list[Child] = []
     try:
         for role, *more in (["consume"], ["produce", str(rate)]):
-            clients.append(_start(cluster, f"{prefix}-{role}", [
-                sys.executable, "-m", "bench.elastic_load", role, cluster.service_url, prefix,
-                *more]))
+            clients.append(
+                _start(
+                    cluster,
+                    f"{prefix}-{role}",
+                    [
+                        sys.executable,
+                        "-m",
+                        "bench.elastic_load",
+                        role,
+                        cluster.service_url,
+                        prefix,
+                        *more,
+                    ],
+                )
+            )
             clients[-1].wait_until_ready("ready")
         yield figures
         consumers, producers = clients
@@ -160,9 +174,11 @@ def _gaps(cluster: ProcessCluster, broker_logs: str) -> Figures:
         elif topic in paused_s:
             gaps_s.append(at_s - paused_s.pop(topic))
     return {
-        "hand_offs": len(gaps_s), "other_moves": len(resumed) - len(gaps_s),
+        "hand_offs": len(gaps_s),
+        "other_moves": len(resumed) - len(gaps_s),
         "slow_gaps": sum(gap_s >= SLOW_GAP_S for gap_s in gaps_s),
-        **{f"gap_{name}": value for name, value in latencies_ms(gaps_s).items()}}
+        **{f"gap_{name}": value for name, value in latencies_ms(gaps_s).items()},
+    }
 
 
 def _spread(cluster: ProcessCluster) -> float:
@@ -182,9 +198,13 @@ def _spread(cluster: ProcessCluster) -> float:
 def _decommission(cluster: ProcessCluster, names: Sequence[str]) -> None:
     """Copy their entries to the other bookies, and stop them."""
     commands = [
-        _start(cluster, f"decommission-{name}", magnetar(
-            "cluster", "decommission", name, "--metadata", cluster.metadata_url))
-        for name in names]
+        _start(
+            cluster,
+            f"decommission-{name}",
+            magnetar("cluster", "decommission", name, "--metadata", cluster.metadata_url),
+        )
+        for name in names
+    ]
     try:
         for command in commands:
             if command.process.wait(LOAD_LIMIT_S):

@@ -67,7 +67,8 @@ class Sender:
         self.sent += count
         self._unsettled += 1
         tickets = await self._producer.send_many(
-            [number.to_bytes(NUMBER_BYTES) + FILLING for number in numbers])
+            [number.to_bytes(NUMBER_BYTES) + FILLING for number in numbers]
+        )
         next(iter(tickets)).add_done_callback(partial(self._settled, due_s))
 
     def _connected_to(self) -> str | None:
@@ -102,9 +103,11 @@ async def produce(client: Client, prefix: str, rate: str) -> Figures:
                 await sender.probe()
             await asyncio.sleep(LOOK_S)
     return {
-        "began_s": began_s, "messages": sum(one.sent for one in senders),
+        "began_s": began_s,
+        "messages": sum(one.sent for one in senders),
         "errors": sum(one.errors for one in senders),
-        **latencies_ms([latency_s for one in senders for latency_s in one.latencies_s])}
+        **latencies_ms([latency_s for one in senders for latency_s in one.latencies_s]),
+    }
 
 
 async def check(consumer: Consumer, faults: Counter[str]) -> None:

@@ -57,8 +57,12 @@ async def acknowledge_odd(url: str, topic: str, count: int) -> Figures:
     """Receive everything, acknowledge every second message, wait until that is durable."""
     async with Client(url, operation_timeout_seconds=120) as client:
         consumer = await client.subscribe(
-            topic, SUBSCRIPTION, consumer_type=ConsumerType.Shared,
-            initial_position=InitialPosition.Earliest, receiver_queue_size=50_000)
+            topic,
+            SUBSCRIPTION,
+            consumer_type=ConsumerType.Shared,
+            initial_position=InitialPosition.Earliest,
+            receiver_queue_size=50_000,
+        )
         began_s = time.perf_counter()
         received = 0
         claim = None
@@ -83,12 +87,14 @@ async def verify_even(url: str, topic: str, count: int) -> Figures:
     began_s = time.perf_counter()
     async with Client(url, operation_timeout_seconds=120) as client:
         consumer = await client.subscribe(
-            topic, SUBSCRIPTION, consumer_type=ConsumerType.Shared, receiver_queue_size=50_000)
+            topic, SUBSCRIPTION, consumer_type=ConsumerType.Shared, receiver_queue_size=50_000
+        )
         first_s = 0.0
         while True:
             try:
                 messages = await consumer.receive_many(
-                    TOGETHER, timeout_millis=QUIET_MS if first_s else 120_000)
+                    TOGETHER, timeout_millis=QUIET_MS if first_s else 120_000
+                )
             except OperationTimeout:
                 break
             first_s = first_s or time.perf_counter() - began_s
@@ -100,8 +106,10 @@ async def verify_even(url: str, topic: str, count: int) -> Figures:
                 consumer.acknowledge(message)
     even = seen[::2].count(1)
     return {
-        "lost": (count + 1) // 2 - even, "acknowledged_again": seen[1::2].count(1),
-        "repeated": repeated, "first_redelivery_s": round(first_s, 2),
+        "lost": (count + 1) // 2 - even,
+        "acknowledged_again": seen[1::2].count(1),
+        "repeated": repeated,
+        "first_redelivery_s": round(first_s, 2),
         "messages_per_s": round(even / max(last_s - began_s - first_s, 1e-9)),
     }
 
@@ -111,7 +119,8 @@ async def drain(url: str, topic: str, count: int, subscription: str, tags: str) 
     taken = 0
     async with Client(url, operation_timeout_seconds=120) as client:
         consumer = await client.subscribe(
-            topic, subscription, initial_position=InitialPosition.Earliest, tags=tags)
+            topic, subscription, initial_position=InitialPosition.Earliest, tags=tags
+        )
         began_s = time.perf_counter()
         while taken < count:
             messages = await consumer.receive_many(TOGETHER, timeout_millis=120_000)
@@ -130,7 +139,8 @@ async def _run(arguments: argparse.Namespace) -> Figures:
     match arguments.role:
         case "numbered":
             return await numbered(
-                url, topic, count, arguments.size, arguments.codec, arguments.tag_each)
+                url, topic, count, arguments.size, arguments.codec, arguments.tag_each
+            )
         case "acknowledge-odd":
             return await acknowledge_odd(url, topic, count)
         case "verify-even":

@@ -53,9 +53,7 @@ START_LIMIT_S: Final = 600.0
 
 
 def _child(cluster: ProcessCluster, role: str, topic: str, *more: str) -> Child:
-    command = [
-        sys.executable, "-m", "bench.feature_load", role, cluster.service_url, topic, *more,
-    ]
+    command = [sys.executable, "-m", "bench.feature_load", role, cluster.service_url, topic, *more]
     log = cluster.directory / f"{role}-{next_number()}.log"
     return start(role, command, log, tree_environment())
 
@@ -80,12 +78,16 @@ def _topic_beside(cluster: ProcessCluster, topic: str) -> str:
 async def _keep_from_now(url: str, topic: str) -> None:
     """A subscription that nobody consumes keeps what is published; nothing bounds what is out."""
     async with Client(url) as client:
-        await client.admin.policies.set({
-            "max_unacked_messages_per_consumer": -1, "max_unacked_messages_per_subscription": -1,
-        }, topic=topic)
+        await client.admin.policies.set(
+            {"max_unacked_messages_per_consumer": -1, "max_unacked_messages_per_subscription": -1},
+            topic=topic,
+        )
         await client.subscribe(
-            topic, "bench", consumer_type=ConsumerType.Shared,
-            initial_position=InitialPosition.Earliest)
+            topic,
+            "bench",
+            consumer_type=ConsumerType.Shared,
+            initial_position=InitialPosition.Earliest,
+        )
 
 
 async def _publish_p50_ms(url: str, topic: str) -> float:
@@ -113,9 +115,11 @@ def backlog(cluster: ProcessCluster, quick: bool) -> Figures:
     drained = _run(cluster, "drain", full, "--count", str(count))
     return {
         "p50_ratio": round(statistics.median(with_ms) / statistics.median(without_ms), 3),
-        "grown_mb": round(grown_mb, 1), "drained_per_s": drained["messages_per_s"],
+        "grown_mb": round(grown_mb, 1),
+        "drained_per_s": drained["messages_per_s"],
         "published_per_s": published["messages_per_s"],
-        "p50_with_ms": statistics.median(with_ms), "p50_without_ms": statistics.median(without_ms),
+        "p50_with_ms": statistics.median(with_ms),
+        "p50_without_ms": statistics.median(without_ms),
     }
 
 
@@ -138,7 +142,9 @@ def holes(cluster: ProcessCluster, quick: bool) -> Figures:
     finally:
         cluster.restart(name)
     return {
-        **verified, "owner_mb": owner_mb, "acknowledging_per_s": acknowledged["messages_per_s"],
+        **verified,
+        "owner_mb": owner_mb,
+        "acknowledging_per_s": acknowledged["messages_per_s"],
         "redelivered_per_s": verified["messages_per_s"],
     }
 
@@ -192,13 +198,21 @@ class _Member:
 
 
 async def _group(url: str, topic: str, kind: ConsumerType, rate: int, keys: int = 0) -> Figures:
-    async with Client(url) as client, await client.create_producer(
-        topic, batching_max_allowed_size_in_bytes=1_000
-    ) as producer:
+    async with (
+        Client(url) as client,
+        await client.create_producer(topic, batching_max_allowed_size_in_bytes=1_000) as producer,
+    ):
+
         async def member() -> _Member:
-            return _Member(await client.subscribe(
-                topic, "group", consumer_type=kind, receiver_queue_size=100,
-                initial_position=InitialPosition.Earliest))
+            return _Member(
+                await client.subscribe(
+                    topic,
+                    "group",
+                    consumer_type=kind,
+                    receiver_queue_size=100,
+                    initial_position=InitialPosition.Earliest,
+                )
+            )
 
         members = [await member() for _ in range(GROUP - 1)]
         load = Paced(producer, rate, 100, keys)
@@ -219,7 +233,8 @@ async def _group(url: str, topic: str, kind: ConsumerType, rate: int, keys: int 
         for one in members:
             await one.leave()
     return {
-        "quiet_gap_ms": round(max(quiet), 1), "changing_gap_ms": round(max(changing), 1),
+        "quiet_gap_ms": round(max(quiet), 1),
+        "changing_gap_ms": round(max(changing), 1),
         "added_gap_ms": round(max(changing) - max(quiet), 1),
     }
 
@@ -232,7 +247,8 @@ def group_changes(cluster: ProcessCluster, _quick: bool) -> Figures:
 def keyed_group_changes(cluster: ProcessCluster, _quick: bool) -> Figures:
     """The same of consumers that share out keys, which move when one comes or goes."""
     return in_loop(
-        _group(cluster.service_url, new_topic(), ConsumerType.KeyShared, KEYED_RATE, KEYS))
+        _group(cluster.service_url, new_topic(), ConsumerType.KeyShared, KEYED_RATE, KEYS)
+    )
 
 
 async def _work_slowly(consumer: Consumer) -> None:
@@ -245,8 +261,11 @@ async def _work_slowly(consumer: Consumer) -> None:
 async def _paced_p99_ms(url: str, topic: str, consumers: int) -> float:
     async with Client(url) as consuming, Client(url) as client:
         tasks = [
-            asyncio.create_task(_work_slowly(await consuming.subscribe(
-                topic, f"slow-{number}", receiver_queue_size=10)))
+            asyncio.create_task(
+                _work_slowly(
+                    await consuming.subscribe(topic, f"slow-{number}", receiver_queue_size=10)
+                )
+            )
             for number in range(consumers)
         ]
         async with await client.create_producer(topic) as producer:
@@ -267,7 +286,8 @@ def slow_consumers(cluster: ProcessCluster, _quick: bool) -> Figures:
         beside.append(in_loop(_paced_p99_ms(url, new_topic(), SLOW_CONSUMERS)))
     alone_ms, beside_ms = statistics.median(alone), statistics.median(beside)
     return {
-        "p99_ratio": round(beside_ms / alone_ms, 3), "p99_alone_ms": alone_ms,
+        "p99_ratio": round(beside_ms / alone_ms, 3),
+        "p99_alone_ms": alone_ms,
         "p99_beside_ms": beside_ms,
     }
 

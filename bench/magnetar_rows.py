@@ -62,16 +62,31 @@ def beside(
     try:
         consumer = None
         if load.consume:
-            consumer = start_load(cluster, "consumer", "drink", url, topic, "--count",
-                                  str(load.messages), variables=variables)
+            consumer = start_load(
+                cluster,
+                "consumer",
+                "drink",
+                url,
+                topic,
+                "--count",
+                str(load.messages),
+                variables=variables,
+            )
             children.append(consumer)
             consumer.wait_until_ready("ready")
         if load.kind == "saturate":
-            wanted = ["saturate", url, topic, "--count", str(load.first), "--size",
-                      str(load.second), *(["--each"] if row.call == "send" else [])]
+            wanted = [
+                "saturate",
+                url,
+                topic,
+                "--count",
+                str(load.first),
+                "--size",
+                str(load.second),
+                *(["--each"] if row.call == "send" else []),
+            ]
         else:
-            wanted = ["paced", url, topic, "--rate", str(load.first), "--seconds",
-                      str(load.second)]
+            wanted = ["paced", url, topic, "--rate", str(load.first), "--seconds", str(load.second)]
         producer = start_load(cluster, "producer", *wanted, variables=variables)
         children.append(producer)
         return answer(producer, consumer, load.messages)
@@ -143,7 +158,8 @@ async def _publish_and_kill(cluster: ProcessCluster, topic: str, victim: str) ->
     after it, and `added_ms`, the worst latency after the kill above the median before it."""
     settled: list[tuple[float, float]] = []
     async with (
-        Client(cluster.service_url) as client, await client.create_producer(topic) as producer
+        Client(cluster.service_url) as client,
+        await client.create_producer(topic) as producer,
     ):
         load = Paced(producer, KILLED_RATE)
         load.on_settled = lambda due_s, now_s: settled.append((due_s, now_s))

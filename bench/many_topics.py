@@ -36,7 +36,8 @@ def many_topics(beside: ProcessCluster, quick: bool) -> Figures:
         zookeeper.start()
         try:
             with ProcessCluster(
-                Path(folder), metadata_url=f"zk://{zookeeper.address}/topics",
+                Path(folder),
+                metadata_url=f"zk://{zookeeper.address}/topics",
                 broker_options=("--set", "idle_unload_s=3600"),
             ) as cluster:
                 figures = in_loop(_measure(cluster, QUICK_TOPICS if quick else TOPICS))
@@ -58,6 +59,7 @@ async def _measure(cluster: ProcessCluster, count: int) -> Figures:
         print(f"  {name} {figures[name]}", flush=True)
 
     async with Client(cluster.service_url, operation_timeout_seconds=PATIENCE_S) as client:
+
         async def activate(name: str) -> None:
             producer = await client.create_producer(name, send_timeout_millis=PATIENCE_S * 1000)
             producers.append(producer)

@@ -56,8 +56,9 @@ async def _many_clients(url: str, pairs: int, memory_mb: Callable[[], float]) ->
         topics_mb = memory_mb()
         opened: list[tuple[AnyProducer, Consumer]] = []
         for first in range(0, pairs, OPENED_TOGETHER):
-            opened += await asyncio.gather(*(
-                _opened(stack, url, topic) for topic in topics[first:first + OPENED_TOGETHER]))
+            opened += await asyncio.gather(
+                *(_opened(stack, url, topic) for topic in topics[first : first + OPENED_TOGETHER])
+            )
         await asyncio.gather(*(_exchange(*pair) for pair in opened))
         clients_mb = memory_mb()
     return {
@@ -122,8 +123,11 @@ async def _peak_shaving(
     async with Client(url) as client, await client.create_producer(topic) as producer:
         await (await producer.send_many([b"0" * BURST_BYTES] * WARM_UP))
         consumer = await client.subscribe(
-            topic, "slow", receiver_queue_size=CONSUMED_PER_S,
-            initial_position=InitialPosition.Latest)
+            topic,
+            "slow",
+            receiver_queue_size=CONSUMED_PER_S,
+            initial_position=InitialPosition.Latest,
+        )
         before_mb = memory_mb()
         peak = _Peak(memory_mb)
         async with peak.watched():
@@ -134,8 +138,10 @@ async def _peak_shaving(
             in_turn = await consuming
             consumed_s = time.perf_counter() - began_s
     return {
-        "grown_mb": round(peak.most - before_mb, 1), "out_of_turn": count - in_turn,
-        "owner_mb": peak.most, "burst_per_s": round(count / burst_s),
+        "grown_mb": round(peak.most - before_mb, 1),
+        "out_of_turn": count - in_turn,
+        "owner_mb": peak.most,
+        "burst_per_s": round(count / burst_s),
         "consumed_per_s": round(count / consumed_s),
     }
 

@@ -67,7 +67,10 @@ def noisy_neighbour(cluster: ProcessCluster, quick: bool) -> Figures:
     alone_ms, beside_ms = statistics.median(alone), statistics.median(beside)
     ratios = [round(one / other, 2) for one, other in zip(beside, alone, strict=True)]
     return {
-        "p99_ratio": round(beside_ms / alone_ms, 3), "p99_alone_ms": alone_ms,
-        "p99_beside_ms": beside_ms, "lowest_pair_ratio": min(ratios),
-        "highest_pair_ratio": max(ratios), "noisy_per_s": round(statistics.median(noisy_per_s)),
+        "p99_ratio": round(beside_ms / alone_ms, 3),
+        "p99_alone_ms": alone_ms,
+        "p99_beside_ms": beside_ms,
+        "lowest_pair_ratio": min(ratios),
+        "highest_pair_ratio": max(ratios),
+        "noisy_per_s": round(statistics.median(noisy_per_s)),
     }

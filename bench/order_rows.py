@@ -76,7 +76,8 @@ def global_order(cluster: ProcessCluster, quick: bool) -> Figures:
         apart.append(in_loop(_together_per_s(url, asyncio.run(_partitioned(url)), count)))
     ordered_per_s, apart_per_s = statistics.median(ordered), statistics.median(apart)
     return {
-        "ordered_per_s": round(ordered_per_s), "partitions_per_s": round(apart_per_s),
+        "ordered_per_s": round(ordered_per_s),
+        "partitions_per_s": round(apart_per_s),
         "ordered_ratio": round(ordered_per_s / apart_per_s, 3),
     }
 
@@ -115,10 +116,17 @@ class _Workers:
 async def _scaling_up(url: str, topic: str) -> Figures:
     workers = _Workers()
     async with Client(url) as client:
+
         async def join() -> None:
-            workers.add(await client.subscribe(
-                topic, "group", consumer_type=ConsumerType.KeyShared, receiver_queue_size=10,
-                initial_position=InitialPosition.Earliest))
+            workers.add(
+                await client.subscribe(
+                    topic,
+                    "group",
+                    consumer_type=ConsumerType.KeyShared,
+                    receiver_queue_size=10,
+                    initial_position=InitialPosition.Earliest,
+                )
+            )
 
         await join()
         async with await client.create_producer(
@@ -137,7 +145,8 @@ async def _scaling_up(url: str, topic: str) -> Figures:
         await workers.stop()
     alone = workers.rate(began_s, joined_s)
     return {
-        "rise_s": _risen_s(workers, joined_s, FASTER * alone), "disorder": workers.disorder,
+        "rise_s": _risen_s(workers, joined_s, FASTER * alone),
+        "disorder": workers.disorder,
         "alone_per_s": round(alone),
         "together_per_s": round(workers.rate(joined_s + WATCHED_S / 2, joined_s + WATCHED_S)),
     }

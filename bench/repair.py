@@ -29,16 +29,20 @@ def repair(beside: ProcessCluster, quick: bool) -> Figures:
     with (
         tempfile.TemporaryDirectory(dir=beside.directory.parent) as folder,
         ProcessCluster(
-            Path(folder), brokers=1, bookie_options=("--set", "repair.check_interval_s=0.2"),
+            Path(folder), brokers=1, bookie_options=("--set", "repair.check_interval_s=0.2")
         ) as cluster,
     ):
         in_loop(_fill(cluster.service_url, size_bytes))
         figures: Figures = {
             f"{rate}_s_a_gb": round(_refill_s(cluster, bookie, *options) * GB / size_bytes, 1)
-            for bookie, (rate, options) in zip(cluster.bookie_names, RATES.items(), strict=False)}
+            for bookie, (rate, options) in zip(cluster.bookie_names, RATES.items(), strict=False)
+        }
         checked = subprocess.run(
             magnetar("fsck", "--metadata", cluster.metadata_url),
-            env={**os.environ, **tree_environment()}, timeout=LIMIT_S, check=False)
+            env={**os.environ, **tree_environment()},
+            timeout=LIMIT_S,
+            check=False,
+        )
         return {**figures, "fsck_status": checked.returncode}
 
 

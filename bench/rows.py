@@ -64,12 +64,10 @@ class Row:
         return replace(self, load=replace(self.load, second=max(3, self.load.second // 3)))
 
 
-LATENCY: Final = (
-    Target("p50_ms", most=1.5, ratio=True),
-    Target("p99_ms", most=1.5, ratio=True),
-)
+LATENCY: Final = (Target("p50_ms", most=1.5, ratio=True), Target("p99_ms", most=1.5, ratio=True))
 UNNOTICED: Final = tuple(
-    Target(figure, most=0) for figure in ("errors", "missing", "repeated", "out_of_order"))
+    Target(figure, most=0) for figure in ("errors", "missing", "repeated", "out_of_order")
+)
 
 ROWS: Final = (
     Row(

@@ -38,7 +38,8 @@ class _Deaths:
         self._bookie = cluster.bookie_names[0]
         acts = (self._kill_owner, self._kill_bookie, self._restart_bookie)
         self._left = [
-            (start_ms + span_ms * quarter // 4, act) for quarter, act in enumerate(acts, 1)]
+            (start_ms + span_ms * quarter // 4, act) for quarter, act in enumerate(acts, 1)
+        ]
         self.brokers_mb = 0.0
         """The most that one of them held."""
 
@@ -84,8 +85,7 @@ def killed_while_firing(cluster: ProcessCluster, count: int) -> Figures:
     taker = child(cluster, "take", topic, count=count)
     try:
         taker.wait_until_ready("ready")
-        filler = child(
-            cluster, "fill", topic, count=count, start_ms=start_ms, span_ms=span_ms)
+        filler = child(cluster, "fill", topic, count=count, start_ms=start_ms, span_ms=span_ms)
         finished(filler, deaths.look)
         taken = finished(taker, deaths.look)
     finally:
@@ -93,7 +93,8 @@ def killed_while_firing(cluster: ProcessCluster, count: int) -> Figures:
     if not deaths.all_came:
         raise ValueError("all have fired before the owner and a bookie were killed")
     return {
-        **asyncio.run(_in_log(cluster, topic, count)), "not_received": taken["missing"],
+        **asyncio.run(_in_log(cluster, topic, count)),
+        "not_received": taken["missing"],
         "brokers_mb": deaths.brokers_mb,
     }
 
@@ -109,7 +110,8 @@ async def _in_log(cluster: ProcessCluster, topic: str, count: int) -> Figures:
     async with Client(cluster.service_url, operation_timeout_seconds=120) as client:
         await (await client.create_producer(topic)).send(LAST)
     store = await open_store(
-        cluster.metadata_url, network=TcpNetwork(), clock=SystemClock(), session_timeout_s=10)
+        cluster.metadata_url, network=TcpNetwork(), clock=SystemClock(), session_timeout_s=10
+    )
     times = bytearray(count)
     early = out_of_order = latest_due_ms = 0
     try:
@@ -125,6 +127,8 @@ async def _in_log(cluster: ProcessCluster, topic: str, count: int) -> Figures:
         await store.close()
     missing = times.count(0)
     return {
-        "missing": missing, "repeated": count - missing - times.count(1), "early": early,
+        "missing": missing,
+        "repeated": count - missing - times.count(1),
+        "early": early,
         "out_of_order": out_of_order,
     }

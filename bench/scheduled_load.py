@@ -31,8 +31,7 @@ def _now_ms() -> int:
 
 
 async def fill(
-    url: str, topic: str, count: int, size_bytes: int, start_ms: int, span_ms: int,
-    burst: int,
+    url: str, topic: str, count: int, size_bytes: int, start_ms: int, span_ms: int, burst: int
 ) -> Figures:
     """Schedule `count` messages evenly over the span from `start_ms` on, in scattered order,
     `burst` of them within the second in its middle."""
@@ -65,7 +64,8 @@ async def take(url: str, topic: str, count: int) -> Figures:
     early = repeated = different = 0
     async with Client(url, operation_timeout_seconds=120) as client:
         consumer = await client.subscribe(
-            topic, SUBSCRIPTION, initial_position=InitialPosition.Earliest)
+            topic, SUBSCRIPTION, initial_position=InitialPosition.Earliest
+        )
         print("bench consumer ready", flush=True)
         began_s = first_s = time.perf_counter()
         while different < count:
@@ -83,10 +83,13 @@ async def take(url: str, topic: str, count: int) -> Figures:
         ended_s = time.perf_counter()
     late_ms.sort()
     return {
-        "early": early, "repeated": repeated, "missing": seen.count(0),
+        "early": early,
+        "repeated": repeated,
+        "missing": seen.count(0),
         "late_p50_ms": late_ms[len(late_ms) // 2],
         "late_p99_ms": late_ms[min(len(late_ms) - 1, int(len(late_ms) * 0.99))],
-        "late_max_ms": late_ms[-1], "seconds": round(ended_s - began_s, 1),
+        "late_max_ms": late_ms[-1],
+        "seconds": round(ended_s - began_s, 1),
         "taken_per_s": round(count / max(ended_s - first_s, 1e-9)),
     }
 
@@ -96,8 +99,14 @@ async def _run(arguments: argparse.Namespace) -> Figures:
     gc.set_threshold(50_000, 20, 20)
     if arguments.role == "fill":
         return await fill(
-            arguments.url, arguments.topic, arguments.count, arguments.size, arguments.start_ms,
-            arguments.span_ms, arguments.burst)
+            arguments.url,
+            arguments.topic,
+            arguments.count,
+            arguments.size,
+            arguments.start_ms,
+            arguments.span_ms,
+            arguments.burst,
+        )
     return await take(arguments.url, arguments.topic, arguments.count)
 
 

@@ -69,8 +69,11 @@ async def _subscribe(url: str, topic: str) -> None:
 def scheduled(cluster: ProcessCluster, quick: bool) -> Figures:
     """Memory of the owner, and how late they are over the whole time."""
     share = QUICK_SHARE if quick else 1
-    count, span_ms, topic = COUNT // share, int(SPAN_S * 1000) // (share if quick else 1), (
-        new_topic())
+    count, span_ms, topic = (
+        COUNT // share,
+        int(SPAN_S * 1000) // (share if quick else 1),
+        (new_topic()),
+    )
     span_ms = max(span_ms, 30_000)
     asyncio.run(_subscribe(cluster.service_url, topic))
     owner = _Peak(cluster.children[asyncio.run(cluster.owner_of(topic))].pid)
@@ -79,14 +82,22 @@ def scheduled(cluster: ProcessCluster, quick: bool) -> Figures:
     try:
         taker.wait_until_ready("ready")
         filler = child(
-            cluster, "fill", topic, count=count, start_ms=start_ms, span_ms=span_ms,
-            burst=BURST // (1 if not quick else 10))
+            cluster,
+            "fill",
+            topic,
+            count=count,
+            start_ms=start_ms,
+            span_ms=span_ms,
+            burst=BURST // (1 if not quick else 10),
+        )
         filled = finished(filler, owner.look)
         taken = finished(taker, owner.look)
     finally:
         taker.kill()
     return {
-        **taken, "scheduled_per_s": filled["scheduled_per_s"], "owner_mb": owner.mb,
+        **taken,
+        "scheduled_per_s": filled["scheduled_per_s"],
+        "owner_mb": owner.mb,
         "fill_ahead_s": round((start_ms - filled["ended_ms"]) / 1000, 1),
     }
 
@@ -96,8 +107,7 @@ def overdue(cluster: ProcessCluster, quick: bool) -> Figures:
     count, topic = OVERDUE // (10 if quick else 1), new_topic()
     asyncio.run(_subscribe(cluster.service_url, topic))
     start_ms = time.time_ns() // 1_000_000 + 5_000 + count * 1000 // FILL_PER_S
-    filler = child(
-        cluster, "fill", topic, count=count, start_ms=start_ms, span_ms=1_000)
+    filler = child(cluster, "fill", topic, count=count, start_ms=start_ms, span_ms=1_000)
     filled = finished(filler, lambda: None)
     for name in cluster.broker_names:
         cluster.kill(name)
@@ -109,6 +119,9 @@ def overdue(cluster: ProcessCluster, quick: bool) -> Figures:
     owner = _Peak(cluster.children[asyncio.run(cluster.owner_of(topic))].pid)
     taken = finished(taker, owner.look)
     return {
-        "overdue_per_s": taken["taken_per_s"], "early": taken["early"],
-        "repeated": taken["repeated"], "missing": taken["missing"], "owner_mb": owner.mb,
+        "overdue_per_s": taken["taken_per_s"],
+        "early": taken["early"],
+        "repeated": taken["repeated"],
+        "missing": taken["missing"],
+        "owner_mb": owner.mb,
     }

@@ -42,8 +42,10 @@ def secured(cluster: ProcessCluster, quick: bool, *, plain_storage: bool = False
                 turns.reverse()
     ratios = [on / off for off, on in zip(rates[plain], rates[guarded], strict=True)]
     return {
-        "open_per_s": median(rates[plain]), "secured_per_s": median(rates[guarded]),
-        "secured_ratio": round(median(ratios), 2), "lowest_ratio": round(min(ratios), 2),
+        "open_per_s": median(rates[plain]),
+        "secured_per_s": median(rates[guarded]),
+        "secured_ratio": round(median(ratios), 2),
+        "lowest_ratio": round(min(ratios), 2),
         "highest_ratio": round(max(ratios), 2),
     }
 
@@ -62,15 +64,25 @@ def _server_variables(
     (folder / "key").write_text(secret)
     (folder / "login").write_text(f"magnetar:{secrets.token_hex(16)}")
     tls = {
-        "TLS_CERTIFICATE": files.certificate, "TLS_KEY": files.key,
-        "TLS_TRUST_CERTS": files.trust_certs}
+        "TLS_CERTIFICATE": files.certificate,
+        "TLS_KEY": files.key,
+        "TLS_TRUST_CERTS": files.trust_certs,
+    }
     access = {
-        "METADATA_CREDENTIALS": str(folder / "login"), "ACCESS_CONTROL": "enforce",
-        "TOKEN_KEY": str(folder / "key"), "SUPERUSER": "root"}
+        "METADATA_CREDENTIALS": str(folder / "login"),
+        "ACCESS_CONTROL": "enforce",
+        "TOKEN_KEY": str(folder / "key"),
+        "SUPERUSER": "root",
+    }
     storage = access if plain_storage else access | tls
     commands = {
-        "METADATA": storage, "CLUSTER_INIT": storage, "BOOKIE": storage,
-        "BROKER": access | tls | {"PLAIN_STORAGE": str(plain_storage)}}
+        "METADATA": storage,
+        "CLUSTER_INIT": storage,
+        "BOOKIE": storage,
+        "BROKER": access | tls | {"PLAIN_STORAGE": str(plain_storage)},
+    }
     return {
         f"MAGNETAR_{command}_{option}": value
-        for command, options in commands.items() for option, value in options.items()}
+        for command, options in commands.items()
+        for option, value in options.items()
+    }

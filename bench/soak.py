@@ -72,8 +72,7 @@ async def _kill_at_random(cluster: ProcessCluster, seconds: float) -> int:
 async def _soak(cluster: ProcessCluster, topic: str, seconds: float) -> Figures:
     traffic = _Traffic()
     async with Client(cluster.service_url, operation_timeout_seconds=120) as client:
-        producer = await client.create_producer(
-            topic, "soak", send_timeout_millis=SEND_TIMEOUT_MS)
+        producer = await client.create_producer(topic, "soak", send_timeout_millis=SEND_TIMEOUT_MS)
         killing = asyncio.create_task(_kill_at_random(cluster, seconds))
         await traffic.run(producer, seconds)
         kills = await killing
@@ -84,8 +83,12 @@ async def _soak(cluster: ProcessCluster, topic: str, seconds: float) -> Figures:
     found = set(seen)
     return {
         "lost": len(traffic.confirmed - found),
-        "repeated": len(seen) - len(found), "out_of_order": int(seen != sorted(seen)),
-        "errors": traffic.errors, "sent": traffic.sent, "kills": kills, "hours": seconds / 3600,
+        "repeated": len(seen) - len(found),
+        "out_of_order": int(seen != sorted(seen)),
+        "errors": traffic.errors,
+        "sent": traffic.sent,
+        "kills": kills,
+        "hours": seconds / 3600,
         "longest_wait_s": round(traffic.longest_wait_s, 2),
     }
 

@@ -35,14 +35,18 @@ class _Sites:
     def __init__(self, stack: ExitStack, folder: Path) -> None:
         clusters = {
             name: stack.enter_context(ProcessCluster(folder / name, brokers=1))
-            for name in ("east", "west")}
+            for name in ("east", "west")
+        }
         self.east, self._links = clusters["east"], list[Child]()
         for name, peer in (("west", "east"), ("east", "west")):
             port = free_port()
             arguments = map(str, (port, clusters[peer].ports["broker-1"], ROUND_TRIP_MS))
             link = start(
-                "link", [sys.executable, "-m", "bench.slow_link", *arguments],
-                folder / f"link-{name}.log", tree_environment())
+                "link",
+                [sys.executable, "-m", "bench.slow_link", *arguments],
+                folder / f"link-{name}.log",
+                tree_environment(),
+            )
             stack.callback(link.kill)
             link.wait_until_ready("ready")
             self._links.append(link)
@@ -60,13 +64,22 @@ class _Sites:
 
     def saturate(self, count: int) -> float:
         producer = start_load(
-            self.east, "producer", "saturate", self.east.service_url, TOPIC, "--count", str(count))
+            self.east, "producer", "saturate", self.east.service_url, TOPIC, "--count", str(count)
+        )
         return answer(producer, None, count)["messages_per_s"]
 
     def pace(self, rate: int, seconds: int) -> Child:
         return start_load(
-            self.east, "producer", "paced", self.east.service_url, TOPIC, "--rate", str(rate),
-            "--seconds", str(seconds))
+            self.east,
+            "producer",
+            "paced",
+            self.east.service_url,
+            TOPIC,
+            "--rate",
+            str(rate),
+            "--seconds",
+            str(seconds),
+        )
 
     def when_backlog_is_at_most(self, messages: int) -> ReplicationStats:
         for _ in range(round(CATCH_UP_LIMIT_S / POLL_S)):
@@ -92,8 +105,11 @@ def replication(cluster: ProcessCluster, quick: bool) -> Figures:
         crossed = sites.when_backlog_is_at_most(0).outgoing.messages
         crossed_per_s = count / (time.monotonic() - began_s)
     return {
-        "replication_ratio": round(crossed_per_s / alone_per_s, 2), "alone_per_s": alone_per_s,
-        "crossed_per_s": round(crossed_per_s), "crossed": crossed}
+        "replication_ratio": round(crossed_per_s / alone_per_s, 2),
+        "alone_per_s": alone_per_s,
+        "crossed_per_s": round(crossed_per_s),
+        "crossed": crossed,
+    }
 
 
 def site_outage(cluster: ProcessCluster, quick: bool) -> Figures:
@@ -123,11 +139,16 @@ def site_outage(cluster: ProcessCluster, quick: bool) -> Figures:
         finally:
             producer.kill()
         crossed_per_s = (after.outgoing.messages - before.outgoing.messages) / (
-            time.monotonic() - began_s)
+            time.monotonic() - began_s
+        )
     return {
         "p99_ratio": round(cut_off["p99_ms"] / connected["p99_ms"], 2),
         "memory_ratio": round(max(memory_mb) / memory_mb[0], 2),
-        "catch_up_ratio": round(crossed_per_s / rate, 2), "published_per_s": rate,
-        "p99_connected_ms": connected["p99_ms"], "p99_cut_off_ms": cut_off["p99_ms"],
-        "memory_mb": memory_mb[0], "backlog": before.backlog_messages,
-        "errors": connected["errors"] + cut_off["errors"]}
+        "catch_up_ratio": round(crossed_per_s / rate, 2),
+        "published_per_s": rate,
+        "p99_connected_ms": connected["p99_ms"],
+        "p99_cut_off_ms": cut_off["p99_ms"],
+        "memory_mb": memory_mb[0],
+        "backlog": before.backlog_messages,
+        "errors": connected["errors"] + cut_off["errors"],
+    }

@@ -187,7 +187,8 @@ class Compactor:
                     return done  # the log takes no records now, so no file can be removed
                 continue
             done = CompactionResult(
-                (*done.victims, *result.victims), done.moved_entries + result.moved_entries,
+                (*done.victims, *result.victims),
+                done.moved_entries + result.moved_entries,
                 done.freed_bytes + result.freed_bytes,
             )
         return done
@@ -232,9 +233,7 @@ class Compactor:
         if not batch:
             batch = self._small_runs(candidates, room)
         if short_of and not batch:
-            _log.warning(
-                "%d bytes more of free space are needed to compact what is left", short_of
-            )
+            _log.warning("%d bytes more of free space are needed to compact what is left", short_of)
         return batch, short_of
 
     def _small_runs(self, candidates: list[FileId], room: int) -> list[FileId]:
@@ -365,8 +364,12 @@ class Compactor:
                 for header, body in self._storage.files.read([location]):
                     batch.append(
                         LogRecord(
-                            RecordKind.ADD, header.ledger_id, header.entry_id,
-                            header.last_add_confirmed, header.digest, body,
+                            RecordKind.ADD,
+                            header.ledger_id,
+                            header.entry_id,
+                            header.last_add_confirmed,
+                            header.digest,
+                            body,
                         )
                     )
                     size += len(body)
@@ -376,7 +379,11 @@ class Compactor:
             end = place_records(batch, run_id, start + COMMIT_HEADER_BYTES, parts)
             parts[0] = encode_commit_header(
                 CommitHeader(
-                    nonce, sequence, start, end - start - COMMIT_HEADER_BYTES, len(batch),
+                    nonce,
+                    sequence,
+                    start,
+                    end - start - COMMIT_HEADER_BYTES,
+                    len(batch),
                     LogPosition(run_id, max(start, FILE_HEADER_BYTES)),
                 )
             )

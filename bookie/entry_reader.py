@@ -56,9 +56,7 @@ class EntryReader:
             status = self._negative(ledger)
         return ReadReply(status)
 
-    def _gather(
-        self, ledger: Ledger, request: ReadRequest, entries: list[StoredEntry]
-    ) -> None:
+    def _gather(self, ledger: Ledger, request: ReadRequest, entries: list[StoredEntry]) -> None:
         """Append the available entries. A damaged record raises CorruptRecord after those before
         it."""
         recent = ledger.recent
@@ -96,10 +94,9 @@ class EntryReader:
         for header, body in self._files.read(locations):
             if header.ledger_id != ledger.ledger_id or header.entry_id != expected:
                 raise CorruptRecord(
-                    f"the index has the place of another record for entry {expected}")
-            entries.append(
-                StoredEntry(expected, header.last_add_confirmed, body, header.digest)
-            )
+                    f"the index has the place of another record for entry {expected}"
+                )
+            entries.append(StoredEntry(expected, header.last_add_confirmed, body, header.digest))
             room -= len(body)
             expected = EntryId(expected + 1)
         return room

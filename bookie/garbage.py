@@ -145,10 +145,12 @@ class GarbageCollector:
                     for ledger_id in absent:
                         del self._absent_since_s[ledger_id]
                         _log.info(
-                            "deleted ledger %d, which does not exist in the metadata", ledger_id)
+                            "deleted ledger %d, which does not exist in the metadata", ledger_id
+                        )
         except MetadataError as error:
             _log.info(
-                "garbage collection waits because the metadata service does not answer: %s", error)
+                "garbage collection waits because the metadata service does not answer: %s", error
+            )
             return deleted, False
         return deleted, True
 

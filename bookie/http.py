@@ -1,13 +1,13 @@
 """HTTP for operators: health, metrics, state, garbage collection, accepted losses.
 
-    GET  /healthz              200 while the process is worth keeping
-    GET  /readyz               200 while it serves and is announced, else 503; the text says when it
-                               is read-only, for it is to be read all the same
-    GET  /metrics              Prometheus text
-    GET  /v1/bookie            state as JSON
-    POST /v1/bookie/gc         collect now; answers when done
-    POST /v1/bookie/read-only  {"read_only": true}
-    POST /v1/bookie/accept-loss  {"reason": "...", "ledger_id": 7}   all ledgers without an id
+GET  /healthz              200 while the process is worth keeping
+GET  /readyz               200 while it serves and is announced, else 503; the text says when it
+                           is read-only, for it is to be read all the same
+GET  /metrics              Prometheus text
+GET  /v1/bookie            state as JSON
+POST /v1/bookie/gc         collect now; answers when done
+POST /v1/bookie/read-only  {"read_only": true}
+POST /v1/bookie/accept-loss  {"reason": "...", "ledger_id": 7}   all ledgers without an id
 """
 
 from __future__ import annotations
@@ -51,7 +51,8 @@ class BookieHttp:
             ]
         )
         add_operator_pages(
-            application, lambda: f"bookie {node.settings.bookie_id}", BookieMetrics(node))
+            application, lambda: f"bookie {node.settings.bookie_id}", BookieMetrics(node)
+        )
         self._runner = admin_runner(application)
 
     async def start(self, address: Address) -> Address:
@@ -155,7 +156,7 @@ class BookieHttp:
         body = await _json(request)
         reason, ledger_id = body.get("reason"), body.get("ledger_id")
         if not isinstance(reason, str) or not reason.strip():
-            raise _error(_INVALID, "the body must give a reason: {\"reason\": \"...\"}")
+            raise _error(_INVALID, 'the body must give a reason: {"reason": "..."}')
         if ledger_id is not None and (not isinstance(ledger_id, int) or ledger_id < 0):
             raise _error(_INVALID, "ledger_id must be a number; leave it out for all ledgers")
         chosen = None if ledger_id is None else LedgerId(ledger_id)

@@ -173,7 +173,8 @@ def _read_local(disk: Disk) -> Cookie | None:
     except InvalidFrame as error:
         raise WrongIdentity(
             f"log/{COOKIE_NAME} cannot be read: {error}. If it is damaged and this is the right"
-            " disk, delete the file and start once with --accept-loss") from error
+            " disk, delete the file and start once with --accept-loss"
+        ) from error
 
 
 def _fresh(bookie_id: BookieId, cluster_id: str, random_: random.Random) -> Cookie:

@@ -16,8 +16,17 @@ class Ledger:
     """One ledger. `recent` holds all entries that are not indexed yet, and the cached ones."""
 
     __slots__ = (
-        "deleted", "fenced", "highest", "in_flight", "known", "last_add_confirmed", "last_entry",
-        "ledger_id", "recent", "state", "wanted",
+        "deleted",
+        "fenced",
+        "highest",
+        "in_flight",
+        "known",
+        "last_add_confirmed",
+        "last_entry",
+        "ledger_id",
+        "recent",
+        "state",
+        "wanted",
     )
 
     def __init__(self, ledger_id: LedgerId, state: LedgerState | None) -> None:
@@ -69,8 +78,7 @@ class LedgerTable:
         """Whether entries of it may have been lost here, so that a "no" is not certain."""
         node = self.node_state
         return (
-            ledger.ledger_id <= node.limbo_ceiling
-            and ledger.state.limbo_cleared < node.limbo_epoch
+            ledger.ledger_id <= node.limbo_ceiling and ledger.state.limbo_cleared < node.limbo_epoch
         )
 
     def set_node_state(self, state: NodeState) -> None:
@@ -78,9 +86,7 @@ class LedgerTable:
         self.node_state = state
         for ledger in self._ledgers.values():
             ledger.fenced = (
-                ledger.fenced
-                or ledger.state.fenced
-                or ledger.ledger_id <= state.fence_ceiling
+                ledger.fenced or ledger.state.fenced or ledger.ledger_id <= state.fence_ceiling
             )
 
     def pin(self, ledger_id: LedgerId) -> None:
@@ -124,7 +130,8 @@ class LedgerTable:
         """Remove idle ledgers, oldest first."""
         wanted = max(1, self._max_ledgers // 16)
         idle = [
-            ledger for ledger in self._ledgers.values()
+            ledger
+            for ledger in self._ledgers.values()
             if not ledger.recent and ledger.ledger_id not in self._pins
         ]
         for ledger in idle[:wanted]:

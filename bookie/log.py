@@ -48,8 +48,18 @@ class LogRecord:
     """One record on its way through the log. Its commit sets `file_id` and `offset`."""
 
     __slots__ = (
-        "also", "body", "digest", "entry_id", "file_id", "kind", "last_add_confirmed",
-        "ledger_id", "may_wait", "offset", "on_done", "stage",
+        "also",
+        "body",
+        "digest",
+        "entry_id",
+        "file_id",
+        "kind",
+        "last_add_confirmed",
+        "ledger_id",
+        "may_wait",
+        "offset",
+        "on_done",
+        "stage",
     )
     file_id: FileId
     offset: int
@@ -325,8 +335,12 @@ class Log:
         offset = place_records(records, self._file_id, offset, parts)
         parts[header_at] = encode_commit_header(
             CommitHeader(
-                self._nonce, self._sequence, start, offset - start - COMMIT_HEADER_BYTES,
-                len(records), self._mark,
+                self._nonce,
+                self._sequence,
+                start,
+                offset - start - COMMIT_HEADER_BYTES,
+                len(records),
+                self._mark,
             )
         )
         await self._file.append_and_sync(parts)
@@ -353,8 +367,12 @@ def place_records(
         length = len(body)
         add(
             encode_record_header(
-                record.kind, length, record.ledger_id, record.entry_id,
-                record.last_add_confirmed, record.digest,
+                record.kind,
+                length,
+                record.ledger_id,
+                record.entry_id,
+                record.last_add_confirmed,
+                record.digest,
             )
         )
         add(body)

@@ -9,13 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from bookie.record import (
-    RECORD_HEADER_BYTES,
-    FileId,
-    Location,
-    RecordHeader,
-    parse_record_header,
-)
+from bookie.record import RECORD_HEADER_BYTES, FileId, Location, RecordHeader, parse_record_header
 from bookie.usage import Usage
 from magnetar.errors import CorruptRecord, InvalidFrame, StorageError
 from magnetar.ids import LedgerId

@@ -45,13 +45,15 @@ def _tell_set_back(outcome: ReplayOutcome, *, only_copy: bool) -> None:
     if only_copy:
         _log.error(
             "%s, or its folder was copied while it was in use. The newest messages and"
-            " acknowledgements may be missing; everything before them is here", found,
+            " acknowledgements may be missing; everything before them is here",
+            found,
         )
         return
     _log.error(
         "%s. It serves what it has and denies nothing (limbo), so recovery may wait for other"
         " bookies. Keep them running: it copies what it lacks from them, and then leaves limbo by"
-        " itself", found,
+        " itself",
+        found,
     )
 
 

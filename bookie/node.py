@@ -1,6 +1,6 @@
 """A whole bookie: identity, storage, server, registration, garbage collection, repair.
 
-    identity -> storage (replay) -> metadata checked -> limbo bound -> port open -> registered
+identity -> storage (replay) -> metadata checked -> limbo bound -> port open -> registered
 """
 
 from __future__ import annotations
@@ -107,20 +107,36 @@ class BookieNode:
         """Create the parts that depend on the index."""
         settings, clock = self.settings, self._clock
         self.storage = BookieStorage(
-            self._disk, index, clock, self._random, settings.limits,
-            on_fatal=self._on_fatal, on_read_only=lambda _: self._announce_soon(),
+            self._disk,
+            index,
+            clock,
+            self._random,
+            settings.limits,
+            on_fatal=self._on_fatal,
+            on_read_only=lambda _: self._announce_soon(),
         )
         self.storage.states.on_node_state = self._announce_soon
         self._compactor = Compactor(
-            self.storage, self._random, live_ratio=settings.compact_below_live_ratio,
+            self.storage,
+            self._random,
+            live_ratio=settings.compact_below_live_ratio,
             disk_ratio=settings.compact_above_disk_ratio,
         )
         self.garbage = GarbageCollector(
-            self.storage, self._ledger_exists, self._ledgers.listed_beside, self._compactor, clock,
-            interval_s=settings.gc_interval_s, absent_for_s=settings.absent_for_s,
+            self.storage,
+            self._ledger_exists,
+            self._ledgers.listed_beside,
+            self._compactor,
+            clock,
+            interval_s=settings.gc_interval_s,
+            absent_for_s=settings.absent_for_s,
         )
         self._restore_detector = RestoreDetector(
-            self.storage, self._disk, self._store, settings.bookie_id, clock,
+            self.storage,
+            self._disk,
+            self._store,
+            settings.bookie_id,
+            clock,
             settings.mark_interval_s,
         )
 
@@ -160,7 +176,8 @@ class BookieNode:
             while True:
                 await self._clock.sleep(self.settings.repair.check_interval_s)
                 can_start = (
-                    self._store.state is SessionState.CONNECTED and not self.storage.space.is_short)
+                    self._store.state is SessionState.CONNECTED and not self.storage.space.is_short
+                )
                 if self.storage.index.damaged and can_start:
                     await self._rebuild_index()
         except Exception as error:
@@ -193,7 +210,11 @@ class BookieNode:
         self.keys.update(cluster)
         promised = await self._restore_detector.recall()
         replaced = await establish_identity(
-            self._disk, self._bookies, settings.bookie_id, cluster.cluster_id, self._random,
+            self._disk,
+            self._bookies,
+            settings.bookie_id,
+            cluster.cluster_id,
+            self._random,
             accept_loss=settings.accept_loss,
             newer_than_metadata=await self._restore_detector.knows_more(),
         )
@@ -201,7 +222,8 @@ class BookieNode:
         if replaced is not None:
             if not await self.storage.states.enter_limbo("the disk was lost and its loss accepted"):
                 raise DiskFull(
-                    "the disk is too full to record that data was lost; free some space first")
+                    "the disk is too full to record that data was lost; free some space first"
+                )
             await adopt(self._disk, replaced)
         self._cookie, _ = await self._bookies.get_cookie(settings.bookie_id)
         await self._restore_detector.check_held()
@@ -211,10 +233,16 @@ class BookieNode:
             if not await self.storage.states.accept_loss("it was started with --accept-loss"):
                 raise DiskFull(
                     "the disk is too full to record that the loss is accepted; free some space"
-                    " first")
+                    " first"
+                )
         self.server = BookieServer(
-            self.storage, self._network, self.keys, settings.bookie_id, self._clock,
-            self._random, settings.server_limits,
+            self.storage,
+            self._network,
+            self.keys,
+            settings.bookie_id,
+            self._clock,
+            self._random,
+            settings.server_limits,
         )
         await self.server.start(settings.listen)
         if settings.runs_repair:
@@ -233,14 +261,22 @@ class BookieNode:
         await directory.start()
         self._repair_links.push_async_callback(directory.stop)
         client = FramedBookieClient(
-            self._network, directory.address, self.keys, self._clock, self._random)
+            self._network, directory.address, self.keys, self._clock, self._random
+        )
         self._repair_links.push_async_callback(client.close)
         parts = RepairParts(
-            self._store, directory, client, self._clock, self._random, self.settings.repair,
-            self.repair_status)
+            self._store,
+            directory,
+            client,
+            self._clock,
+            self._random,
+            self.settings.repair,
+            self.repair_status,
+        )
         name, status = self.settings.bookie_id, self.repair_status
         disk_check = DiskCheck(
-            name, self.storage, self._compactor, parts, status, self._check_small_files)
+            name, self.storage, self._compactor, parts, status, self._check_small_files
+        )
         service = RepairService(name, self.storage, disk_check, parts, status)
         await service.follow_roster()  # a leaving bookie must not register as writable
         self._tasks.append(asyncio.create_task(service.run(), name="bookie repair"))
@@ -325,9 +361,14 @@ class BookieNode:
     async def _announce(self) -> None:
         room = self.storage.space.room
         registration = BookieRegistration(
-            self.settings.bookie_id, self.address, self._admin_address, self.settings.rack,
-            read_only=room.read_only, incarnation=self._incarnation,
-            read_only_because=room.because, takes_state=room.read_only and room.takes_state,
+            self.settings.bookie_id,
+            self.address,
+            self._admin_address,
+            self.settings.rack,
+            read_only=room.read_only,
+            incarnation=self._incarnation,
+            read_only_because=room.because,
+            takes_state=room.read_only and room.takes_state,
             limbo=self.storage.states.node_state.in_limbo,
             free_bytes=self.storage.space.rough_free_bytes,
         )

@@ -154,8 +154,14 @@ def encode_commit_header(header: CommitHeader) -> bytes:
     """The inverse of `parse_commit_header`."""
     return _sealed(
         _COMMIT_HEADER.pack(
-            COMMIT_MAGIC, header.nonce, header.sequence, header.offset, header.body_length,
-            header.record_count, header.mark.file_id, header.mark.offset,
+            COMMIT_MAGIC,
+            header.nonce,
+            header.sequence,
+            header.offset,
+            header.body_length,
+            header.record_count,
+            header.mark.file_id,
+            header.mark.offset,
         )
     )
 
@@ -180,9 +186,7 @@ def encode_record_header(
     digest: int,
 ) -> bytes:
     """Header of a record whose digest is known already: once for every entry stored."""
-    head = _RECORD_HEADER.pack(
-        kind, 0, 0, length, ledger_id, entry_id, last_add_confirmed, digest
-    )
+    head = _RECORD_HEADER.pack(kind, 0, 0, length, ledger_id, entry_id, last_add_confirmed, digest)
     return head + _CRC.pack(crc32c(head))
 
 

@@ -201,8 +201,12 @@ class Replay:
             else:
                 self._outcome.carried.append(
                     LogRecord(
-                        header.kind, header.ledger_id, header.entry_id,
-                        header.last_add_confirmed, header.digest, record.body,
+                        header.kind,
+                        header.ledger_id,
+                        header.entry_id,
+                        header.last_add_confirmed,
+                        header.digest,
+                        record.body,
                     )
                 )
 
@@ -301,4 +305,3 @@ class Replay:
             return parse_files(record.body)
         except InvalidFrame as error:
             raise CorruptRecord(f"a list of files cannot be read: {error}") from error
-

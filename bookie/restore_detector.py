@@ -104,7 +104,8 @@ class RestoreDetector:
         )
         _log.error(
             "the metadata were set back to an earlier moment. Ledgers made since are kept, see"
-            " `magnetar admin ledgers unclaimed`; new ones are numbered from %d on", noted.end,
+            " `magnetar admin ledgers unclaimed`; new ones are numbered from %d on",
+            noted.end,
         )
         await self._write(noted.end)
         return noted.end
@@ -119,8 +120,9 @@ class RestoreDetector:
                     await self._remember()
             except MetadataError as error:
                 _log.info(
-                    "cannot record in the metadata how far the log is synced, trying"
-                    " again: %s", error)
+                    "cannot record in the metadata how far the log is synced, trying again: %s",
+                    error,
+                )
             except Exception:
                 # Without marks nobody would notice a restored disk.
                 _log.exception("recording how far the log is synced failed")

@@ -1,9 +1,9 @@
 """The index in RocksDB: raw bytes, no journal, one column family with key prefixes.
 
-    e | u64 ledger | u64 entry      -> u64 file id | u64 offset | u32 length
-    s | u64 ledger                  -> ledger state
-    u | u64 file id | u64 ledger    -> u64 bytes
-    n, f, p                         -> node state, list of files, replay position
+e | u64 ledger | u64 entry      -> u64 file id | u64 offset | u32 length
+s | u64 ledger                  -> ledger state
+u | u64 file id | u64 ledger    -> u64 bytes
+n, f, p                         -> node state, list of files, replay position
 """
 
 from __future__ import annotations
@@ -67,7 +67,9 @@ class RocksIndex:
         """Open it and read everything that a start needs, because an index with damaged states is
         useless."""
         files = RocksFolder(
-            folder, write_buffer_bytes=_WRITE_BUFFER_BYTES, write_buffers=3,
+            folder,
+            write_buffer_bytes=_WRITE_BUFFER_BYTES,
+            write_buffers=3,
             on_damage=self._found_damage,
         )
         try:
@@ -210,9 +212,7 @@ class RocksIndex:
         value = self._files.get(b"p")
         return None if value is None else LogPosition._make(_POSITION.unpack(value))
 
-    def _entries(
-        self, ledger_id: LedgerId, first: EntryId
-    ) -> Iterator[tuple[EntryId, Location]]:
+    def _entries(self, ledger_id: LedgerId, first: EntryId) -> Iterator[tuple[EntryId, Location]]:
         prefix = _LEDGER_KEY.pack(b"e", ledger_id)
         for key, value in self._files.scan(prefix, _ENTRY_KEY.pack(b"e", ledger_id, first)):
             yield EntryId(_ENTRY_KEY.unpack(key)[2]), _location(value)

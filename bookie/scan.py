@@ -64,9 +64,7 @@ class Damage:
     end: int
 
 
-def scan_file(
-    file: AppendFile, file_id: FileId, start: int = 0
-) -> Iterator[FoundCommit | Damage]:
+def scan_file(file: AppendFile, file_id: FileId, start: int = 0) -> Iterator[FoundCommit | Damage]:
     """Commits from `start`, which is 0 or the end of a commit; damaged regions as `Damage`. Raises
     HostShort."""
     size = file.size_bytes

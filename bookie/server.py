@@ -114,10 +114,7 @@ class _ServerLink:
     """One connection: first the handshake, then any number of concurrent requests."""
 
     def __init__(
-        self,
-        server: BookieServer,
-        link: FrameLink,
-        forget: Callable[[_ServerLink], None],
+        self, server: BookieServer, link: FrameLink, forget: Callable[[_ServerLink], None]
     ) -> None:
         self._server = server
         self._storage = server.storage
@@ -131,9 +128,7 @@ class _ServerLink:
         self._loop = asyncio.get_running_loop()
         self._answers: list[tuple[int, Status]] = []
         self._reads: dict[asyncio.Task[None], None] = {}
-        self._patience = self._loop.call_later(
-            server.limits.handshake_timeout_s, self._too_slow
-        )
+        self._patience = self._loop.call_later(server.limits.handshake_timeout_s, self._too_slow)
 
     def on_frame(self, frame: memoryview) -> None:
         if self._closed:

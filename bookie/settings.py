@@ -30,19 +30,31 @@ class BookieSettings:
     runs_repair: bool = False
     """Take part in restoring missing copies, which needs other bookies."""
     mark_interval_s: float = setting(
-        1.0, 0.1, 60, "Pause between two reports to the metadata of what is synced.",
-        section="Deleting and compacting")
+        1.0,
+        0.1,
+        60,
+        "Pause between two reports to the metadata of what is synced.",
+        section="Deleting and compacting",
+    )
     gc_interval_s: float = setting(
-        15.0, 0.1, 86_400, "Pause between two searches for deleted ledgers.")
+        15.0, 0.1, 86_400, "Pause between two searches for deleted ledgers."
+    )
     absent_for_s: float = setting(
-        ABSENT_FOR_S, ABSENT_FOR_S, 30 * 86_400,
-        "How long a ledger must be missing from the metadata before its data are deleted.")
+        ABSENT_FOR_S,
+        ABSENT_FOR_S,
+        30 * 86_400,
+        "How long a ledger must be missing from the metadata before its data are deleted.",
+    )
     compact_below_live_ratio: float = setting(
-        0.5, 0, 0.95, "A log file with a smaller share of live data is rewritten.")
+        0.5, 0, 0.95, "A log file with a smaller share of live data is rewritten."
+    )
     compact_above_disk_ratio: float = setting(
-        1.3, 1.05, 100,
+        1.3,
+        1.05,
+        100,
         "Log files are also rewritten while all of them take more than this many times their live"
-        " data.")
+        " data.",
+    )
     limits: BookieLimits = group(BookieLimits)
     server_limits: ServerLimits = group(ServerLimits, "connections")
     repair: RepairLimits = group(RepairLimits, "repair")

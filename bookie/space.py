@@ -44,7 +44,10 @@ class SpaceGuard:
     """
 
     def __init__(
-        self, disk: Disk, limits: BookieLimits, on_change: Callable[[bool], None],
+        self,
+        disk: Disk,
+        limits: BookieLimits,
+        on_change: Callable[[bool], None],
         pending_bytes: Callable[[], int],
     ) -> None:
         """`on_change` is called with whether messages are refused; `pending_bytes` are accepted and
@@ -117,7 +120,9 @@ class SpaceGuard:
         free, total = self._disk.free_bytes() - self._pending_bytes(), self._disk.total_bytes()
         limits = self._limits
         entries, recovery, state = (
-            limits.read_only_at(total), limits.reserve_at(total), limits.state_reserve_at(total)
+            limits.read_only_at(total),
+            limits.reserve_at(total),
+            limits.state_reserve_at(total),
         )
         self._note_free(max(free, entries))
         full = self._still_full(free)

@@ -46,9 +46,7 @@ class StoredStates:
         return await self._change(ledger, replace(ledger.wanted, fenced=True))
 
     async def _change(self, ledger: Ledger, state: LedgerState) -> bool:
-        state = replace(
-            state, version=ledger.wanted.version + 1, changed_ms=self._clock.wall_ms()
-        )
+        state = replace(state, version=ledger.wanted.version + 1, changed_ms=self._clock.wall_ms())
         ledger.wanted = state
         ledger.known = True
         record = LogRecord.about(RecordKind.LEDGER_STATE, state.encode(), ledger.ledger_id)

@@ -37,14 +37,7 @@ from bookie.replay import Replay, ReplayOutcome
 from bookie.space import SpaceGuard
 from bookie.states import StoredStates
 from bookie.turns import in_turns
-from ledger.wire import (
-    AddRequest,
-    ReadLacReply,
-    ReadLacRequest,
-    ReadReply,
-    ReadRequest,
-    Status,
-)
+from ledger.wire import AddRequest, ReadLacReply, ReadLacRequest, ReadReply, ReadRequest, Status
 from magnetar.errors import CorruptRecord, DiskFailure, StorageError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
@@ -80,9 +73,7 @@ class BookieStorage:
         self.files = LogFiles(disk)
         self._table = LedgerTable(index, self.files, self._limits.max_ledgers_in_memory)
         self.space = SpaceGuard(disk, self._limits, on_read_only, lambda: self.pending.size_bytes)
-        self.indexer = Indexer(
-            index, self.files, self._table, self._limits, self.space.index_fails
-        )
+        self.indexer = Indexer(index, self.files, self._table, self._limits, self.space.index_fails)
         self._space_watch: asyncio.Task[None] | None = None
         self.counters = StorageCounters()
         self.pending = PendingRecords(
@@ -111,8 +102,13 @@ class BookieStorage:
             carried.insert(0, told)
         self._table.set_node_state(node_state)
         log = self.pending.log = Log(
-            self.files, self.pending, self.clock, self._random, self._limits,
-            sequence=outcome.next_sequence, mark=outcome.mark,
+            self.files,
+            self.pending,
+            self.clock,
+            self._random,
+            self._limits,
+            sequence=outcome.next_sequence,
+            mark=outcome.mark,
         )
         await log.begin(carried)
         await self._cut_tail(outcome)
@@ -199,8 +195,12 @@ class BookieStorage:
         ):
             return Status.OVERLOADED
         record = LogRecord(
-            RecordKind.ADD, ledger.ledger_id, entry_id, request.last_add_confirmed,
-            request.digest, body,
+            RecordKind.ADD,
+            ledger.ledger_id,
+            entry_id,
+            request.last_add_confirmed,
+            request.digest,
+            body,
         )
         record.may_wait = not (request.recovery or request.state)
         record.on_done = on_done
@@ -230,8 +230,9 @@ class BookieStorage:
                 return _NEW
         if known != body:
             _log.error(
-                "ledger %d: entry %d exists with"
-                " different content", ledger.ledger_id, request.entry_id
+                "ledger %d: entry %d exists with different content",
+                ledger.ledger_id,
+                request.entry_id,
             )
             return Status.BODY_CONFLICT
         # A repeated add may have a newer LAC than the stored copy; that is no conflict.
@@ -332,7 +333,8 @@ class BookieStorage:
             first, last = 0, self.index.last_entry(ledger_id)
             while first <= last:
                 found = self.index.locate(
-                    ledger_id, EntryId(first), _LOCATED_AT_ONCE, self._limits.max_read_bytes)
+                    ledger_id, EntryId(first), _LOCATED_AT_ONCE, self._limits.max_read_bytes
+                )
                 for entry_id, location in enumerate(found, first):
                     if location.file_id == file_id:
                         yield ledger_id, EntryId(entry_id), location

@@ -183,9 +183,7 @@ class MessagePosition:
             return (1 << count) - 1
         elif 0 <= self.batch_index < count:
             return 1 << self.batch_index
-        raise InvalidArgument(
-            f"entry {self.ledger_id}:{self.entry_id} has only {count} messages"
-        )
+        raise InvalidArgument(f"entry {self.ledger_id}:{self.entry_id} has only {count} messages")
 
 
 def in_hand_of(positions: Sequence[MessagePosition]) -> dict[tuple[int, int], int]:
@@ -194,7 +192,8 @@ def in_hand_of(positions: Sequence[MessagePosition]) -> dict[tuple[int, int], in
     for position in positions:
         key = (position.ledger_id, position.entry_id)
         mask = position.batch_mask or (
-            -1 if position.batch_index < 0 else 1 << position.batch_index)
+            -1 if position.batch_index < 0 else 1 << position.batch_index
+        )
         found[key] = found.get(key, 0) | mask
     return found
 

@@ -126,12 +126,21 @@ class Broker:
     nobody any more."""
 
     def __init__(
-        self, store: MetadataStore, ledgers: LedgerStore, resolver: PolicyResolver, clock: Clock,
-        random: Random, settings: BrokerSettings, probe: Probe, address: Address,
-        more_addresses: Mapping[str, Address] | None = None, forwarder: Forwarder | None = None,
+        self,
+        store: MetadataStore,
+        ledgers: LedgerStore,
+        resolver: PolicyResolver,
+        clock: Clock,
+        random: Random,
+        settings: BrokerSettings,
+        probe: Probe,
+        address: Address,
+        more_addresses: Mapping[str, Address] | None = None,
+        forwarder: Forwarder | None = None,
         queue_limits: QueueLimits | None = None,
         on_replaced: Callable[[MagnetarError], None] = lambda _error: None,
-        access: AccessControl | None = None, connect: Connect = unreachable,
+        access: AccessControl | None = None,
+        connect: Connect = unreachable,
     ) -> None:
         self.access = access or AccessControl()
         self._admissions = Reauthorizer(self.access, clock)
@@ -164,8 +173,13 @@ class Broker:
         self._meters = MeterRegistry(settings.metrics, clock)
         self.schedules = ScheduleMemory(settings.limits.schedule_memory_bytes, clock)
         self.forwarding = ForwardContext(
-            forwarder or NoForwarder(), ByteBudget(settings.limits.forwarding_bytes), clock, random,
-            ForwardCounters(), queue_limits or settings.queues, self._permit_dead_letters,
+            forwarder or NoForwarder(),
+            ByteBudget(settings.limits.forwarding_bytes),
+            clock,
+            random,
+            ForwardCounters(),
+            queue_limits or settings.queues,
+            self._permit_dead_letters,
         )
         self._held_back: dict[str, Owner] = {}
         self._watches: dict[str, Cancel] = {}
@@ -181,44 +195,87 @@ class Broker:
         placement = Placement(store, resolver, self.directory, clock)
         self.registry = TopicRegistry(self._load, settings.limits)
         self.cut_off = CutOffWatch(
-            store, self.directory.all, probe, clock, random, self.registry.abandon_all)
+            store, self.directory.all, probe, clock, random, self.registry.abandon_all
+        )
         self.ownership = Ownership(
             self._me, self._brokers, self.directory, placement, probe, clock, settings.limits
         )
         self._memory = MemoryTopics(
             self._me,
             MemoryOwnership(self._me, self.directory, placement, probe, clock, settings.limits),
-            self.registry, resolver, clock, random, settings.limits, self.counters,
+            self.registry,
+            resolver,
+            clock,
+            random,
+            settings.limits,
+            self.counters,
             self._make_topic,
         )
         self._deletion = TopicDeletion(store, self.catalog, ledgers, self._me)
-        self.lifecycle = TopicLifecycle(
-            self.catalog, self.registry, self._deletion, self._topic
-        )
+        self.lifecycle = TopicLifecycle(self.catalog, self.registry, self._deletion, self._topic)
         self.schedule_scanner = ScheduleScanner(
-            store, self.registry, self.ownership, self.directory, settings.broker_id,
-            lambda: self.serving, self.existing_topic, clock, settings.limits,
+            store,
+            self.registry,
+            self.ownership,
+            self.directory,
+            settings.broker_id,
+            lambda: self.serving,
+            self.existing_topic,
+            clock,
+            settings.limits,
         )
         self.maintenance = Maintenance(
-            store, self._gate, self.registry, self._memory, resolver, clock, settings.limits,
-            self.unload, self.peers,
+            store,
+            self._gate,
+            self.registry,
+            self._memory,
+            resolver,
+            clock,
+            settings.limits,
+            self.unload,
+            self.peers,
         )
         self.claims = Claims(self._me, self._topics, self.registry, self.schedule_scanner.released)
         self.topic_scanner = TopicScanner(
-            store, resolver, self.registry, self.ownership, self.directory, settings.broker_id,
-            self.existing_topic, self._deletion.finish, clock, settings.limits, self.claims,
+            store,
+            resolver,
+            self.registry,
+            self.ownership,
+            self.directory,
+            settings.broker_id,
+            self.existing_topic,
+            self._deletion.finish,
+            clock,
+            settings.limits,
+            self.claims,
         )
         self.balancer = Balancer(
-            self._membership, self.directory, placement, self.registry, self._topics, ledgers,
-            resolver, self.unload, connect, clock, settings, self.claims,
+            self._membership,
+            self.directory,
+            placement,
+            self.registry,
+            self._topics,
+            ledgers,
+            resolver,
+            self.unload,
+            connect,
+            clock,
+            settings,
+            self.claims,
         )
 
     @cached_property
     def site(self) -> Site:
         """What the replicated topics share."""
         return Site(
-            self.peers, self.settings.limits, self.clock, self.random, self._common_level,
-            self.catalog.existing, DeletionMarks(self._store).get)
+            self.peers,
+            self.settings.limits,
+            self.clock,
+            self.random,
+            self._common_level,
+            self.catalog.existing,
+            DeletionMarks(self._store).get,
+        )
 
     # --- life
 
@@ -252,8 +309,13 @@ class Broker:
         self._cancels.append(self.directory.on_change(self._brokers_changed))
         self._cancels.append(self.resolver.on_change(self.maintenance.policies_changed))
         replication_scanner = ReplicationScanner(
-            self._store, self.resolver, self.site, self.catalog.partitions_by_topic,
-            self._is_to_load, lambda name: self._open(TopicName.parse(name), must_exist=True))
+            self._store,
+            self.resolver,
+            self.site,
+            self.catalog.partitions_by_topic,
+            self._is_to_load,
+            lambda name: self._open(TopicName.parse(name), must_exist=True),
+        )
         for source in (self.directory, self.resolver, self.peers):
             self._cancels.append(source.on_change(replication_scanner.look_soon))
         await self._membership.join()
@@ -263,9 +325,12 @@ class Broker:
         self._tasks += [
             loop.create_task(held_level.run(), name="held level"),
             loop.create_task(self.peers.run(), name="peers"),
-            loop.create_task(report_lag(
-                LagReports(self._store), self.settings.broker_id, self.registry, self.clock,
-            ), name="lag report"),
+            loop.create_task(
+                report_lag(
+                    LagReports(self._store), self.settings.broker_id, self.registry, self.clock
+                ),
+                name="lag report",
+            ),
             loop.create_task(self.cut_off.run(), name="cut-off watch"),
             loop.create_task(replication_scanner.run(), name="rounds over replicated topics"),
             loop.create_task(self.topic_scanner.run(), name="rounds over unused topics"),
@@ -275,9 +340,12 @@ class Broker:
             self._tasks.append(loop.create_task(sharing.run(self._is_first), name="sharing"))
         if self.access.on:
             self._tasks.append(loop.create_task(self._admissions.run(), name="access"))
-            self._tasks.append(loop.create_task(
-                self._admissions.reauthenticate(self.settings.access.limits.cache_s),
-                name="reauthentication"))
+            self._tasks.append(
+                loop.create_task(
+                    self._admissions.reauthenticate(self.settings.access.limits.cache_s),
+                    name="reauthentication",
+                )
+            )
 
     def spawn(self, work: Coroutine[object, object, None], name: str) -> None:
         """Run a task until the broker stops."""
@@ -297,7 +365,9 @@ class Broker:
             _log.warning(
                 "the metadata store does not answer; leaving %d topics without"
                 " closing them, for other brokers to take over when this broker's"
-                " session ends", len(self.registry))
+                " session ends",
+                len(self.registry),
+            )
             self.registry.abandon_all()
             self._deletion.abandon()
         for cancel in (*self._cancels, *self._watches.values()):
@@ -310,7 +380,8 @@ class Broker:
     async def _close_topics(self) -> None:
         # Who dies with a topic leaves work behind, as the rounds of the other brokers see it.
         owned = [
-            (topic.name, topic.log.managed.owner) for topic in self.registry.all()
+            (topic.name, topic.log.managed.owner)
+            for topic in self.registry.all()
             if topic.memory is None and not topic.is_forwarding
         ]
         for error in await self.registry.unload_all():
@@ -404,7 +475,8 @@ class Broker:
         check_consumer_name(request.consumer_name)
         if request.dead_letter_topic:
             await self._admitted(
-                principal, PRODUCE, dead_letter_name(request.dead_letter_topic).full)
+                principal, PRODUCE, dead_letter_name(request.dead_letter_topic).full
+            )
             request = replace(request, roles=() if principal.is_broker else principal.roles)
         return name, request
 
@@ -413,8 +485,14 @@ class Broker:
         await self.permit(stored, PRODUCE, Resource.named(topic=target))
 
     async def lookup(
-        self, principal: Principal, topic: str, unreachable_address: str = "", *,
-        create: bool = True, must_exist: bool = False, load: bool = True,
+        self,
+        principal: Principal,
+        topic: str,
+        unreachable_address: str = "",
+        *,
+        create: bool = True,
+        must_exist: bool = False,
+        load: bool = True,
     ) -> LookupResult:
         """Where `topic` is served; see Ownership. Raises InvalidTopicName, TopicNotFound; made if
         missing, unless `create` is False. `must_exist`: see TopicCatalog.obtain. Without `load`, it
@@ -425,8 +503,7 @@ class Broker:
         if self.registry.get(name.full) is not None:
             return found_here(self._address, name.full, unreachable_address)
         await self.registry.until_handed_over(name.full)
-        record = await (
-            self._obtain(name, must_exist) if create else self.catalog.existing(name))
+        record = await (self._obtain(name, must_exist) if create else self.catalog.existing(name))
         if isinstance(record, PartitionedTopicRecord):
             return LookupResult(str(self._address), name.full, partitions=record.partitions)
         decision = await self.ownership.for_lookup(name.full, record.owner, unreachable_address)
@@ -458,8 +535,14 @@ class Broker:
         return None if decision.broker is None else decision.broker.address
 
     async def open_producer(
-        self, principal: Principal, topic: str, producer_name: str, producer_epoch: int,
-        reply: OnReceipts, ended: OnEnded, access: Access = SHARED_ACCESS,
+        self,
+        principal: Principal,
+        topic: str,
+        producer_name: str,
+        producer_epoch: int,
+        reply: OnReceipts,
+        ended: OnEnded,
+        access: Access = SHARED_ACCESS,
     ) -> ProducerSession:
         """See Publishing.open_producer. Raises NotOwner when another broker serves the topic, as
         do all requests that follow."""
@@ -476,17 +559,22 @@ class Broker:
         return session
 
     async def open_consumer(
-        self, principal: Principal, request: OpenConsumer, deliver: OnDeliveries, ended: OnEnded,
-        backlog_bytes: Callable[[], int] = lambda: 0, on_event: OnEvent = lambda _event: None,
+        self,
+        principal: Principal,
+        request: OpenConsumer,
+        deliver: OnDeliveries,
+        ended: OnEnded,
+        backlog_bytes: Callable[[], int] = lambda: 0,
+        on_event: OnEvent = lambda _event: None,
     ) -> ConsumerSession:
         """See Topic.open_consumer."""
         name, request = await self._may_consume(principal, request)
         opened = await self._open(name, must_exist=request.must_exist)
         request = await self.topic_subscriptions.admit(
-            opened, replace(request, host=principal.host, peer=principal.peer))
+            opened, replace(request, host=principal.host, peer=principal.peer)
+        )
         session = await opened.open_consumer(request, deliver, ended, backlog_bytes, on_event)
-        self._admissions.add(
-            principal, CONSUME, Resource.of(name, request.subscription), session)
+        self._admissions.add(principal, CONSUME, Resource.of(name, request.subscription), session)
         return session
 
     async def receive(
@@ -500,8 +588,11 @@ class Broker:
             return Answer(None, [], False)
         opening = await self.topic_subscriptions.admit(opened, opening)
         return await self._admissions.during(
-            principal, CONSUME, Resource.of(name, opening.subscription),
-            opened.pulls.receive(replace(opening, host=principal.host), asked))
+            principal,
+            CONSUME,
+            Resource.of(name, opening.subscription),
+            opened.pulls.receive(replace(opening, host=principal.host), asked),
+        )
 
     async def settle(self, principal: Principal, topic: str, told: Settlement) -> None:
         """What became of messages that `receive` returned; see PullSessions.settle."""
@@ -517,17 +608,23 @@ class Broker:
         if self._redrives >= REDRIVES_AT_ONCE:
             raise ConsumerBusy(
                 f"limit of redrives reached ({REDRIVES_AT_ONCE} at a time per broker); try again"
-                " later")
+                " later"
+            )
         self._redrives += 1
         try:
             opened = await self._open(name)
             run = Redrive(
-                opened, replace(request, topic=name.full), self.clock, told,
-                lambda to: self.permit(principal, PRODUCE, Resource.of(to)))
+                opened,
+                replace(request, topic=name.full),
+                self.clock,
+                told,
+                lambda to: self.permit(principal, PRODUCE, Resource.of(to)),
+            )
             try:
                 with audited(principal, f"Redrive: {name.full}"):
                     await self._admissions.during(
-                        principal, CONSUME, Resource.of(name, request.subscription), run.run())
+                        principal, CONSUME, Resource.of(name, request.subscription), run.run()
+                    )
             finally:
                 told(run.progress)
         finally:
@@ -544,8 +641,13 @@ class Broker:
             raise NotPermitted(str(error)) from error
 
     async def watch_topics(
-        self, principal: Principal, namespace: str, pattern: str, topics: Iterable[str],
-        told: OnTopics, ended: OnEnded,
+        self,
+        principal: Principal,
+        namespace: str,
+        pattern: str,
+        topics: Iterable[str],
+        told: OnTopics,
+        ended: OnEnded,
     ) -> Cancel:
         """Tell which topics there are, now and after each change, until cancelled; see
         TopicWatches.open."""
@@ -574,16 +676,19 @@ class Broker:
         if opening.receiver != own_name:
             raise InvalidArgument(
                 f"the cluster at this address is {own_name}, not {opening.receiver}; correct the"
-                " address with `magnetar admin clusters update`")
+                " address with `magnetar admin clusters update`"
+            )
         if opening.sender not in self.peers.names:
             raise NotPermitted(
                 f"{own_name} has no peer {opening.sender}; register it there with `magnetar admin"
-                " clusters create`")
+                " clusters create`"
+            )
         if not name.persistent:
             raise InvalidArgument(f"{name.full} is not persistent, so it is not replicated")
         opened = await self._open(name, must_exist=True)
         await self._admissions.during(
-            principal, REPLICATE, Resource.of(name), opened.replication.receive(opening, link))
+            principal, REPLICATE, Resource.of(name), opened.replication.receive(opening, link)
+        )
 
     async def existing_topic(self, topic: str) -> Topic:
         """The open topic, for administration. Raises TopicNotFound, and NotOwner when another
@@ -615,8 +720,7 @@ class Broker:
     ) -> TopicRecord:
         """The record of a topic that is a log itself, made now where the policy allows."""
         await self.registry.until_handed_over(name.full)
-        record = await (
-            self._obtain(name, must_exist) if create else self.catalog.existing(name))
+        record = await (self._obtain(name, must_exist) if create else self.catalog.existing(name))
         if isinstance(record, PartitionedTopicRecord):
             raise InvalidArgument(
                 f"{name.full} is partitioned; open its partitions {name.with_partition(0).local}"
@@ -665,9 +769,16 @@ class Broker:
         self.claims.names.add(name)
         try:
             log = await ManagedLog.open(
-                name, me.broker_id, me.incarnation, topics=self._topics, ledgers=self.ledgers,
-                clock=self.clock, policy=log_policy(policies), on_fenced=fenced,
-                may_take=may_take, warm=self.balancer.arrivals.take_warm_start(name),
+                name,
+                me.broker_id,
+                me.incarnation,
+                topics=self._topics,
+                ledgers=self.ledgers,
+                clock=self.clock,
+                policy=log_policy(policies),
+                on_fenced=fenced,
+                may_take=may_take,
+                warm=self.balancer.arrivals.take_warm_start(name),
             )
         except LedgerFenced as error:
             raise NotOwner(f"another broker took {name}: {error}; look it up again") from error
@@ -687,7 +798,9 @@ class Broker:
             topic.abandon()
             raise NotOwner(f"this broker lost {name} while loading it; look it up again")
         self._watch(topic, log.owner)
-        if policy_changes != self.maintenance.policy_changes:  # which reached only the loaded topics
+        if (
+            policy_changes != self.maintenance.policy_changes
+        ):  # which reached only the loaded topics
             self.maintenance.follow_policies()
         if decision.former is not None and decision.hold_back:
             self._held_back[name] = decision.former
@@ -696,9 +809,19 @@ class Broker:
 
     def _make_topic(self, name: str, log: TopicLog, policies: TopicPolicies) -> Topic:
         topic = Topic(
-            name, log, policies, self.settings.limits, self.clock, self._gate, self.counters,
-            self._closed, self.forwarding, self.schedules, self._common_level,
-            self._meters.acquire(TopicName.parse(name)), self.site,
+            name,
+            log,
+            policies,
+            self.settings.limits,
+            self.clock,
+            self._gate,
+            self.counters,
+            self._closed,
+            self.forwarding,
+            self.schedules,
+            self._common_level,
+            self._meters.acquire(TopicName.parse(name)),
+            self.site,
         )
         topic.standby = policies.standby(self.peers.own_name)
         return topic
@@ -707,8 +830,11 @@ class Broker:
         """Whether the topic is not loaded here, and this broker must see that it has an owner."""
         chosen = preferred(name, self.directory.all())
         is_mine = chosen is not None and chosen.broker_id == self.settings.broker_id
-        return self.serving and self.registry.get(name) is None and (
-            is_mine or name in self.claims.names)
+        return (
+            self.serving
+            and self.registry.get(name) is None
+            and (is_mine or name in self.claims.names)
+        )
 
     def _common_level(self) -> int:
         brokers, me = self.directory.all(), self._membership.registration

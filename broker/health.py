@@ -24,7 +24,10 @@ class BrokerHealth:
     """Can be asked before the broker has started."""
 
     def __init__(
-        self, store: MetadataStore, resolver: PolicyResolver, bookies: BookieDirectory,
+        self,
+        store: MetadataStore,
+        resolver: PolicyResolver,
+        bookies: BookieDirectory,
         warning: str = "",
     ) -> None:
         self.warning = warning
@@ -34,8 +37,10 @@ class BrokerHealth:
         self._unreachable: tuple[BookieId, ...] = ()
 
     async def watch_links(
-        self, check_links: Callable[[], set[BookieId]],
-        report: Callable[[tuple[str, ...]], Awaitable[None]], clock: Clock,
+        self,
+        check_links: Callable[[], set[BookieId]],
+        report: Callable[[tuple[str, ...]], Awaitable[None]],
+        clock: Clock,
     ) -> None:
         """Report the bookies that two checks in a row found unreachable; one check also finds
         those that have just restarted. Runs until it is cancelled."""

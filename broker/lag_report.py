@@ -21,12 +21,21 @@ async def report_lag(
     written: list[PeerLag] = []
     while True:
         await clock.sleep(INTERVAL_S)
-        lags = by_peer([
-            PeerLag(
-                one.cluster, one.backlog_messages, one.backlog_bytes, one.pending_acknowledgements,
-                round(one.backlog_seconds), one.waiting and f"{topic.name}: {one.waiting}")
-            for topic in registry.all() if topic.policies.replication_clusters
-            for one in topic.replication.peers()])
+        lags = by_peer(
+            [
+                PeerLag(
+                    one.cluster,
+                    one.backlog_messages,
+                    one.backlog_bytes,
+                    one.pending_acknowledgements,
+                    round(one.backlog_seconds),
+                    one.waiting and f"{topic.name}: {one.waiting}",
+                )
+                for topic in registry.all()
+                if topic.policies.replication_clusters
+                for one in topic.replication.peers()
+            ]
+        )
         if lags or written:
             with suppress(MetadataError):
                 await reports.write(broker_id, lags)

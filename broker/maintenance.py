@@ -54,9 +54,16 @@ class Maintenance:
     """`unload` closes a topic that nobody uses and gives it up."""
 
     def __init__(
-        self, store: MetadataStore, gate: SessionGate, registry: TopicRegistry,
-        memory: MemoryTopics, resolver: PolicyResolver, clock: Clock, limits: BrokerLimits,
-        unload: Callable[[Topic], Awaitable[None]], peers: PeerDirectory,
+        self,
+        store: MetadataStore,
+        gate: SessionGate,
+        registry: TopicRegistry,
+        memory: MemoryTopics,
+        resolver: PolicyResolver,
+        clock: Clock,
+        limits: BrokerLimits,
+        unload: Callable[[Topic], Awaitable[None]],
+        peers: PeerDirectory,
     ) -> None:
         self._store = store
         self._gate = gate
@@ -154,7 +161,9 @@ class Maintenance:
                 except MagnetarError as error:
                     _log.warning(
                         "%s: policies could not be read and stay as they were: %s",
-                        topic.name, error)
+                        topic.name,
+                        error,
+                    )
                 else:
                     topic.follow(policies, log_policy(policies))
                     topic.standby = topic.standby and policies.standby(self._peers.own_name)
@@ -176,5 +185,7 @@ def log_policy(policies: TopicPolicies) -> LogPolicy:
     """The part of a topic's policies that its log follows."""
     return LogPolicy(
         Quorums(policies.ensemble_size, policies.write_quorum, policies.ack_quorum),
-        policies.max_ledger_bytes, policies.max_ledger_entries, policies.max_ledger_age_ms,
+        policies.max_ledger_bytes,
+        policies.max_ledger_entries,
+        policies.max_ledger_age_ms,
     )

@@ -18,8 +18,16 @@ class Meters:
     """The counters of one series."""
 
     __slots__ = (
-        "batch_bytes", "copied", "end_to_end_seconds", "incoming", "namespace", "outgoing",
-        "publish_seconds", "replicated", "topic", "users",
+        "batch_bytes",
+        "copied",
+        "end_to_end_seconds",
+        "incoming",
+        "namespace",
+        "outgoing",
+        "publish_seconds",
+        "replicated",
+        "topic",
+        "users",
     )
 
     def __init__(self, namespace: str, topic: str, now_s: float) -> None:

@@ -56,8 +56,14 @@ class BrokerNode:
     """Start it, read `address`, stop it. `defaults` are the policies where nothing is stored."""
 
     def __init__(
-        self, settings: BrokerSettings, store: MetadataStore, network: Network, clock: Clock,
-        random: Random, *, defaults: TopicPolicies | None = None,
+        self,
+        settings: BrokerSettings,
+        store: MetadataStore,
+        network: Network,
+        clock: Clock,
+        random: Random,
+        *,
+        defaults: TopicPolicies | None = None,
         on_replaced: Callable[[MagnetarError], None] = lambda _error: None,
         tls: Tls | None = None,
     ) -> None:
@@ -72,10 +78,16 @@ class BrokerNode:
         self._resolver = PolicyResolver(store, defaults=defaults)
         self._access = AccessControl()
         self._tls = tls
-        self._open_channel = plain_channel if tls is None else tls_channels(
-            tls, lambda: () if self.broker is None else self.broker.directory.all())
+        self._open_channel = (
+            plain_channel
+            if tls is None
+            else tls_channels(
+                tls, lambda: () if self.broker is None else self.broker.directory.all()
+            )
+        )
         self._peers = Peers(
-            settings.limits.administration.timeout_s, lambda: self._access, self._open_channel)
+            settings.limits.administration.timeout_s, lambda: self._access, self._open_channel
+        )
         self._on_replaced = on_replaced
         self._bookies = BookieDirectory(BookieRepository(store))
         self._client: FramedBookieClient | None = None
@@ -83,7 +95,8 @@ class BrokerNode:
         self._peer_links: PeerLinks | None = None
         self._grpc = GrpcHandler(settings, self._open_channel, tls)
         self._warning = exposure_warning(
-            settings.access.mode, settings.listen, settings.admin_listen)
+            settings.access.mode, settings.listen, settings.admin_listen
+        )
         self._health = BrokerHealth(store, self._resolver, self._bookies, self._warning)
         self._doors = self._make_doors()
         self._listening: dict[str, Address] = {}
@@ -95,9 +108,15 @@ class BrokerNode:
         settings = self.settings
         doors: list[ProtocolHandler] = [self._grpc]
         if settings.admin_listen is not None:
-            doors.append(BrokerHttp(
-                settings.admin_listen, settings.broker_id, self._health, settings.advertised,
-                self._tls))
+            doors.append(
+                BrokerHttp(
+                    settings.admin_listen,
+                    settings.broker_id,
+                    self._health,
+                    settings.advertised,
+                    self._tls,
+                )
+            )
         return doors
 
     @property
@@ -120,17 +139,25 @@ class BrokerNode:
         cluster = await read_cluster(self._store)
         self.keys.update(cluster)
         self._access = access_control(
-            self.settings.access, self._store, self.keys, self.settings.broker_id,
-            self._clock)
+            self.settings.access, self._store, self.keys, self.settings.broker_id, self._clock
+        )
         if self._warning:
             _log.warning("%s", self._warning)
         await self._bookies.start()
         self._client = FramedBookieClient(
-            self._network, self._bookies.address, self.keys, self._clock, self._random,
+            self._network,
+            self._bookies.address,
+            self.keys,
+            self._clock,
+            self._random,
             self.settings.bookie_links,
         )
         ledgers = LedgerStore(
-            LedgerRepository(self._store), self._bookies, self._client, self._clock, self._random,
+            LedgerRepository(self._store),
+            self._bookies,
+            self._client,
+            self._clock,
+            self._random,
             self.settings.ledger,
         )
         for door in self._doors:
@@ -138,29 +165,50 @@ class BrokerNode:
         if self._grpc.tls_address is not None:
             self._listening[GRPC_TLS] = self._grpc.tls_address
         self._forwarder = SdkForwarder(
-            (self._grpc.tls_address or self._listening[GRPC]).from_here, self._clock, self._random,
-            self.settings.forwarding, self._authentication, self._client_tls())
+            (self._grpc.tls_address or self._listening[GRPC]).from_here,
+            self._clock,
+            self._random,
+            self.settings.forwarding,
+            self._authentication,
+            self._client_tls(),
+        )
         self.broker = Broker(
-            self._store, ledgers, self._resolver, self._clock, self._random, self.settings,
-            GrpcProbe(self._open_channel), self.address,
+            self._store,
+            ledgers,
+            self._resolver,
+            self._clock,
+            self._random,
+            self.settings,
+            GrpcProbe(self._open_channel),
+            self.address,
             {name: self._announced(name) for name in self._listening if name != GRPC},
-            self._forwarder, on_replaced=self._on_replaced, access=self._access,
+            self._forwarder,
+            on_replaced=self._on_replaced,
+            access=self._access,
             connect=partial(GrpcPeer, self._peers, self.settings.limits),
         )
         self._peer_links = PeerLinks(
-            self.broker.peers, self._clock, self._random,
-            TlsSettings() if self._tls is None else self._tls.settings)
+            self.broker.peers,
+            self._clock,
+            self._random,
+            TlsSettings() if self._tls is None else self._tls.settings,
+        )
         self.broker.site.dialer = SdkDialer(self._peer_links)
         administration = administration_of(
-            self.broker, self._store, self._clock, self._peers, self._defaults, self._peer_links)
+            self.broker, self._store, self._clock, self._peers, self._defaults, self._peer_links
+        )
         served = HandlerContext(cluster.cluster_id, self.broker, administration, self._doors)
         # The doors answer before the broker is registered, so that nobody is sent to a closed
         # one; until then every request is told to come back.
         for door in self._doors:
             await door.serve(served)
         await self.broker.start(administration.sharing)
-        self.broker.spawn(self._health.watch_links(
-            self._client.check_links, self.broker.report_unreachable, self._clock), "bookie links")
+        self.broker.spawn(
+            self._health.watch_links(
+                self._client.check_links, self.broker.report_unreachable, self._clock
+            ),
+            "bookie links",
+        )
 
     def _client_tls(self) -> ClientTls | None:
         if self._tls is None:

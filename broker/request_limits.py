@@ -16,7 +16,8 @@ def check_consumer_name(name: str) -> None:
     """Statistics and logs repeat it. Raises InvalidArgument."""
     if (size := len(name.encode())) > MAX_CONSUMER_NAME_BYTES:
         raise InvalidArgument(
-            f"the consumer name has {size:,} bytes; use at most {MAX_CONSUMER_NAME_BYTES:,}")
+            f"the consumer name has {size:,} bytes; use at most {MAX_CONSUMER_NAME_BYTES:,}"
+        )
 
 
 def check_producer_properties(properties: Mapping[str, str]) -> None:
@@ -27,7 +28,8 @@ def check_producer_properties(properties: Mapping[str, str]) -> None:
         if size > MAX_PRODUCER_PROPERTIES_BYTES:
             raise InvalidArgument(
                 f"the producer's properties have more than {MAX_PRODUCER_PROPERTIES_BYTES:,}"
-                " bytes; shorten them")
+                " bytes; shorten them"
+            )
 
 
 def shortened(error: str) -> str:

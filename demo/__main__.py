@@ -88,13 +88,18 @@ async def _follow(stream: Stream, progress: Progress, total: int) -> None:
 
 
 async def _run(
-    arguments: argparse.Namespace, cluster: ProcessCluster, flights: Sequence[Flight],
+    arguments: argparse.Namespace,
+    cluster: ProcessCluster,
+    flights: Sequence[Flight],
     console: Console,
 ) -> Stream:
     stream = Stream(cluster.service_url, TOPIC, flights, arguments.producers)
     kills = _planned(arguments, cluster, await cluster.owner_of(TOPIC), len(flights))
     columns = (
-        TextColumn("{task.description:14}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn()
+        TextColumn("{task.description:14}"),
+        BarColumn(),
+        MofNCompleteColumn(),
+        TimeElapsedColumn(),
     )
     with Progress(*columns, console=console) as progress:
         following = asyncio.create_task(_follow(stream, progress, len(flights)))
@@ -119,8 +124,10 @@ def _demonstrate(arguments: argparse.Namespace, console: Console, folder: Path) 
     with cluster:
         for name, child in cluster.children.items():
             console.print(f"  {name:10} pid {child.pid}, port {cluster.ports[name]}")
-        console.print(f"ready in {time.perf_counter() - began_s:.1f} s; publishing "
-                      f"{len(flights):,} flights, keyed by tail number")
+        console.print(
+            f"ready in {time.perf_counter() - began_s:.1f} s; publishing "
+            f"{len(flights):,} flights, keyed by tail number"
+        )
         stream = asyncio.run(_run(arguments, cluster, flights, console))
     if os.environ.get("LOSE") == "1":
         console.print("[yellow]LOSE=1: one row is dropped before comparing")

@@ -49,8 +49,9 @@ class Child:
         deadline = time.monotonic() + limit_s
         while mark not in self.log.read_text(errors="replace"):
             if not self.alive:
-                raise ProcessFailed(f"{self.name} ended with {self.process.returncode}: "
-                                    f"{self.log_end()}")
+                raise ProcessFailed(
+                    f"{self.name} ended with {self.process.returncode}: {self.log_end()}"
+                )
             if time.monotonic() > deadline:
                 raise ProcessFailed(f"{self.name} was not ready in {limit_s} s: {self.log_end()}")
             time.sleep(POLL_S)

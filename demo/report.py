@@ -38,8 +38,7 @@ def judge(log: Verdict, live: Verdict) -> Verdict:
 
 def last_line(verdict: Verdict) -> str:
     return (
-        f"lost {verdict.lost}, duplicated {verdict.duplicated}, "
-        f"out of order {verdict.out_of_order}"
+        f"lost {verdict.lost}, duplicated {verdict.duplicated}, out of order {verdict.out_of_order}"
     )
 
 

@@ -34,8 +34,11 @@ async def main() -> None:
     async with Client() as client:
         trackers = [
             await client.subscribe(
-                TOPIC, "funnel", consumer_type=ConsumerType.KeyShared,
-                initial_position=InitialPosition.Earliest)
+                TOPIC,
+                "funnel",
+                consumer_type=ConsumerType.KeyShared,
+                initial_position=InitialPosition.Earliest,
+            )
             for _ in range(3)
         ]
         site = await client.create_producer(TOPIC)

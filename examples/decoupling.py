@@ -35,7 +35,8 @@ async def main() -> None:
     async with Client() as client:
         consumers = {
             service: await client.subscribe(
-                TOPIC, service, initial_position=InitialPosition.Earliest)
+                TOPIC, service, initial_position=InitialPosition.Earliest
+            )
             for service in SERVICES
         }
         shop = await client.create_producer(TOPIC)

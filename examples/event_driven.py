@@ -38,9 +38,9 @@ async def main() -> None:
     async with Client() as client:
         shop = Shop(await client.create_producer("payments"))
         start = InitialPosition.Earliest
-        client.on(
-            "new-orders", "paying", initial_position=start, redelivery_backoff=[0.1]
-        )(shop.pay)
+        client.on("new-orders", "paying", initial_position=start, redelivery_backoff=[0.1])(
+            shop.pay
+        )
         client.on("payments", "sending", initial_position=start, concurrency=4)(shop.send)
         await client.start_listeners()
 

@@ -21,8 +21,9 @@ LINES = 1_000
 def own_log() -> Path:
     """A log of a thousand lines, two hundred of them errors."""
     file = Path(tempfile.mkdtemp()) / "service.log"
-    file.write_text("".join(
-        f"{LEVELS[number % len(LEVELS)]} request {number}\n" for number in range(LINES)))
+    file.write_text(
+        "".join(f"{LEVELS[number % len(LEVELS)]} request {number}\n" for number in range(LINES))
+    )
     return file
 
 
@@ -43,7 +44,8 @@ async def ship(client: Client, file: Path) -> int:
 async def main(file: Path) -> None:
     async with Client() as client:
         alerts = await client.subscribe(
-            TOPIC, "alerts", tags="ERROR", initial_position=InitialPosition.Earliest)
+            TOPIC, "alerts", tags="ERROR", initial_position=InitialPosition.Earliest
+        )
         print(f"{await ship(client, file)} lines shipped")
 
         errors = 0

@@ -26,8 +26,10 @@ async def publish(client: Client) -> None:
         for series in range(SERIES):
             await producer.ready()
             producer.send(
-                json.dumps({"value": number}).encode(), partition_key=f"cpu-{series}",
-                event_timestamp=START_MS + number * 5_000)
+                json.dumps({"value": number}).encode(),
+                partition_key=f"cpu-{series}",
+                event_timestamp=START_MS + number * 5_000,
+            )
     await producer.flush()
 
 
@@ -38,8 +40,11 @@ async def main() -> None:
         except ResourceExists:
             print("the topic is there already")
         consumer = await client.subscribe(
-            RAW, "roll-up", consumer_type=ConsumerType.Failover,
-            initial_position=InitialPosition.Earliest)
+            RAW,
+            "roll-up",
+            consumer_type=ConsumerType.Failover,
+            initial_position=InitialPosition.Earliest,
+        )
         await publish(client)
 
         sums: dict[tuple[str, int], list[int]] = defaultdict(list)
@@ -56,7 +61,9 @@ async def main() -> None:
         for (series, minute), values in sorted(sums.items()):
             rolled.send(
                 json.dumps({"mean": sum(values) / len(values), "max": max(values)}).encode(),
-                partition_key=series, event_timestamp=minute * MINUTE_MS)
+                partition_key=series,
+                event_timestamp=minute * MINUTE_MS,
+            )
         await rolled.flush()
         print(f"{received} points of {SERIES} series rolled up to {len(sums)}")
 

@@ -17,8 +17,8 @@ BURST, RATE = 2_000, 1_000
 async def main() -> None:
     async with Client() as client:
         consumer = await client.subscribe(
-            TOPIC, "database", initial_position=InitialPosition.Earliest,
-            receiver_queue_size=100)
+            TOPIC, "database", initial_position=InitialPosition.Earliest, receiver_queue_size=100
+        )
         producer = await client.create_producer(TOPIC)
         began_s = time.monotonic()
         await (await producer.send_many([b"checkout %d" % number for number in range(BURST)]))

@@ -32,14 +32,14 @@ async def main() -> None:
         await (await source.send_many([line.encode() for line in LINES]))
 
         consumer = await client.subscribe(
-            LINES_TOPIC, "count", initial_position=InitialPosition.Earliest)
+            LINES_TOPIC, "count", initial_position=InitialPosition.Earliest
+        )
         results = await client.create_producer(COUNTS_TOPIC, "word-counter")
         total: Counter[str] = Counter()
         for number in range(len(LINES) // WINDOW):
             lines = await window_of(consumer)
             words = Counter(word for line in lines for word in line.data.decode().split())
-            await results.send(
-                json.dumps(words).encode(), sequence_id=lines[-1].sequence_id)
+            await results.send(json.dumps(words).encode(), sequence_id=lines[-1].sequence_id)
             await consumer.acknowledge_cumulative(lines[-1])
             total += words
             print(f"window {number}: {words.most_common(1)[0][0]!r} most often")

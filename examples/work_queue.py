@@ -36,9 +36,14 @@ async def main() -> None:
     async with Client() as client:
         consumers = {
             f"worker-{number}": await client.subscribe(
-                TOPIC, "resize", consumer_type=ConsumerType.Shared, receiver_queue_size=4,
-                initial_position=InitialPosition.Earliest, redelivery_backoff=[0.1, 0.3],
-                dead_letter_policy=DeadLetterPolicy(max_deliveries=DELIVERIES))
+                TOPIC,
+                "resize",
+                consumer_type=ConsumerType.Shared,
+                receiver_queue_size=4,
+                initial_position=InitialPosition.Earliest,
+                redelivery_backoff=[0.1, 0.3],
+                dead_letter_policy=DeadLetterPolicy(max_deliveries=DELIVERIES),
+            )
             for number in range(WORKERS)
         }
         producer = await client.create_producer(TOPIC, batching_enabled=False)
@@ -49,12 +54,14 @@ async def main() -> None:
         print(f"{done.total()} jobs done by {len(done)} workers")
 
         dead = await client.subscribe(
-            f"{TOPIC}-resize-dead", "operator", initial_position=InitialPosition.Earliest)
+            f"{TOPIC}-resize-dead", "operator", initial_position=InitialPosition.Earliest
+        )
         letter = await dead.receive(timeout_millis=10_000)
         print(
             f"job {letter.data.decode()} was given up after"
             f" {letter.properties['dead_letter.attempts']} deliveries:"
-            f" {letter.properties['dead_letter.reason']}")
+            f" {letter.properties['dead_letter.reason']}"
+        )
 
 
 if __name__ == "__main__":

@@ -22,8 +22,18 @@ class AckTracker:
     """For one ledger and its writer; slots are indexes into the current ensemble."""
 
     __slots__ = (
-        "_acked", "_followed", "_late", "_masks", "_sizes", "ack_quorum", "behind_bytes",
-        "ensemble_size", "frozen", "last_add_confirmed", "last_add_pushed", "pending_bytes",
+        "_acked",
+        "_followed",
+        "_late",
+        "_masks",
+        "_sizes",
+        "ack_quorum",
+        "behind_bytes",
+        "ensemble_size",
+        "frozen",
+        "last_add_confirmed",
+        "last_add_pushed",
+        "pending_bytes",
     )
 
     def __init__(self, quorums: Quorums, last_add_confirmed: EntryId = NO_ENTRY_ID) -> None:
@@ -59,8 +69,7 @@ class AckTracker:
         self._acked[entry_id] = acked = acked | bit
         return (
             entry_id == self.last_add_confirmed + 1
-            and (acked & self._masks[entry_id % self.ensemble_size]).bit_count()
-            >= self.ack_quorum
+            and (acked & self._masks[entry_id % self.ensemble_size]).bit_count() >= self.ack_quorum
         )
 
     def _acknowledge_late(self, slot: int, bit: int, entry_id: int) -> None:

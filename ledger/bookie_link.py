@@ -340,7 +340,8 @@ class BookieLink:
     def _replace(self) -> None:
         """The connection died while it was idle: send its lost requests again on a new one."""
         _log.info(
-            "the connection to bookie %s died while it was idle; opening a new one", self._bookie)
+            "the connection to bookie %s died while it was idle; opening a new one", self._bookie
+        )
         link, self._link, self._unproven_since_s = self._link, None, None
         self._begin_connecting()
         if link is not None:

@@ -209,9 +209,7 @@ class LedgerChain:
 
     @property
     def _must_end(self) -> bool:
-        return (
-            self._roll_wanted or self._stuck or self._close_wanted or self._snapshot is not None
-        )
+        return self._roll_wanted or self._stuck or self._close_wanted or self._snapshot is not None
 
     def open_ahead(self) -> None:
         """Try once to open a ledger for appends that are expected soon."""
@@ -537,9 +535,7 @@ class LedgerChain:
             snapshot.done.set_result(None)
 
     def _move(self, state: ChainState) -> None:
-        invariant(
-            state in TRANSITIONS[self.state], "M3", f"{state.value} while {self.state.value}"
-        )
+        invariant(state in TRANSITIONS[self.state], "M3", f"{state.value} while {self.state.value}")
         self.state = state
 
 

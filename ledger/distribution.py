@@ -47,6 +47,4 @@ class QuorumCoverage:
     @property
     def covered(self) -> bool:
         """Whether enough bookies have answered."""
-        return all(
-            (mask & ~self._answered).bit_count() < self._ack_quorum for mask in self._masks
-        )
+        return all((mask & ~self._answered).bit_count() < self._ack_quorum for mask in self._masks)

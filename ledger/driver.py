@@ -136,7 +136,9 @@ class LedgerStore:
         self._unclaimed = UnclaimedLedgers(ledgers.store)
 
     async def create(
-        self, quorums: Quorums, properties: tuple[tuple[str, str], ...] = (),
+        self,
+        quorums: Quorums,
+        properties: tuple[tuple[str, str], ...] = (),
         reserved: ReservedId | None = None,
     ) -> LedgerWriterHandle:
         """Create a ledger on the writable bookies, with a smaller ensemble if there are too few.
@@ -154,8 +156,14 @@ class LedgerStore:
             ) from error
         core = LedgerWriter(metadata, version, self._placement, self.limits.slow_bookie_bytes)
         return LedgerWriterHandle(
-            core, self._client, self._records, self.reading, self._health, self.bookies,
-            self.clock, self.limits,
+            core,
+            self._client,
+            self._records,
+            self.reading,
+            self._health,
+            self.bookies,
+            self.clock,
+            self.limits,
         )
 
     async def reserve_id(self, quorums: Quorums) -> ReservedId:
@@ -164,7 +172,9 @@ class LedgerStore:
         return ReservedId((await self._planned(quorums, ())).ledger_id, connection)
 
     async def _planned(
-        self, quorums: Quorums, properties: tuple[tuple[str, str], ...],
+        self,
+        quorums: Quorums,
+        properties: tuple[tuple[str, str], ...],
         ledger_id: LedgerId | None = None,
     ) -> LedgerMetadata:
         """The record of a new ledger; None for the id: a new one."""
@@ -179,9 +189,7 @@ class LedgerStore:
         usable = self._health.usable(state=state)
         chosen = self._placement.extend((), usable, fitted.ensemble_size)
         if len(chosen) < fitted.ensemble_size:
-            chosen += self._placement.extend(
-                chosen, writable, fitted.ensemble_size - len(chosen)
-            )
+            chosen += self._placement.extend(chosen, writable, fitted.ensemble_size - len(chosen))
         ensemble = tuple(one.bookie_id for one in chosen)
         if ledger_id is None:
             ledger_id = await self._fresh_ids.draw(ensemble, fitted.ack_quorum)
@@ -265,7 +273,8 @@ class LedgerStore:
         if not coverage.covered:
             raise EntryUnknown(
                 "too few bookies answered to know the last confirmed entry of ledger"
-                f" {metadata.ledger_id}")
+                f" {metadata.ledger_id}"
+            )
         return EntryId(confirmed)
 
     async def recover(self, ledger_id: LedgerId) -> ReadHandle:

@@ -24,12 +24,11 @@ def with_replacements(
     last = metadata.fragments[-1]
     first_entry = EntryId(last_add_confirmed + 1)
     invariant(
-        first_entry >= last.first_entry, "R6",
+        first_entry >= last.first_entry,
+        "R6",
         f"a fragment from {first_entry} would start before {last.first_entry}",
     )
-    ensemble = tuple(
-        replacements.get(slot, bookie) for slot, bookie in enumerate(last.ensemble)
-    )
+    ensemble = tuple(replacements.get(slot, bookie) for slot, bookie in enumerate(last.ensemble))
     invariant(
         len(set(ensemble)) == len(ensemble), "I14", f"a bookie twice in the ensemble {ensemble}"
     )
@@ -45,10 +44,17 @@ def without_replacements(
 ) -> LedgerMetadata:
     """Name the `replaced` bookies again in the fragments from `first_entry` on, and record that
     those fragments lack copies."""
-    return replace(metadata, fragments=tuple(
-        Fragment(one.first_entry, tuple(replaced.get(name, name) for name in one.ensemble), True)
-        if one.first_entry >= first_entry and replaced.keys() & one.ensemble else one
-        for one in metadata.fragments))
+    return replace(
+        metadata,
+        fragments=tuple(
+            Fragment(
+                one.first_entry, tuple(replaced.get(name, name) for name in one.ensemble), True
+            )
+            if one.first_entry >= first_entry and replaced.keys() & one.ensemble
+            else one
+            for one in metadata.fragments
+        ),
+    )
 
 
 def marked_under_replicated(metadata: LedgerMetadata) -> LedgerMetadata:
@@ -66,7 +72,8 @@ def closed(
     )
     last = metadata.fragments[-1]
     invariant(
-        last_entry >= last.first_entry - 1, "R14",
+        last_entry >= last.first_entry - 1,
+        "R14",
         f"an end at {last_entry} cuts the fragments before {last.first_entry}",
     )
     if lacks_copies and last_entry >= last.first_entry:

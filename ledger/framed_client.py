@@ -109,7 +109,12 @@ class FramedBookieClient:
 
     def _open(self, bookie: BookieId) -> BookieLink:
         link = BookieLink(
-            bookie, self._network, self._resolve, self._keys, self._clock, self._random,
+            bookie,
+            self._network,
+            self._resolve,
+            self._keys,
+            self._clock,
+            self._random,
             self._limits,
         )
         if self._closed:
@@ -141,7 +146,7 @@ def _settle(future: asyncio.Future[T], result: T) -> None:
 def _verified(request: ReadRequest, reply: ReadReply) -> ReadReply:
     """Only requested entries with correct digests. If the first one is damaged, the answer is
     UNKNOWN."""
-    entries = reply.entries[:request.max_entries]
+    entries = reply.entries[: request.max_entries]
     for number, entry in enumerate(entries):
         wanted = request.first_entry_id + number
         if entry.entry_id != wanted or not entry.verify(request.ledger_id):

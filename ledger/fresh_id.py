@@ -58,7 +58,8 @@ class FreshIds:
             if not (await self._restorations.read()).may_lack(ledger_id):
                 return ledger_id
         raise ConnectionLoss(
-            "the metadata service repeatedly returned ids of ledgers that already exist")
+            "the metadata service repeatedly returned ids of ledgers that already exist"
+        )
 
     async def _is_seen(
         self, ledger_id: LedgerId, ensemble: Sequence[BookieId], ack_quorum: int

@@ -114,12 +114,13 @@ class ClientHandshake:
         if len(frame) < _CHALLENGE.size:
             raise InvalidFrame("a challenge shorter than its header")
         _, _, self.version, self.features, _ = _CHALLENGE.unpack_from(frame)
-        bookie_id = bytes(frame[_CHALLENGE.size:])
+        bookie_id = bytes(frame[_CHALLENGE.size :])
         if not PROTOCOL_VERSION_MIN <= self.version <= PROTOCOL_VERSION_MAX:
             raise InvalidFrame(f"the bookie chose version {self.version}, which was not offered")
         if bookie_id != self._bookie_id.encode():
             raise Unauthorized(
-                f"expected bookie {self._bookie_id} at this address, but {bookie_id!r} answered")
+                f"expected bookie {self._bookie_id} at this address, but {bookie_id!r} answered"
+            )
         self._transcript = self._hello + bytes(frame)
         return _PROOF.pack(Kind.PROOF, 0, _mac(self._key, b"client", self._transcript))
 
@@ -171,9 +172,10 @@ class ServerHandshake:
                 f"known {PROTOCOL_VERSION_MIN}-{PROTOCOL_VERSION_MAX}"
             )
         self.features = features & FEATURES
-        challenge = _CHALLENGE.pack(
-            Kind.CHALLENGE, 0, self.version, self.features, self._nonce
-        ) + self._bookie_id.encode()
+        challenge = (
+            _CHALLENGE.pack(Kind.CHALLENGE, 0, self.version, self.features, self._nonce)
+            + self._bookie_id.encode()
+        )
         self._transcript = bytes(frame) + challenge
         return challenge
 
@@ -196,7 +198,7 @@ def _refusal(frame: memoryview) -> MagnetarError:
     if len(frame) < _ERROR.size:
         return InvalidFrame("an error frame shorter than its header")
     status = _ERROR.unpack_from(frame)[2]
-    text = bytes(frame[_ERROR.size:][:_MAX_TEXT_BYTES]).decode(errors="replace")
+    text = bytes(frame[_ERROR.size :][:_MAX_TEXT_BYTES]).decode(errors="replace")
     return Unauthorized(text) if status == Status.UNAUTHORIZED else ConnectionFailed(text)
 
 

@@ -73,11 +73,13 @@ class BookieHealth:
         for bookie in self._directory.writable(state=state):
             failure = self._failures.get(bookie.bookie_id)
             out = (
-                failure is not None and now < failure.until_s
+                failure is not None
+                and now < failure.until_s
                 and failure.incarnation == bookie.incarnation
             )
             (failed if out else good).append(
-                Candidate(bookie.bookie_id, bookie.rack, bookie.free_bytes))
+                Candidate(bookie.bookie_id, bookie.rack, bookie.free_bytes)
+            )
         return good, failed
 
     def next_release_s(self) -> float | None:

@@ -28,12 +28,7 @@ from ledger.topic_record import MayTake, OwnedTopic, from_anybody
 from ledger.warm_start import WarmStart
 from ledger.wire import StoredEntry
 from magnetar.concurrency.together import all_done
-from magnetar.errors import (
-    EntryNotFound,
-    LedgerError,
-    LedgerFenced,
-    LedgerNotFound,
-)
+from magnetar.errors import EntryNotFound, LedgerError, LedgerFenced, LedgerNotFound
 from magnetar.ids import BrokerId, EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerRegistration
@@ -80,7 +75,11 @@ class ManagedLog(LogPositions):
         self._unrecorded: list[EndedLedger] = []
         self._readers: OrderedDict[LedgerId, ReadHandle] = OrderedDict()
         self._chain = LedgerChain(
-            owned.record.name, ledgers, lambda: self._policy.quorums, self, self._is_full,
+            owned.record.name,
+            ledgers,
+            lambda: self._policy.quorums,
+            self,
+            self._is_full,
             self._fence,
         )
         self.last_confirmed = _last_of(owned.record)
@@ -90,10 +89,12 @@ class ManagedLog(LogPositions):
         none."""
         self._learned_bytes: dict[LedgerId, int] = {}
         self._first_ordinals: dict[LedgerId, int] = {}
-        self.state = StateLog(owned, ledgers, lambda: self._policy.quorums, state_records,
-                              self._fence)
-        self.schedule = ScheduleLog(owned, ledgers, lambda: self._policy.quorums,
-                                    schedule_readers, self._fence)
+        self.state = StateLog(
+            owned, ledgers, lambda: self._policy.quorums, state_records, self._fence
+        )
+        self.schedule = ScheduleLog(
+            owned, ledgers, lambda: self._policy.quorums, schedule_readers, self._fence
+        )
 
     @classmethod
     async def open(
@@ -172,8 +173,7 @@ class ManagedLog(LogPositions):
     def blocked_reason(self) -> str | None:
         """Why appends wait, for an operator, or None."""
         return (
-            self._chain.blocked_reason or self.state.blocked_reason
-            or self.schedule.blocked_reason
+            self._chain.blocked_reason or self.state.blocked_reason or self.schedule.blocked_reason
         )
 
     def bytes_of(self, info: LedgerInfo) -> int:
@@ -283,10 +283,14 @@ class ManagedLog(LogPositions):
                 gone.append(info.ledger_id)
             if not gone:
                 return record
-            return with_doomed(replace(
-                self._with_learned(record), ledgers=record.ledgers[len(gone):],
-                trimmed_ledgers=record.trimmed_ledgers + len(gone),
-            ), gone)
+            return with_doomed(
+                replace(
+                    self._with_learned(record),
+                    ledgers=record.ledgers[len(gone) :],
+                    trimmed_ledgers=record.trimmed_ledgers + len(gone),
+                ),
+                gone,
+            )
 
         await self.update_record(without_consumed)
         for ledger_id in gone:
@@ -334,9 +338,7 @@ class ManagedLog(LogPositions):
 
     # -- the record, as the chain keeps it -----------------------------------------------------
 
-    async def record_chain(
-        self, ended: Sequence[EndedLedger], opened: LedgerId | None
-    ) -> None:
+    async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
         """See `ChainKeeper`. A hand-off records the last end together with the successor."""
         self._unrecorded += ended
         if opened is not None or not self._handing_over:
@@ -426,9 +428,7 @@ class ManagedLog(LogPositions):
         return await reader.read(first, max_entries, max_bytes)
 
 
-async def _recover(
-    record: TopicRecord, ledgers: LedgerStore
-) -> dict[LedgerId, tuple[int, int]]:
+async def _recover(record: TopicRecord, ledgers: LedgerStore) -> dict[LedgerId, tuple[int, int]]:
     """(entries, bytes) of the ledgers that the last owner left open and that are closed now. There
     is at most one, unless an owner failed between closing and recording."""
     sizes: dict[LedgerId, tuple[int, int]] = {}
@@ -448,7 +448,10 @@ def _with_ended(
         if info.ledger_id in sizes:
             entries, size_bytes = sizes[info.ledger_id]
             info = replace(
-                info, entries=entries, size_bytes=size_bytes, closed_ms=now_ms,
+                info,
+                entries=entries,
+                size_bytes=size_bytes,
+                closed_ms=now_ms,
                 last_append_ms=last_append_ms,
             )
         if info.entries != 0:
@@ -464,7 +467,8 @@ def _with_opened(record: TopicRecord, opened: LedgerId) -> TopicRecord:
             f"ledger {opened} is not above {record.last_ledger_id}, the last of {record.name}"
         )
     invariant(
-        all(info.entries != UNKNOWN_ENTRIES for info in record.ledgers), "M3",
+        all(info.entries != UNKNOWN_ENTRIES for info in record.ledgers),
+        "M3",
         "a ledger is opened only when the one before it is closed",
     )
     ledgers = (*record.ledgers, LedgerInfo(opened))

@@ -55,7 +55,8 @@ class Overload:
             again = give_up_s < now_s + limits.overload_timeout_s
             self._pause_s = (
                 min(self._pause_s * 2, limits.overload_pause_max_s)
-                if again else limits.overload_pause_min_s
+                if again
+                else limits.overload_pause_min_s
             )
             self._timer = asyncio.get_running_loop().call_later(self._pause_s, self._send_again)
         return True

@@ -51,10 +51,7 @@ class Placement:
         return tuple(candidate.bookie_id for candidate in chosen)
 
     def extend(
-        self,
-        kept: Collection[Candidate],
-        candidates: Sequence[Candidate],
-        count: int,
+        self, kept: Collection[Candidate], candidates: Sequence[Candidate], count: int
     ) -> list[Candidate]:
         """Up to `count` more bookies in addition to `kept`."""
         taken = {candidate.bookie_id for candidate in kept}

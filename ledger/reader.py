@@ -102,7 +102,9 @@ class RangeRead:
             if bookie not in run.tried:
                 run.tried.append(bookie)
                 request = ReadRequest(
-                    self._metadata.ledger_id, EntryId(run.first), run.last - run.first + 1,
+                    self._metadata.ledger_id,
+                    EntryId(run.first),
+                    run.last - run.first + 1,
                     self._max_bytes,
                 )
                 return Ask(number, bookie, request)
@@ -156,7 +158,6 @@ class RangeRead:
             return EntryNotFound(f"{place} is on none of {', '.join(run.tried)}")
         if run.denied + run.damaged == self._metadata.write_quorum:
             return EntryDamaged(
-                f"{place} is damaged on {', '.join(run.tried)}, and there is no intact copy")
+                f"{place} is damaged on {', '.join(run.tried)}, and there is no intact copy"
+            )
         return EntryUnknown(f"none of {', '.join(run.tried)} could say whether it has {place}")
-
-

@@ -11,14 +11,7 @@ from ledger.bookie_client import BookieClient
 from ledger.health import BookieHealth
 from ledger.ledger_record import Conflict, LedgerRecords
 from ledger.placement import Placement
-from ledger.recovery import (
-    Aborted,
-    Closed,
-    Effects,
-    LedgerRecovery,
-    SendRead,
-    SendReadLac,
-)
+from ledger.recovery import Aborted, Closed, Effects, LedgerRecovery, SendRead, SendReadLac
 from ledger.wire import Status
 from ledger.writer import SendAdd, WriteMetadata
 from magnetar.errors import LedgerError, RecoveryAborted
@@ -26,7 +19,6 @@ from magnetar.ids import BookieId, LedgerId
 from metadata.ledgers import LedgerMetadata, LedgerState
 
 _log = logging.getLogger(__name__)
-
 
 
 class RecoveryAttempt:
@@ -58,7 +50,9 @@ class RecoveryAttempt:
         if everyone:
             _log.warning(
                 "the metadata were set back since ledger %d was made, so all bookies that may have"
-                " it are asked: %s", ledger_id, ", ".join(everyone),
+                " it are asked: %s",
+                ledger_id,
+                ", ".join(everyone),
             )
         core = LedgerRecovery(metadata, version, self._placement, usable, everyone)
         self._events.put_nowait(core.begin)
@@ -94,7 +88,8 @@ class RecoveryAttempt:
         if isinstance(effect, SendAdd):
             for slot, generation, bookie in effect.targets:
                 self._client.add_nowait(
-                    bookie, effect.request,
+                    bookie,
+                    effect.request,
                     partial(self._added, core, slot, generation, effect.request.entry_id),
                 )
         elif isinstance(effect, SendRead):

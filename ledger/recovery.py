@@ -137,15 +137,14 @@ class LedgerRecovery:
         self.state = RecoveryState.BEGUN
         self._placement = placement
         self._candidates = [*candidates]
-        self._quorums = Quorums(
-            metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum
-        )
+        self._quorums = Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum)
         self._ledger_id = metadata.ledger_id
         self._everyone = everyone
         self._start_ensemble = everyone or metadata.fragments[-1].ensemble
         self._start_entry = metadata.fragments[-1].first_entry
         self._reading_quorums = (
-            Quorums(len(everyone), len(everyone), metadata.ack_quorum) if everyone
+            Quorums(len(everyone), len(everyone), metadata.ack_quorum)
+            if everyone
             else self._quorums
         )
         self._coverage = QuorumCoverage(self._reading_quorums)
@@ -296,7 +295,11 @@ class LedgerRecovery:
         # Not the progress of this recovery: its acknowledgements may be from bookies that only it
         # knows (R13), and another recovery starts after the LAC that it is told (R10).
         request = AddRequest.make(
-            self._ledger_id, entry_id, self._told_lac, body, recovery=True,
+            self._ledger_id,
+            entry_id,
+            self._told_lac,
+            body,
+            recovery=True,
             state=self.metadata.is_state,
         )
         self._unstored[entry_id] = request
@@ -340,7 +343,8 @@ class LedgerRecovery:
         self._shunned.add(ensemble[slot])
         chosen = self._placement.extend(
             [Candidate(bookie) for bookie in ensemble],
-            [one for one in self._candidates if one.bookie_id not in self._shunned], 1,
+            [one for one in self._candidates if one.bookie_id not in self._shunned],
+            1,
         )
         if not chosen:
             return self._go_without(slot)
@@ -348,8 +352,11 @@ class LedgerRecovery:
         failed = ensemble[slot]
         self._unconfirmed[chosen[0].bookie_id] = self._unconfirmed.get(failed, failed)
         self.metadata = ensemble_change.with_replacements(
-            self.metadata, EntryId(acks.last_add_confirmed), {slot: chosen[0].bookie_id},
-            old_lacks_copies=acks.behind_bytes[slot] > 0, new_lacks_copies=self._failed != 0,
+            self.metadata,
+            EntryId(acks.last_add_confirmed),
+            {slot: chosen[0].bookie_id},
+            old_lacks_copies=acks.behind_bytes[slot] > 0,
+            new_lacks_copies=self._failed != 0,
         )
         self._generations[slot] += 1
         acks.frozen = True
@@ -357,7 +364,8 @@ class LedgerRecovery:
         acks.frozen = False
         target = Target(slot, self._generations[slot], chosen[0].bookie_id)
         return tuple(
-            SendAdd(request, (target,)) for entry_id, request in self._unstored.items()
+            SendAdd(request, (target,))
+            for entry_id, request in self._unstored.items()
             if slot in self._write_set(entry_id)
         )
 
@@ -377,13 +385,15 @@ class LedgerRecovery:
         if self._acks.last_add_confirmed < end:
             return NOTHING
         invariant(
-            end == self._acks.last_add_pushed == self._acks.last_add_confirmed, "R14",
+            end == self._acks.last_add_pushed == self._acks.last_add_confirmed,
+            "R14",
             "a ledger ends at its last recovered entry",
         )
         self._move(RecoveryEvent.END_FOUND)
         length = self._known_length_bytes if self._length_known else 0
         self.metadata = ensemble_change.without_replacements(
-            self.metadata, self._start_entry, self._unconfirmed)
+            self.metadata, self._start_entry, self._unconfirmed
+        )
         ended = ensemble_change.closed(
             self._marked_if_behind(), EntryId(end), length, lacks_copies=self._failed != 0
         )
@@ -399,12 +409,17 @@ class LedgerRecovery:
         newest = range(max(fragment.first_entry, lac - metadata.ensemble_size + 1), lac + 1)
         if fragment.ensemble != self._start_ensemble or all(
             self._last_entries.get(slot, -1) >= entry_id
-            for entry_id in newest for slot in self._write_set(entry_id)
+            for entry_id in newest
+            for slot in self._write_set(entry_id)
         ):
             return metadata
-        return replace(metadata, fragments=tuple(
-            replace(one, under_replicated=True) if one == fragment else one
-            for one in metadata.fragments))
+        return replace(
+            metadata,
+            fragments=tuple(
+                replace(one, under_replicated=True) if one == fragment else one
+                for one in metadata.fragments
+            ),
+        )
 
     def _abort(self, reason: str) -> Effects:
         self._move(RecoveryEvent.GIVEN_UP)
@@ -418,7 +433,8 @@ class LedgerRecovery:
         ensemble = self.metadata.fragments[-1].ensemble
         return tuple(
             Target(slot, self._generations[slot], ensemble[slot])
-            for slot in self._write_set(entry_id) if not self._failed >> slot & 1
+            for slot in self._write_set(entry_id)
+            if not self._failed >> slot & 1
         )
 
     def _move(self, event: RecoveryEvent) -> None:

@@ -86,8 +86,12 @@ class ScheduleLog:
             return
         if self._chain is None:
             self._chain = LedgerChain(
-                f"schedule of {self._owned.record.name}", self._ledgers, self._quorums, self,
-                _is_full, self._on_fenced,
+                f"schedule of {self._owned.record.name}",
+                self._ledgers,
+                self._quorums,
+                self,
+                _is_full,
+                self._on_fenced,
             )
 
         def done(result: Position | LedgerError) -> None:
@@ -134,7 +138,8 @@ class ScheduleLog:
         """Delete the closed ledgers without entries after this one; returns how many. The list is
         written first: a leak is safe, the reverse would lose data (M6)."""
         gone = [
-            ledger_id for ledger_id in self.ledger_ids
+            ledger_id
+            for ledger_id in self.ledger_ids
             if self._is_unneeded(ledger_id, last_unneeded)
         ]
         if not gone:
@@ -168,9 +173,7 @@ class ScheduleLog:
 
     # -- the record, as the chain keeps it -----------------------------------------------------
 
-    async def record_chain(
-        self, ended: Sequence[EndedLedger], opened: LedgerId | None
-    ) -> None:
+    async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
         """See `ChainKeeper`. Only the ledger's own record has its end."""
         empty = [one.ledger_id for one in ended if one.entries == 0]
 
@@ -203,9 +206,7 @@ class ScheduleLog:
 
     # -- reading -------------------------------------------------------------------------------
 
-    async def read_after(
-        self, after: Position, max_entries: int, max_bytes: int
-    ) -> list[LogEntry]:
+    async def read_after(self, after: Position, max_entries: int, max_bytes: int) -> list[LogEntry]:
         """Confirmed entries after `after`, from one ledger, at least one if there are any.
 
         Raises EntryUnknown (try again later), EntryNotFound and LedgerNotFound (data is lost).
@@ -247,9 +248,7 @@ class ScheduleLog:
             entries = await reader.read(first, max_entries, max_bytes)
         if not entries:
             raise EntryNotFound(f"entry {first} of schedule ledger {ledger_id} does not exist")
-        return [
-            LogEntry(Position(ledger_id, entry.entry_id), entry.body) for entry in entries
-        ]
+        return [LogEntry(Position(ledger_id, entry.entry_id), entry.body) for entry in entries]
 
 
 def _is_full(writer: LedgerWriterHandle, opened_s: float) -> bool:

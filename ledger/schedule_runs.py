@@ -19,13 +19,7 @@ from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
 from ledger.position import Position
 from ledger.quorum import Quorums
 from ledger.topic_record import OwnedTopic
-from magnetar.errors import (
-    EntryNotFound,
-    LedgerClosed,
-    LedgerError,
-    LedgerFenced,
-    MetadataError,
-)
+from magnetar.errors import EntryNotFound, LedgerClosed, LedgerError, LedgerFenced, MetadataError
 from magnetar.ids import EntryId, LedgerId
 from metadata.topics import ScheduleRun, TopicRecord
 
@@ -69,9 +63,7 @@ class RunWriter:
         while self._writer.pending_bytes > PENDING_BYTES:
             await self._wait()
 
-    async def complete(
-        self, replaced: Sequence[LedgerId], covered: Covered | None
-    ) -> ScheduleRun:
+    async def complete(self, replaced: Sequence[LedgerId], covered: Covered | None) -> ScheduleRun:
         """Wait until all entries are stored and close the ledger. From then on the run counts, and
         those that it replaces do not. Raises as `write`."""
         while self._writer.last_add_confirmed + 1 < self.entries:
@@ -112,7 +104,10 @@ class ScheduleRuns:
     """The runs in a topic's record."""
 
     def __init__(
-        self, owned: OwnedTopic, ledgers: LedgerStore, quorums: Callable[[], Quorums],
+        self,
+        owned: OwnedTopic,
+        ledgers: LedgerStore,
+        quorums: Callable[[], Quorums],
         on_fenced: Callable[[LedgerError], None],
     ) -> None:
         self._owned = owned
@@ -124,9 +119,7 @@ class ScheduleRuns:
     @property
     def finished(self) -> tuple[ScheduleRun, ...]:
         """The finished runs."""
-        return tuple(
-            run for run in self._owned.record.schedule_runs if run.entries != UNFINISHED
-        )
+        return tuple(run for run in self._owned.record.schedule_runs if run.entries != UNFINISHED)
 
     @property
     def covered(self) -> Covered:
@@ -142,9 +135,11 @@ class ScheduleRuns:
         LedgerFenced."""
         writer = RunWriter(self, await self._ledgers.create(self._quorums()))
         try:
-            await self._update(lambda record: replace(
-                record, schedule_runs=(*record.schedule_runs, ScheduleRun(writer.ledger_id))
-            ))
+            await self._update(
+                lambda record: replace(
+                    record, schedule_runs=(*record.schedule_runs, ScheduleRun(writer.ledger_id))
+                )
+            )
         except LedgerError as error:
             writer.abandon(str(error))
             if not await self._owned.may_name(writer.ledger_id):
@@ -162,7 +157,8 @@ class ScheduleRuns:
         def changed(record: TopicRecord) -> TopicRecord:
             kept = tuple(
                 run if one.ledger_id == run.ledger_id else one
-                for one in record.schedule_runs if one.ledger_id not in replaced
+                for one in record.schedule_runs
+                if one.ledger_id not in replaced
             )
             if covered is not None:
                 record = replace(
@@ -186,8 +182,11 @@ class ScheduleRuns:
         unfinished = _unfinished(self._owned.record)
         if unfinished:
             # Ask the record again: a write whose caller was cancelled may have completed a run.
-            await self._update(lambda record: _without(
-                record, [one for one in _unfinished(record) if one in unfinished]))
+            await self._update(
+                lambda record: _without(
+                    record, [one for one in _unfinished(record) if one in unfinished]
+                )
+            )
             await self._deleted(unfinished)
 
     async def read(

@@ -44,7 +44,12 @@ class StateLog:
         self._ledgers = ledgers
         self._recovered: list[bytes] = [*recovered]
         self._chain = LedgerChain(
-            f"state of {owned.record.name}", ledgers, quorums, self, _is_full, on_fenced,
+            f"state of {owned.record.name}",
+            ledgers,
+            quorums,
+            self,
+            _is_full,
+            on_fenced,
             STATE_PROPERTIES,
         )
         self.size_bytes = sum(map(len, recovered))
@@ -108,9 +113,7 @@ class StateLog:
 
     # -- the record, as the chain keeps it -----------------------------------------------------
 
-    async def record_chain(
-        self, ended: Sequence[EndedLedger], opened: LedgerId | None
-    ) -> None:
+    async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
         """See `ChainKeeper`. Only the ledger's own record has its end."""
         empty = [one.ledger_id for one in ended if one.entries == 0]
 
@@ -128,6 +131,7 @@ class StateLog:
 
     async def record_snapshot(self, opened: LedgerId | None) -> None:
         """See `ChainKeeper`."""
+
         def changed(record: TopicRecord) -> TopicRecord:
             return with_doomed(_with_state_ledger(record, (), opened), record.state_ledgers)
 

@@ -155,9 +155,14 @@ class OwnedTopic:
     async def drop_deleted(self) -> None:
         """Remove deleted ledgers from the doomed ones. Raises LedgerFenced."""
         if self.deleted:
-            await self.update(lambda record: replace(record, doomed_ledgers=tuple(
-                one for one in record.doomed_ledgers if one not in self.deleted
-            )))
+            await self.update(
+                lambda record: replace(
+                    record,
+                    doomed_ledgers=tuple(
+                        one for one in record.doomed_ledgers if one not in self.deleted
+                    ),
+                )
+            )
 
     async def update(self, change: Callable[[TopicRecord], TopicRecord]) -> TopicRecord:
         """Apply a pure change to the record; calls run one at a time, in order.

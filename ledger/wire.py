@@ -205,8 +205,13 @@ def encode_add(request_id: int, request: AddRequest) -> tuple[bytes, Buffer]:
         flags |= _STATE_FLAG
     return (
         _ADD.pack(
-            Kind.ADD, request_id, request.ledger_id, request.entry_id,
-            request.last_add_confirmed, flags, request.digest,
+            Kind.ADD,
+            request_id,
+            request.ledger_id,
+            request.entry_id,
+            request.last_add_confirmed,
+            flags,
+            request.digest,
         ),
         request.body,
     )
@@ -230,7 +235,12 @@ def decode_add(frame: memoryview) -> AddRequest:
     if entry_id < 0 or not -1 <= confirmed < entry_id or flags & ~(_RECOVERY_FLAG | _STATE_FLAG):
         raise InvalidFrame(f"an add of entry {entry_id} with LAC {confirmed}, flags {flags}")
     return AddRequest(
-        ledger_id, entry_id, confirmed, bool(flags & _RECOVERY_FLAG), frame[_ADD.size:], digest,
+        ledger_id,
+        entry_id,
+        confirmed,
+        bool(flags & _RECOVERY_FLAG),
+        frame[_ADD.size :],
+        digest,
         bool(flags & _STATE_FLAG),
     )
 
@@ -251,8 +261,13 @@ def decode_add_reply(frame: memoryview) -> AddReply:
 def encode_read(request_id: int, request: ReadRequest) -> bytes:
     """One frame body."""
     return _READ.pack(
-        Kind.READ, request_id, request.ledger_id, request.first_entry_id, request.max_entries,
-        request.max_bytes, _FENCE_FLAG if request.fence else 0,
+        Kind.READ,
+        request_id,
+        request.ledger_id,
+        request.first_entry_id,
+        request.max_entries,
+        request.max_bytes,
+        _FENCE_FLAG if request.fence else 0,
     )
 
 
@@ -298,7 +313,9 @@ def decode_read_reply(frame: memoryview) -> ReadReply:
         if entries and entry_id != entries[-1].entry_id + 1:
             raise InvalidFrame("a read reply whose entries are not contiguous")
         entries.append(
-            StoredEntry(EntryId(entry_id), EntryId(confirmed), bytes(frame[at:at + length]), digest)
+            StoredEntry(
+                EntryId(entry_id), EntryId(confirmed), bytes(frame[at : at + length]), digest
+            )
         )
         at += length
     if at != len(frame):
@@ -323,8 +340,7 @@ def decode_read_lac(frame: memoryview) -> ReadLacRequest:
 def encode_read_lac_reply(request_id: int, reply: ReadLacReply) -> bytes:
     """One frame body."""
     return _READ_LAC_REPLY.pack(
-        Kind.READ_LAC_REPLY, request_id, reply.status, reply.last_add_confirmed,
-        reply.last_entry_id,
+        Kind.READ_LAC_REPLY, request_id, reply.status, reply.last_add_confirmed, reply.last_entry_id
     )
 
 

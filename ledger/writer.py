@@ -130,16 +130,15 @@ class LedgerWriter:
         self, metadata: LedgerMetadata, version: int, placement: Placement, slow_limit_bytes: int
     ) -> None:
         invariant(
-            metadata.state is LedgerState.OPEN and len(metadata.fragments) == 1, "R2",
+            metadata.state is LedgerState.OPEN and len(metadata.fragments) == 1,
+            "R2",
             "only the creator of a ledger writes to it",
         )
         self.metadata = metadata
         self.version = version
         self.state = WriterState.OPEN
         self.length_bytes = 0
-        self._quorums = Quorums(
-            metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum
-        )
+        self._quorums = Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum)
         self._acks = AckTracker(self._quorums)
         self._placement = placement
         self._slow_limit_bytes = slow_limit_bytes
@@ -297,11 +296,10 @@ class LedgerWriter:
         racks = {candidate.bookie_id: candidate.rack for candidate in candidates}
         kept = [
             Candidate(bookie, racks.get(bookie, ""))
-            for slot, bookie in enumerate(self.ensemble) if slot not in failed
+            for slot, bookie in enumerate(self.ensemble)
+            if slot not in failed
         ]
-        usable = [
-            candidate for candidate in candidates if candidate.bookie_id not in self._banned
-        ]
+        usable = [candidate for candidate in candidates if candidate.bookie_id not in self._banned]
         chosen = self._placement.extend(kept, usable, len(failed))
         chosen_ids = [candidate.bookie_id for candidate in chosen]
         return self._assign(failed, chosen_ids)
@@ -325,8 +323,11 @@ class LedgerWriter:
         self._move(WriterEvent.CHANGE_BEGUN)
         self._acks.frozen = True
         changed = ensemble_change.with_replacements(
-            self.metadata, self.last_add_confirmed, dict(replaced),
-            old_lacks_copies=behind, new_lacks_copies=bool(left),
+            self.metadata,
+            self.last_add_confirmed,
+            dict(replaced),
+            old_lacks_copies=behind,
+            new_lacks_copies=bool(left),
         )
         self._change = _Change(changed, replaced)
         return (WriteMetadata(changed, self.version),)
@@ -420,8 +421,10 @@ class LedgerWriter:
             self.metadata, self.version = metadata, version
             return self._write_end()
         same_end = metadata.last_entry == self.last_add_confirmed
-        if metadata.state is LedgerState.CLOSED and same_end and (
-            metadata.length_bytes in (0, self.length_bytes)
+        if (
+            metadata.state is LedgerState.CLOSED
+            and same_end
+            and (metadata.length_bytes in (0, self.length_bytes))
         ):
             return self.metadata_written(metadata, version)
         return self._stop(f"its record says {metadata.state.value}, not as closed by its writer")
@@ -450,7 +453,8 @@ class LedgerWriter:
         return tuple(
             tuple(
                 Target(slot, self._generations[slot], ensemble[slot])
-                for slot in slots if not self._failed >> slot & 1
+                for slot in slots
+                if not self._failed >> slot & 1
             )
             for slots in write_sets(self.metadata.ensemble_size, self.metadata.write_quorum)
         )

@@ -32,13 +32,7 @@ from ledger.writer import (
     WriteMetadata,
     WriterState,
 )
-from magnetar.errors import (
-    AlreadyClosed,
-    EntryUnknown,
-    LedgerError,
-    LedgerNotFound,
-    SessionExpired,
-)
+from magnetar.errors import AlreadyClosed, EntryUnknown, LedgerError, LedgerNotFound, SessionExpired
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
@@ -196,8 +190,10 @@ class LedgerWriterHandle:
     def _on_reply(
         self, target: Target, request: AddRequest, give_up_s: float, status: Status
     ) -> None:
-        if status is Status.OVERLOADED and self._core.expects(target) and self._overload.hold(
-            target, request, give_up_s
+        if (
+            status is Status.OVERLOADED
+            and self._core.expects(target)
+            and self._overload.hold(target, request, give_up_s)
         ):
             return
         effects = self._core.add_reply(target.slot, target.generation, request.entry_id, status)
@@ -220,7 +216,9 @@ class LedgerWriterHandle:
             elif isinstance(effect, SlotFailed):
                 _log.warning(
                     "bookie %s failed an add of ledger %d: %s",
-                    effect.bookie, self.ledger_id, effect.status.name,
+                    effect.bookie,
+                    self.ledger_id,
+                    effect.status.name,
                 )
                 self._health.failed(effect.bookie)
                 self._kick()
@@ -277,8 +275,7 @@ class LedgerWriterHandle:
         if self._stopped is not None:
             return False
         return (
-            self._close_wanted or self._record_changed
-            or self._core.can_be_repaired(self._usable())
+            self._close_wanted or self._record_changed or self._core.can_be_repaired(self._usable())
         )
 
     async def _maintain(self) -> None:
@@ -295,9 +292,14 @@ class LedgerWriterHandle:
         finally:
             self._task = None
             self._schedule_retry()
-        if self._stopped is None and self.on_stuck is not None and (
-            self.beyond_repair or len(self.metadata.fragments) > self._max_fragments
-            or self.metadata.close_requested
+        if (
+            self._stopped is None
+            and self.on_stuck is not None
+            and (
+                self.beyond_repair
+                or len(self.metadata.fragments) > self._max_fragments
+                or self.metadata.close_requested
+            )
         ):
             self.on_stuck()
 

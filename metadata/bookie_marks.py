@@ -47,7 +47,9 @@ def decode_mark(value: bytes) -> BookieMark:
     """Raises InvalidFrame, NotSupported."""
     reader = RecordReader("bookie mark", value)
     return BookieMark(
-        reader.number("file"), reader.number("offset"), reader.number("next_ledger", 0),
+        reader.number("file"),
+        reader.number("offset"),
+        reader.number("next_ledger", 0),
         reader.rest(),
     )
 

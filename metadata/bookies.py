@@ -184,7 +184,10 @@ class BookieRepository:
     async def forget(self, bookie_id: BookieId) -> None:
         """Delete all records of a stopped bookie that no ledger names."""
         for path in (
-            paths.bookie_cookie, paths.bookie_mark, paths.bookie_report, paths.leaving_bookie
+            paths.bookie_cookie,
+            paths.bookie_mark,
+            paths.bookie_report,
+            paths.leaving_bookie,
         ):
             with suppress(NotFound):
                 await delete_settled(self._store, path(bookie_id))
@@ -224,7 +227,8 @@ class BookieDirectory:
     def writable(self, *, state: bool = False) -> tuple[BookieRegistration, ...]:
         """Those that accept entries, or the `state` of topics, sorted by id."""
         return tuple(
-            bookie for bookie in self._view.all()
+            bookie
+            for bookie in self._view.all()
             if not bookie.read_only or (state and bookie.takes_state)
         )
 
@@ -232,7 +236,8 @@ class BookieDirectory:
         """Why bookies do not accept entries, and what to do; empty when all accept them."""
         reasons = [
             f"bookie {bookie.bookie_id} is read-only: {bookie.read_only_because or 'it is full'}"
-            for bookie in self._view.all() if bookie.read_only
+            for bookie in self._view.all()
+            if bookie.read_only
         ]
         if not reasons:
             return ""

@@ -156,10 +156,12 @@ class BrokerRepository:
     ) -> None:
         """Like `set_draining`."""
         await self._change(
-            registration, lambda stored: replace(stored, unreachable_bookies=bookies))
+            registration, lambda stored: replace(stored, unreachable_bookies=bookies)
+        )
 
     async def _change(
-        self, registration: BrokerRegistration,
+        self,
+        registration: BrokerRegistration,
         change: Callable[[BrokerRegistration], BrokerRegistration],
     ) -> None:
         path = paths.broker(registration.broker_id)

@@ -35,7 +35,8 @@ async def put_settled(
                 raise
             return version + 1
     raise ConnectionLoss(
-        f"it is unknown whether the write to {path} was applied; read it to find out")
+        f"it is unknown whether the write to {path} was applied; read it to find out"
+    )
 
 
 async def create_settled(store: MetadataStore, path: str, value: bytes) -> int:

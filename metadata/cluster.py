@@ -14,12 +14,7 @@ from metadata import paths
 from metadata.cas import create_settled
 from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
-from metadata.tenants import (
-    NamespaceRecord,
-    NamespaceRepository,
-    TenantRecord,
-    TenantRepository,
-)
+from metadata.tenants import NamespaceRecord, NamespaceRepository, TenantRecord, TenantRepository
 
 CLUSTER_ID_BYTES: Final = 8
 CLUSTER_KEY_BYTES: Final = 32

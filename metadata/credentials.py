@@ -38,7 +38,8 @@ def passwords_only(logins: ZooKeeperLogins) -> Logins:
     if passwords != logins:
         raise InvalidArgument(
             "only ZooKeeper takes `certificate SUBJECT` in --metadata-credentials; for `magnetar"
-            " metadata` write USER:PASSWORD")
+            " metadata` write USER:PASSWORD"
+        )
     return passwords
 
 
@@ -60,7 +61,8 @@ def read_logins(path: str) -> ZooKeeperLogins:
         elif line and not line.startswith("#"):
             raise InvalidArgument(
                 f"{path}, line {number}: write USER:PASSWORD in ASCII; the user may have letters,"
-                " digits and `_.-`. For a certificate, write `certificate CN=NAME`")
+                " digits and `_.-`. For a certificate, write `certificate CN=NAME`"
+            )
     if not logins:
         raise InvalidArgument(f"{path} has no line USER:PASSWORD")
     return tuple(logins)

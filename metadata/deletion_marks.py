@@ -62,9 +62,12 @@ class DeletionMarks:
         path = _path(name)
         for _ in range(ATTEMPTS):
             before, version = await self._read(name)
-            value = encode_record({
-                "created_ms": max(before.created_ms, created_ms, 1),
-                "policies_ms": max(before.policies_ms, policies_ms)})
+            value = encode_record(
+                {
+                    "created_ms": max(before.created_ms, created_ms, 1),
+                    "policies_ms": max(before.policies_ms, policies_ms),
+                }
+            )
             with suppress(AlreadyExists, BadVersion):
                 if version is None:
                     await create_settled(self._store, path, value)

@@ -81,7 +81,8 @@ async def rotate_key(store: MetadataStore, new_key: bytes, clock: Clock, timeout
         if record.next_key:
             await _await_confirmations(store, record, clock, timeout_s)
             record = replace(
-                record, cluster_key=record.next_key, next_key=b"", previous_key=record.cluster_key)
+                record, cluster_key=record.next_key, next_key=b"", previous_key=record.cluster_key
+            )
         elif record.previous_key:
             await _await_confirmations(store, record, clock, timeout_s)
             await clock.sleep(IN_FLIGHT_S)
@@ -117,7 +118,8 @@ async def _await_confirmations(
         if clock.monotonic_s() >= deadline_s:
             raise OperationTimeout(
                 f"{', '.join(missing)} did not confirm the new key within {timeout_s:g} s. The old"
-                " key still works; upgrade or stop these processes, and run the command again")
+                " key still works; upgrade or stop these processes, and run the command again"
+            )
         await clock.sleep(POLL_S)
 
 

@@ -84,7 +84,10 @@ class Cut:
 
 
 def cut(
-    ledgers: tuple[LedgerInfo, ...], former: Sequence[LedgerPage], version: int, digest: bytes,
+    ledgers: tuple[LedgerInfo, ...],
+    former: Sequence[LedgerPage],
+    version: int,
+    digest: bytes,
     page_ledgers: int | None,
 ) -> Cut:
     """Keep the existing pages as far as they are still correct. No page is added when
@@ -103,7 +106,7 @@ def cut(
         last = page.ledgers[-1].ledger_id
         end = bisect_right(ledgers, last, start, key=lambda info: info.ledger_id)
         some = ledgers[start:end]
-        if some and some == page.ledgers[-len(some):]:
+        if some and some == page.ledgers[-len(some) :]:
             pages.append(LedgerPage(page.name, some))
         elif some:
             add(some)
@@ -167,9 +170,7 @@ class LedgerPages:
 
     async def _read(self, topic: str, named: PageName) -> LedgerPage:
         value = (await self._store.get(paths.ledger_page(topic, named.name))).value
-        ledgers = tuple(
-            info for info in decode_page(value) if info.ledger_id >= named.first_ledger
-        )
+        ledgers = tuple(info for info in decode_page(value) if info.ledger_id >= named.first_ledger)
         if not ledgers or ledgers[0].ledger_id != named.first_ledger:
             raise InvalidFrame(
                 f"page {named.name} of {topic} lacks ledger {named.first_ledger}, which the topic's"

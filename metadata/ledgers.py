@@ -230,9 +230,7 @@ class LedgerRepository:
                 continue
             taken = _decode_next(record.value)
             try:
-                await self.store.put(
-                    paths.NEXT_LEDGER, _encode_next(taken + count), record.version
-                )
+                await self.store.put(paths.NEXT_LEDGER, _encode_next(taken + count), record.version)
             except (BadVersion, ConnectionLoss):
                 continue
             return LedgerId(taken)
@@ -258,7 +256,8 @@ class LedgerRepository:
             except (BadVersion, ConnectionLoss):
                 continue
         raise ConnectionLoss(
-            "the next ledger id could not be raised; the metadata service is overloaded")
+            "the next ledger id could not be raised; the metadata service is overloaded"
+        )
 
     async def _begin_allocation(self) -> None:
         try:

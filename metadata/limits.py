@@ -12,15 +12,28 @@ class MetadataLimits:
     """What the server allows its clients, brokers and bookies."""
 
     min_session_timeout_ms: int = setting(
-        200, 50, 3_600_000, "Shortest session timeout; clients that ask for less get this.",
-        section="Connections")
+        200,
+        50,
+        3_600_000,
+        "Shortest session timeout; clients that ask for less get this.",
+        section="Connections",
+    )
     max_session_timeout_ms: int = setting(
-        120_000, 50, 3_600_000, "Longest session timeout; clients that ask for more get this.",
-        at_least="min_session_timeout_ms")
+        120_000,
+        50,
+        3_600_000,
+        "Longest session timeout; clients that ask for more get this.",
+        at_least="min_session_timeout_ms",
+    )
     max_requests_in_flight: int = setting(
-        1_024, 64, 1_000_000, "Unanswered requests per connection; further ones are refused.")
+        1_024, 64, 1_000_000, "Unanswered requests per connection; further ones are refused."
+    )
     max_pending_bytes: int = setting(
-        64 << 20, 4 << 20, 64 << 30,
-        "Bytes of replies that a client has not read; above it, its connection is closed.")
+        64 << 20,
+        4 << 20,
+        64 << 30,
+        "Bytes of replies that a client has not read; above it, its connection is closed.",
+    )
     handshake_timeout_s: float = setting(
-        10.0, 0.001, 600, "Timeout for the first request on a new connection.")
+        10.0, 0.001, 600, "Timeout for the first request on a new connection."
+    )

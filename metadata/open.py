@@ -39,14 +39,20 @@ async def open_store(
 
         chroot = (separator + chroot).rstrip("/")
         return await ZooKeeperStore.connect(
-            ",".join(map(str, servers)), chroot, session_timeout_s, clock=clock, logins=logins,
-            tls=tls if url.startswith(ZOOKEEPER_TLS_PREFIX) else None)
+            ",".join(map(str, servers)),
+            chroot,
+            session_timeout_s,
+            clock=clock,
+            logins=logins,
+            tls=tls if url.startswith(ZOOKEEPER_TLS_PREFIX) else None,
+        )
     if url.startswith(SERVED_PREFIX):
         from metadata.served.client import ServedStore
 
         address = _address(url, url.removeprefix(SERVED_PREFIX).rstrip("/"), SERVED_PORT)
         return await ServedStore.connect(
-            network, address, clock, session_timeout_s, *passwords_only(logins)[:1])
+            network, address, clock, session_timeout_s, *passwords_only(logins)[:1]
+        )
     raise InvalidArgument(
         f"not a metadata URL: {url!r}; use zk://host:port[,host:port][/chroot], zk+tls://… or "
         "served://host:port"

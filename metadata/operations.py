@@ -58,9 +58,13 @@ class Operation:
 
 def encode_operation(operation: Operation) -> bytes:
     fields: dict[str, Json] = {
-        "id": operation.id, "kind": operation.kind.value, "topic": operation.topic,
-        "topic_created_ms": operation.topic_created_ms, "subscription": operation.subscription,
-        "broker": operation.broker_id, "incarnation": operation.incarnation,
+        "id": operation.id,
+        "kind": operation.kind.value,
+        "topic": operation.topic,
+        "topic_created_ms": operation.topic_created_ms,
+        "subscription": operation.subscription,
+        "broker": operation.broker_id,
+        "incarnation": operation.incarnation,
     }
     if operation.targets is not None:
         fields["targets"] = [dict(targets) for targets in operation.targets]
@@ -76,10 +80,16 @@ def decode_operation(value: bytes) -> Operation:
     if kind not in set(OperationKind):
         raise reader.malformed("kind")
     return Operation(
-        reader.text("id"), OperationKind(kind), reader.text("topic"),
-        reader.number("topic_created_ms"), reader.text("subscription"), reader.text("broker"),
-        reader.text("incarnation"), None if targets is None else tuple(targets),
-        None if record is None else read_subscription(RecordReader.nested("subscription", record)))
+        reader.text("id"),
+        OperationKind(kind),
+        reader.text("topic"),
+        reader.number("topic_created_ms"),
+        reader.text("subscription"),
+        reader.text("broker"),
+        reader.text("incarnation"),
+        None if targets is None else tuple(targets),
+        None if record is None else read_subscription(RecordReader.nested("subscription", record)),
+    )
 
 
 class OperationRepository:
@@ -96,7 +106,8 @@ class OperationRepository:
     async def create(self, operation: Operation) -> None:
         """Raises AlreadyExists while another operation has the key."""
         await create_settled(
-            self._store, paths.operation(operation.key), encode_operation(operation))
+            self._store, paths.operation(operation.key), encode_operation(operation)
+        )
 
     async def replace(self, before: Operation, after: Operation) -> None:
         """Raises NotFound or BadVersion if another broker has changed it."""
@@ -104,7 +115,8 @@ class OperationRepository:
         if found is None or found[0] != before:
             raise NotFound(f"another broker took over the {before.kind} of {before.topic}")
         await put_settled(
-            self._store, paths.operation(before.key), encode_operation(after), found[1])
+            self._store, paths.operation(before.key), encode_operation(after), found[1]
+        )
 
     async def delete(self, operation: Operation) -> None:
         """Delete the record, unless it is gone or another broker has taken it over."""

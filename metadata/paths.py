@@ -258,6 +258,5 @@ def broker(broker_id: BrokerId) -> str:
     return f"{BROKERS}/{encode_name(broker_id)}"
 
 
-
 def replication_lag(broker_id: BrokerId) -> str:
     return f"{REPLICATION_LAG}/{encode_name(broker_id)}"

@@ -14,7 +14,13 @@ from metadata.records import Json, RecordReader, encode_record
 from metadata.store import Cancel, MetadataStore
 
 PEER_FIELDS: Final = (
-    "service_url", "admin_url", "tls_trust_certs", "tls_certificate", "tls_key", "token")
+    "service_url",
+    "admin_url",
+    "tls_trust_certs",
+    "tls_certificate",
+    "tls_key",
+    "token",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,10 +50,12 @@ class PeersRecord:
 def encode_peers(record: PeersRecord) -> bytes:
     peers: Json = {
         name: {**peer.unknown, **{part: getattr(peer, part) for part in PEER_FIELDS}}
-        for name, peer in record.peers.items()}
+        for name, peer in record.peers.items()
+    }
     return encode_record(
         {"own_name": record.own_name, "name_fixed": record.name_fixed, "peers": peers},
-        record.unknown)
+        record.unknown,
+    )
 
 
 def decode_peers(value: bytes) -> PeersRecord:

@@ -18,7 +18,8 @@ FORMAT_VERSION: Final = 1
 
 
 def encode_record(
-    fields: Mapping[str, Json], unknown: Mapping[str, Json] | None = None,
+    fields: Mapping[str, Json],
+    unknown: Mapping[str, Json] | None = None,
     version: int = FORMAT_VERSION,
 ) -> bytes:
     """The bytes of a record: always the same for the same fields."""

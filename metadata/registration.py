@@ -40,7 +40,8 @@ class Registrations:
             if done and self._store.session_id == session_id:
                 return
         raise ConnectionLoss(
-            f"could not register {path}; try again when the metadata service answers")
+            f"could not register {path}; try again when the metadata service answers"
+        )
 
     async def _take_over(self, path: str, value: bytes, session_id: int) -> bool:
         """Replace the existing node with ours; False to start again."""

@@ -30,10 +30,16 @@ def by_peer(lags: Sequence[PeerLag]) -> list[PeerLag]:
     summed = []
     for peer in sorted({one.peer for one in lags}):
         parts = sorted((one for one in lags if one.peer == peer), key=lambda one: -one.age_s)
-        summed.append(PeerLag(
-            peer, sum(one.messages for one in parts), sum(one.size_bytes for one in parts),
-            sum(one.acknowledgements for one in parts), parts[0].age_s,
-            next((one.waiting for one in parts if one.waiting), "")))
+        summed.append(
+            PeerLag(
+                peer,
+                sum(one.messages for one in parts),
+                sum(one.size_bytes for one in parts),
+                sum(one.acknowledgements for one in parts),
+                parts[0].age_s,
+                next((one.waiting for one in parts if one.waiting), ""),
+            )
+        )
     return summed
 
 
@@ -49,8 +55,13 @@ def decode_lags(value: bytes) -> list[PeerLag]:
 def _lag(fields: Any) -> PeerLag:
     reader = RecordReader.nested("lag of a peer", fields)
     return PeerLag(
-        reader.text("peer"), reader.number("messages"), reader.number("size_bytes"),
-        reader.number("acknowledgements"), reader.number("age_s"), reader.text("waiting"))
+        reader.text("peer"),
+        reader.number("messages"),
+        reader.number("size_bytes"),
+        reader.number("acknowledgements"),
+        reader.number("age_s"),
+        reader.text("waiting"),
+    )
 
 
 class LagReports:

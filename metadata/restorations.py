@@ -115,7 +115,8 @@ class Restorations:
             await self._ledgers.skip_to(end)
             return noted
         raise ConnectionLoss(
-            "too many processes are recording at once that the metadata was set back")
+            "too many processes are recording at once that the metadata was set back"
+        )
 
     async def _stored(self) -> tuple[bytes, int]:
         try:

@@ -53,7 +53,11 @@ class RocksFolder:
     """Errors: DiskFull and HostShort may be temporary, CorruptRecord is damage."""
 
     def __init__(
-        self, folder: Path, *, write_buffer_bytes: int, write_buffers: int = 2,
+        self,
+        folder: Path,
+        *,
+        write_buffer_bytes: int,
+        write_buffers: int = 2,
         on_damage: Callable[[], None] = lambda: None,
     ) -> None:
         """Open or create it. Also raises DiskFailure when another process has it. `on_damage` is

@@ -42,4 +42,6 @@ async def withdrawn(store: MetadataStore, work: Coroutine[Any, Any, None]) -> No
         why = str(error)
     _log.warning(
         "still registered in the metadata: %s; the registration ends with the session, within %g s",
-        why, store.session_timeout_s)
+        why,
+        store.session_timeout_s,
+    )

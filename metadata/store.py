@@ -87,9 +87,7 @@ class MetadataStore(Protocol):
         """Create a node and its parents; returns version 0. Raises AlreadyExists, and
         InvalidArgument below an ephemeral node."""
 
-    async def put(
-        self, path: str, value: bytes, version: int, guard: Guard | None = None
-    ) -> int:
+    async def put(self, path: str, value: bytes, version: int, guard: Guard | None = None) -> int:
         """Replace the value if `version` and the version of the guard are current; returns
         `version` + 1. Raises BadVersion, NotFound."""
 

@@ -49,22 +49,38 @@ def subscription_fields(record: SubscriptionRecord) -> dict[str, Json]:
     """Return the stored fields."""
     settings = record.settings
     return {
-        **record.unknown_fields, "name": record.name, "partitions": record.partitions,
-        "type": record.type, "replicated": record.replicated, "tags": settings.tags,
-        "filter": settings.expression, "hold_failed_keys": settings.hold_failed_keys,
+        **record.unknown_fields,
+        "name": record.name,
+        "partitions": record.partitions,
+        "type": record.type,
+        "replicated": record.replicated,
+        "tags": settings.tags,
+        "filter": settings.expression,
+        "hold_failed_keys": settings.hold_failed_keys,
         "max_deliveries": settings.max_deliveries,
-        "dead_letter_topic": settings.dead_letter_topic, "roles": list(settings.roles),
+        "dead_letter_topic": settings.dead_letter_topic,
+        "roles": list(settings.roles),
     }
 
 
 def read_subscription(reader: RecordReader) -> SubscriptionRecord:
     """Read what `subscription_fields` returned. Raises InvalidFrame."""
     settings = SubscriptionSettings(
-        reader.text("tags"), reader.text("filter"), reader.number("hold_failed_keys"),
-        reader.number("max_deliveries"), reader.text("dead_letter_topic"), reader.texts("roles"))
+        reader.text("tags"),
+        reader.text("filter"),
+        reader.number("hold_failed_keys"),
+        reader.number("max_deliveries"),
+        reader.text("dead_letter_topic"),
+        reader.texts("roles"),
+    )
     return SubscriptionRecord(
-        reader.text("name"), reader.number("partitions"), reader.number("type"), settings,
-        reader.flag("replicated"), reader.rest())
+        reader.text("name"),
+        reader.number("partitions"),
+        reader.number("type"),
+        settings,
+        reader.flag("replicated"),
+        reader.rest(),
+    )
 
 
 class SubscriptionRepository:
@@ -121,7 +137,8 @@ class PatternSubscriptions:
     async def end(self, tenant: str, namespace: str, key: str) -> None:
         with contextlib.suppress(NotFound):
             await delete_settled(
-                self._store, f"{paths.pattern_subscriptions_of(tenant, namespace)}/{key}")
+                self._store, f"{paths.pattern_subscriptions_of(tenant, namespace)}/{key}"
+            )
 
     async def delete_all(self, tenant: str, namespace: str) -> None:
         await _delete_folder(self._store, paths.pattern_subscriptions_of(tenant, namespace))

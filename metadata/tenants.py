@@ -82,13 +82,19 @@ def decode_tenant(value: bytes) -> TenantRecord:
 
 def encode_namespace(record: NamespaceRecord) -> bytes:
     grants: list[Json] = [
-        {"role": one.role, "actions": [*one.actions], "topic": one.topic,
-         "subscription_prefix": one.subscription_prefix}
+        {
+            "role": one.role,
+            "actions": [*one.actions],
+            "topic": one.topic,
+            "subscription_prefix": one.subscription_prefix,
+        }
         for one in record.grants
     ]
     return encode_record(
         {
-            "tenant": record.tenant, "name": record.name, "policies": dict(record.policies),
+            "tenant": record.tenant,
+            "name": record.name,
+            "policies": dict(record.policies),
             **({"grants": grants} if grants else {}),  # which release 0.1.0 keeps as it is
             **({"created_ms": record.created_ms} if record.created_ms else {}),
         },
@@ -101,16 +107,23 @@ def decode_namespace(value: bytes) -> NamespaceRecord:
     reader = RecordReader("namespace", value)
     created_ms = reader.number("created_ms", 0)
     return NamespaceRecord(
-        reader.text("tenant"), reader.text("name"), reader.mapping("policies"),
-        tuple(map(_grant, reader.items("grants"))), reader.rest(), created_ms,
+        reader.text("tenant"),
+        reader.text("name"),
+        reader.mapping("policies"),
+        tuple(map(_grant, reader.items("grants"))),
+        reader.rest(),
+        created_ms,
     )
 
 
 def _grant(fields: Any) -> Grant:
     reader = RecordReader.nested("grant", fields)
     return Grant(
-        reader.text("role"), reader.texts("actions"), reader.text("topic"),
-        reader.text("subscription_prefix"))
+        reader.text("role"),
+        reader.texts("actions"),
+        reader.text("topic"),
+        reader.text("subscription_prefix"),
+    )
 
 
 def encode_policies(record: PoliciesRecord) -> bytes:

@@ -55,8 +55,7 @@ class TopicNodes:
         for _ in range(MAX_CONFLICTS):
             guard = Guard(paths.topic_bucket(name), version.bucket)
             try:
-                node = await put_settled(
-                    self._store, paths.topic(name), value, version.node, guard)
+                node = await put_settled(self._store, paths.topic(name), value, version.node, guard)
             except BadVersion:
                 version = await self._unchanged(name, version)
             else:
@@ -68,8 +67,7 @@ class TopicNodes:
         for _ in range(MAX_CONFLICTS):
             guard = Guard(paths.topic_bucket(name), version.bucket)
             try:
-                return await delete_settled(
-                    self._store, paths.topic(name), version.node, guard)
+                return await delete_settled(self._store, paths.topic(name), version.node, guard)
             except BadVersion:
                 version = await self._unchanged(name, version)
         raise ConnectionLoss(f"too many topics are being deleted beside {name}; try again")

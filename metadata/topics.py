@@ -9,13 +9,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Any, Final
 
-from magnetar.errors import (
-    AlreadyClosed,
-    InvalidArgument,
-    InvalidFrame,
-    MetadataError,
-    NotFound,
-)
+from magnetar.errors import AlreadyClosed, InvalidArgument, InvalidFrame, MetadataError, NotFound
 from magnetar.ids import BrokerId, LedgerId
 from metadata import paths
 from metadata.ledger_pages import (
@@ -114,9 +108,7 @@ class TopicRecord:
         """All ledgers of the topic, for any use. They are deleted with it."""
         named = (info.ledger_id for info in self.ledgers)
         runs = (run.ledger_id for run in self.schedule_runs)
-        return (
-            *named, *self.state_ledgers, *self.schedule_ledgers, *runs, *self.doomed_ledgers
-        )
+        return (*named, *self.state_ledgers, *self.schedule_ledgers, *runs, *self.doomed_ledgers)
 
 
 def encode_topic(record: TopicRecord) -> bytes:
@@ -234,7 +226,9 @@ class TopicRepository:
     """
 
     def __init__(
-        self, store: MetadataStore, level: Callable[[], int] = lambda: FIRST_LEVEL,
+        self,
+        store: MetadataStore,
+        level: Callable[[], int] = lambda: FIRST_LEVEL,
         page_ledgers: int = PAGE_LEDGERS,
     ) -> None:
         self._store = store
@@ -281,7 +275,10 @@ class TopicRepository:
             raise InvalidArgument(f"the record of {record.name} was read without its old ledgers")
         may_add = version.pages or self._level() >= LEDGER_PAGES
         parts = cut(
-            record.ledgers, version.pages, version.node, version.digest,
+            record.ledgers,
+            version.pages,
+            version.node,
+            version.digest,
             self._page_ledgers if may_add else None,
         )
         named = tuple(page.named for page in parts.pages)
@@ -297,9 +294,7 @@ class TopicRepository:
             await self._clean(self._pages.delete(record.name, left))
         return fresh._replace(pages=parts.pages)
 
-    async def _put_with_pages(
-        self, name: str, value: bytes, version: TopicVersion
-    ) -> TopicVersion:
+    async def _put_with_pages(self, name: str, value: bytes, version: TopicVersion) -> TopicVersion:
         try:
             return await self._nodes.put(name, value, version)
         except NotFound:

@@ -99,9 +99,7 @@ class Tree:
         changes.touched[path] = None
         changes.touched[parent] = None
 
-    def put(
-        self, path: str, value: bytes, version: int, guard: Guard | None = None
-    ) -> Changes:
+    def put(self, path: str, value: bytes, version: int, guard: Guard | None = None) -> Changes:
         """Raises NotFound, BadVersion."""
         check_value(path, value)
         check_version(version)
@@ -113,9 +111,7 @@ class Tree:
         node.version += 1
         return Changes({path: node}, {path: None})
 
-    def delete(
-        self, path: str, version: int | None, guard: Guard | None = None
-    ) -> Changes:
+    def delete(self, path: str, version: int | None, guard: Guard | None = None) -> Changes:
         """Raises NotFound, BadVersion, NotEmpty."""
         if guard is not None:
             self._check_current(guard.path, self._node(guard.path), guard.version)

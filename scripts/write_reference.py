@@ -26,7 +26,10 @@ def commands() -> str:
     from magnetar.cli.admin.commands import app
 
     lines = [
-        "# Commands of `magnetar admin`", "", GENERATED, "",
+        "# Commands of `magnetar admin`",
+        "",
+        GENERATED,
+        "",
         "Every command takes `--url` (or `MAGNETAR_SERVICE_URL`); any broker will do. `-o json`"
         " (or `--json`) and `-o yaml` print for programs."
         " What deletes or gives up something asks to be"
@@ -44,8 +47,9 @@ def commands() -> str:
 def _command(path: str, command: Any) -> Iterator[str]:
     arguments = [one for one in command.params if one.param_type_name == "argument"]
     options = [
-        one for one in command.params if one.param_type_name == "option"
-        and one.name not in ("url", "help", "json", "output")
+        one
+        for one in command.params
+        if one.param_type_name == "option" and one.name not in ("url", "help", "json", "output")
     ]
     shown = " ".join(_place(one) for one in arguments)
     yield f"### {noun_and_verb(path)}"
@@ -57,8 +61,10 @@ def _command(path: str, command: Any) -> Iterator[str]:
     if examples.strip():
         yield from (f"    {line.strip()}" for line in examples.strip().splitlines())
     rows = [(_place(one), one.help) for one in arguments] + [
-        (", ".join(one.opts) + ("" if one.is_flag else f" {one.metavar or one.name.upper()}"),
-         one.help)
+        (
+            ", ".join(one.opts) + ("" if one.is_flag else f" {one.metavar or one.name.upper()}"),
+            one.help,
+        )
         for one in options
     ]
     if rows:
@@ -82,7 +88,10 @@ def calls() -> str:
     from magnetar.admin.admin import Admin
 
     lines = [
-        "# Calls of `client.admin`", "", GENERATED, "",
+        "# Calls of `client.admin`",
+        "",
+        GENERATED,
+        "",
         "All are coroutines of `magnetar.Client().admin`, and block in `magnetar.sync`. See"
         " [the cookbook](../cookbook/administration.md) for what to use when.",
     ]
@@ -90,8 +99,14 @@ def calls() -> str:
         lines += ["", f"## {noun}", "", _doc(type(group))]
         for name, method in vars(type(group)).items():
             if not name.startswith("_"):
-                lines += ["", f"### {noun}.{name}", "", f"    {_signature(name, method)}", "",
-                          _doc(method)]
+                lines += [
+                    "",
+                    f"### {noun}.{name}",
+                    "",
+                    f"    {_signature(name, method)}",
+                    "",
+                    _doc(method),
+                ]
     lines += ["", "## What they answer with"]
     for module in (values, topic_values, schedule_values):
         for name, kind in vars(module).items():
@@ -123,9 +138,12 @@ def _signature(name: str, method: Any) -> str:
     found = inspect.signature(method)
     parameters = [
         one.replace(annotation=_annotation(one.annotation), default=_default(one.default))
-        for one in found.parameters.values() if one.name != "self"]
-    text = str(found.replace(
-        parameters=parameters, return_annotation=_annotation(found.return_annotation)))
+        for one in found.parameters.values()
+        if one.name != "self"
+    ]
+    text = str(
+        found.replace(parameters=parameters, return_annotation=_annotation(found.return_annotation))
+    )
     return f"{name}{MODULE.sub('', text)}"
 
 
@@ -148,7 +166,10 @@ def metrics() -> str:
     from server.metadata_http import METADATA_METRICS
 
     lines = [
-        "# Metrics", "", GENERATED, "",
+        "# Metrics",
+        "",
+        GENERATED,
+        "",
         "Names that end in `_total` are counters: they count from the start of the process, or"
         " from the loading of a topic. The others are gauges, or histograms where it says so."
         " `name{label}` has a series for each value of the label. On Linux, every process also has"
@@ -156,7 +177,8 @@ def metrics() -> str:
         " dashboards.",
     ]
     for process, table in (
-        ("Brokers", BROKER_METRICS), ("Topics, at their brokers", TOPIC_METRICS),
+        ("Brokers", BROKER_METRICS),
+        ("Topics, at their brokers", TOPIC_METRICS),
         ("Bookies", BOOKIE_METRICS),
         ("`magnetar metadata`", METADATA_METRICS),
         ("Brokers, for Pulsar's dashboards", PULSAR_METRICS),
@@ -221,27 +243,44 @@ def configuration() -> str:
         lines += ["", f"## {title}"]
         for one in PROCESSES[process]:
             if one.section:
-                lines += ["", f"### {one.section}", "", "| Key | Default | Bounds | Meaning |",
-                          "|---|---|---|---|"]
+                lines += [
+                    "",
+                    f"### {one.section}",
+                    "",
+                    "| Key | Default | Bounds | Meaning |",
+                    "|---|---|---|---|",
+                ]
             low, high = one.shown(one.minimum), one.shown(one.maximum)
             fit = f" At least `{one.at_least}`." if one.at_least else ""
-            lines.append(f"| `{one.key}` | {one.shown(one.default)} | {low} to {high} |"
-                         f" {one.meaning}{fit} |")
-    lines += ["", "## Standalone", "",
-              "`magnetar standalone` has the settings of a broker, and those of a bookie with"
-              f" `{BOOKIE_IN_STANDALONE}` before the key, as in"
-              f" `{BOOKIE_IN_STANDALONE}cache_bytes`."
-              " In a file they stand in the table `[standalone]`."]
-    lines += ["", "## Aliases", "",
-              "The keys of 0.2 and their environment variables stay valid. Servers of 0.2 accept"
-              " only those, so keep them until you no longer need to roll back.", "",
-              "| Key | Alias |", "|---|---|",
-              *(f"| `{key}` | `{alias}` |" for key, alias in ALIASES.items())]
+            lines.append(
+                f"| `{one.key}` | {one.shown(one.default)} | {low} to {high} | {one.meaning}{fit} |"
+            )
+    lines += [
+        "",
+        "## Standalone",
+        "",
+        "`magnetar standalone` has the settings of a broker, and those of a bookie with"
+        f" `{BOOKIE_IN_STANDALONE}` before the key, as in"
+        f" `{BOOKIE_IN_STANDALONE}cache_bytes`."
+        " In a file they stand in the table `[standalone]`.",
+    ]
+    lines += [
+        "",
+        "## Aliases",
+        "",
+        "The keys of 0.2 and their environment variables stay valid. Servers of 0.2 accept"
+        " only those, so keep them until you no longer need to roll back.",
+        "",
+        "| Key | Alias |",
+        "|---|---|",
+        *(f"| `{key}` | `{alias}` |" for key, alias in ALIASES.items()),
+    ]
     return "\n".join(lines) + "\n"
 
 
 PAGES = {
-    "reference/admin_commands.md": commands, "reference/admin_calls.md": calls,
+    "reference/admin_commands.md": commands,
+    "reference/admin_calls.md": calls,
     "operating/metrics.md": metrics,
     "operating/configuration.md": configuration,
 }

@@ -37,7 +37,10 @@ def advertised_address(
     replaced = Address(own(ipv6=":" in told.host), told.port)
     _log.info(
         "%s stands for all interfaces, and nobody can connect to it: others are told %s;"
-        " --advertised names another address", told.host, replaced.host)
+        " --advertised names another address",
+        told.host,
+        replaced.host,
+    )
     return replaced
 
 
@@ -79,4 +82,6 @@ def say_if_hidden(told: Address, metadata_url: str) -> None:
     if not all(is_loopback(Address.parse(server, default_port=0).host) for server in servers):
         _log.warning(
             "others are told %s, which only this machine reaches; for a cluster of several machines"
-            " listen on --host 0.0.0.0, or on one address", told)
+            " listen on --host 0.0.0.0, or on one address",
+            told,
+        )

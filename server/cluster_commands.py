@@ -26,7 +26,8 @@ async def initialize_metadata(
     changes = parse_changes(policies)
     async with _session(url, security) as store:
         cluster = await initialize_cluster(
-            store, random_bytes=secrets.token_bytes, clock=SystemClock())
+            store, random_bytes=secrets.token_bytes, clock=SystemClock()
+        )
         if changes:
             await TenantAdministration(store).change_cluster_policies(changes)
         return cluster.cluster_id, dict(changes)
@@ -47,12 +48,14 @@ async def protect_metadata(url: str, security: Security, *, undo: bool, dedicate
     async with _session(url, security) as store:
         if not isinstance(store, ZooKeeperStore):
             raise InvalidArgument(
-                "only ZooKeeper has ACLs; start `magnetar metadata` with --metadata-credentials")
+                "only ZooKeeper has ACLs; start `magnetar metadata` with --metadata-credentials"
+            )
         await read_cluster(store)  # a mistyped chroot may belong to another program
         if not store.chroot and not dedicated:
             raise InvalidArgument(
                 "this cluster has no chroot, so every node of ZooKeeper would change; add"
-                " --dedicated if nothing else uses this ZooKeeper")
+                " --dedicated if nothing else uses this ZooKeeper"
+            )
         users = [] if undo else users_of(security.logins)
         return await restrict_all(store, users, SystemClock())
 

@@ -21,7 +21,9 @@ from serverlib.setting_aliases import BOOKIE_IN_STANDALONE, with_aliases
 
 PROCESSES: Final[Mapping[str, tuple[Setting, ...]]] = {
     "standalone": (
-        *settings_of(BrokerSettings), *settings_of(BookieSettings, BOOKIE_IN_STANDALONE)),
+        *settings_of(BrokerSettings),
+        *settings_of(BookieSettings, BOOKIE_IN_STANDALONE),
+    ),
     "broker": tuple(settings_of(BrokerSettings)),
     "bookie": tuple(settings_of(BookieSettings)),
     "metadata": tuple(settings_of(MetadataLimits)),
@@ -63,7 +65,8 @@ def configured(process: str, *sources: Iterable[RawSetting]) -> dict[str, Held]:
             if plain_key(other.key) != plain_key(given.key) and value != held[key].value:
                 raise InvalidArgument(
                     f"{given.where}: {given.key} and {other.key} ({other.where}) are the same"
-                    f" setting, with different values; keep only {key}")
+                    f" setting, with different values; keep only {key}"
+                )
             seen[key] = given
             held[key] = replace(held[key], value=value, where=given.where)
     for one in held.values():
@@ -112,7 +115,7 @@ def from_environment(
             if value.strip():
                 yield RawSetting(keys[name], value, name)
         elif name.startswith(prefix) and name not in others:
-            known = [one[len(prefix):] for one in (*keys, *others) if one.startswith(prefix)]
+            known = [one[len(prefix) :] for one in (*keys, *others) if one.startswith(prefix)]
             if near := get_close_matches(name.removeprefix(prefix), known, 1, CLOSE):
                 raise InvalidArgument(f"{name} sets nothing; did you mean {prefix}{near[0]}?")
             _log.warning("the environment variable %s sets nothing of this process", name)
@@ -134,5 +137,7 @@ def _do_not_fit(one: Held, other: Held) -> str:
     def shown(held: Held) -> str:
         return f"is {held.setting.shown(held.value)} ({held.where})"
 
-    return (f"{one.setting.key} {shown(one)}, but must be at least {other.setting.key}, which"
-            f" {shown(other)}")
+    return (
+        f"{one.setting.key} {shown(one)}, but must be at least {other.setting.key}, which"
+        f" {shown(other)}"
+    )

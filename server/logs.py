@@ -21,8 +21,11 @@ def _fields(record: logging.LogRecord) -> dict[str, object]:
     """The usual ones, and those given as `extra`."""
     seconds = time.strftime(DATE_FORMAT, time.gmtime(record.created))
     return {
-        "time": f"{seconds}.{int(record.msecs):03d}Z", "level": record.levelname,
-        "logger": record.name, "message": record.getMessage(), "request_id": request_id.current(),
+        "time": f"{seconds}.{int(record.msecs):03d}Z",
+        "level": record.levelname,
+        "logger": record.name,
+        "message": record.getMessage(),
+        "request_id": request_id.current(),
         **{name: one for name, one in vars(record).items() if name not in _STANDARD_ATTRIBUTES},
     }
 
@@ -51,4 +54,5 @@ def configure_logging(
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)
     for name in TALKATIVE:
         logging.getLogger(name).setLevel(
-            logging.WARNING if level is LogLevel.INFO else logging.NOTSET)
+            logging.WARNING if level is LogLevel.INFO else logging.NOTSET
+        )

@@ -1,8 +1,8 @@
 """HTTP for operators of the served metadata: health and metrics.
 
-    GET  /healthz   200 while the process is worth keeping
-    GET  /readyz    200 while it takes sessions and can write, else 503
-    GET  /metrics   Prometheus text
+GET  /healthz   200 while the process is worth keeping
+GET  /readyz    200 while it takes sessions and can write, else 503
+GET  /metrics   Prometheus text
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from serverlib.http_server import PortGuard, admin_runner, open_admin_port
 from serverlib.metric_table import MetricTable
 from serverlib.operator_pages import add_operator_pages
 
-METADATA_METRICS: Final = MetricTable("magnetar_metadata_", {"State": {
-    "nodes": "Records stored.",
-    "sessions": "Connected brokers, bookies and commands.",
-}})
+METADATA_METRICS: Final = MetricTable(
+    "magnetar_metadata_",
+    {"State": {"nodes": "Records stored.", "sessions": "Connected brokers, bookies and commands."}},
+)
 
 
 class MetadataMetrics(Collector):
@@ -33,9 +33,9 @@ class MetadataMetrics(Collector):
         self._store = store
 
     def collect(self) -> Iterator[Metric]:
-        yield from METADATA_METRICS.families({
-            "nodes": self._store.node_count, "sessions": self._store.remote_session_count,
-        })
+        yield from METADATA_METRICS.families(
+            {"nodes": self._store.node_count, "sessions": self._store.remote_session_count}
+        )
 
 
 class MetadataHttp:
@@ -46,10 +46,7 @@ class MetadataHttp:
         self._guard = guard
         application = web.Application(middlewares=guard.middlewares)
         application.add_routes(
-            [
-                web.get("/healthz", self._healthy),
-                web.get("/readyz", self._readiness),
-            ]
+            [web.get("/healthz", self._healthy), web.get("/readyz", self._readiness)]
         )
         add_operator_pages(application, lambda: "metadata", MetadataMetrics(store))
         self._runner = admin_runner(application)

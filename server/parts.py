@@ -138,12 +138,19 @@ def _session(
 ) -> AbstractAsyncContextManager[MetadataStore]:
     return session_when_available(
         lambda: settings.security.session(settings.metadata_url, tls, settings.session_timeout_s),
-        clock, settings.admin_listen, settings.advertised, tls)
+        clock,
+        settings.admin_listen,
+        settings.advertised,
+        tls,
+    )
 
 
 @asynccontextmanager
 async def _running_bookie(
-    settings: Bookie, store: MetadataStore, network: Network, clock: Clock,
+    settings: Bookie,
+    store: MetadataStore,
+    network: Network,
+    clock: Clock,
     guard: PortGuard = UNGUARDED,
 ) -> AsyncIterator[BookieNode]:
     data = _folder(settings.data)
@@ -159,12 +166,20 @@ async def _running_bookie(
                 only_copy=settings.only_copy,
                 runs_repair=not settings.only_copy,
             ),
-            settings.settings, settings.prefix,
+            settings.settings,
+            settings.prefix,
         )
         index = RocksIndex(_folder(data / "index"))
         node = BookieNode(
-            own, store, network, disk, index, clock, random.SystemRandom(),
-            on_fatal=end_process, admin=lambda node: BookieHttp(node, guard),
+            own,
+            store,
+            network,
+            disk,
+            index,
+            clock,
+            random.SystemRandom(),
+            on_fatal=end_process,
+            admin=lambda node: BookieHttp(node, guard),
         )
         peers = PeerDirectory(store, clock)
         node.cluster_name = lambda: peers.own_name
@@ -180,7 +195,11 @@ async def _running_bookie(
 
 @asynccontextmanager
 async def _running_broker(
-    settings: Broker, store: MetadataStore, network: Network, clock: Clock, tls: Tls | None,
+    settings: Broker,
+    store: MetadataStore,
+    network: Network,
+    clock: Clock,
+    tls: Tls | None,
     defaults: TopicPolicies | None = None,
     bookie: AbstractAsyncContextManager[BookieNode] | None = None,
 ) -> AsyncIterator[BrokerNode]:
@@ -200,8 +219,14 @@ async def _running_broker(
         settings.settings,
     )
     node = BrokerNode(
-        own, store, network, clock, random.SystemRandom(), defaults=defaults,
-        on_replaced=end_process, tls=tls,
+        own,
+        store,
+        network,
+        clock,
+        random.SystemRandom(),
+        defaults=defaults,
+        on_replaced=end_process,
+        tls=tls,
     )
     async with AsyncExitStack() as stack:
         stack.push_async_callback(node.close_admin)
@@ -215,7 +240,10 @@ async def _running_broker(
 
 @asynccontextmanager
 async def serve_metadata(
-    data: Path, listen: Address, admin_listen: Address | None, settings: Settings | None = None,
+    data: Path,
+    listen: Address,
+    admin_listen: Address | None,
+    settings: Settings | None = None,
     security: Security | None = None,
 ) -> AsyncIterator[str]:
     """Metadata for the processes of one machine."""
@@ -225,14 +253,20 @@ async def serve_metadata(
     if mode is not AccessControlMode.OFF and not security.logins:
         raise InvalidArgument(
             f"--access-control {mode} needs --metadata-credentials, the file with which brokers and"
-            " bookies log in")
+            " bookies log in"
+        )
     async with AsyncExitStack() as stack:
         store = EmbeddedStore.open(_folder(data), on_fatal=end_process)
         stack.push_async_callback(store.close)
         guard = stack.enter_context(security.guard(store.open_session(), tls, listen))
         server = MetadataServer(
-            store, TcpNetwork(tls=tls), end_process, with_settings(MetadataLimits(), settings),
-            logins=logins, enforce=mode is not AccessControlMode.LOG)
+            store,
+            TcpNetwork(tls=tls),
+            end_process,
+            with_settings(MetadataLimits(), settings),
+            logins=logins,
+            enforce=mode is not AccessControlMode.LOG,
+        )
         stack.push_async_callback(server.stop)
         address = await server.start(listen)
         if admin_listen is not None:
@@ -262,7 +296,8 @@ async def serve_broker(settings: Broker) -> AsyncIterator[str]:
     """A broker."""
     security, clock = settings.security, SystemClock()
     tls = security.load_tls(
-        settings.advertised or settings.listen, calls_peers=True, uses_grpc=True)
+        settings.advertised or settings.listen, calls_peers=True, uses_grpc=True
+    )
     async with (
         _session(settings, tls, clock) as store,
         _running_broker(settings, store, security.network(tls), clock, tls) as node,
@@ -277,26 +312,42 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
     """Metadata, a bookie and a broker in this process, over loopback as in a cluster."""
     network, clock = TcpNetwork(), SystemClock()
     tls = settings.security.load_tls(
-        settings.advertised or settings.listen, calls_peers=True, uses_grpc=True)
+        settings.advertised or settings.listen, calls_peers=True, uses_grpc=True
+    )
     async with AsyncExitStack() as stack:
         embedded = EmbeddedStore.open(_folder(settings.data / "metadata"), clock, end_process)
         stack.push_async_callback(embedded.close)
         store = embedded.open_session()
         await initialize_cluster(store, random_bytes=secrets.token_bytes, clock=clock)
         bookie = Bookie(
-            metadata_url="", session_timeout_s=0, data=settings.data / "bookie",
-            listen=Address("127.0.0.1", 0), admin_listen=None, only_copy=True,
-            accept_loss=settings.accept_loss, settings=settings.settings,
+            metadata_url="",
+            session_timeout_s=0,
+            data=settings.data / "bookie",
+            listen=Address("127.0.0.1", 0),
+            admin_listen=None,
+            only_copy=True,
+            accept_loss=settings.accept_loss,
+            settings=settings.settings,
             prefix=BOOKIE_IN_STANDALONE,
         )
         broker = Broker(
-            metadata_url="", session_timeout_s=0, listen=settings.listen,
-            admin_listen=settings.admin_listen, advertised=settings.advertised,
-            broker_id="standalone", settings=settings.settings, security=settings.security,
+            metadata_url="",
+            session_timeout_s=0,
+            listen=settings.listen,
+            admin_listen=settings.admin_listen,
+            advertised=settings.advertised,
+            broker_id="standalone",
+            settings=settings.settings,
+            security=settings.security,
         )
         node = await stack.enter_async_context(
             _running_broker(
-                broker, store, network, clock, tls, STANDALONE_POLICIES,
+                broker,
+                store,
+                network,
+                clock,
+                tls,
+                STANDALONE_POLICIES,
                 _running_bookie(bookie, store, network, clock),
             )
         )

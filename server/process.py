@@ -113,7 +113,9 @@ def raise_file_limit() -> None:
     if 0 <= soft < FEW_FILES:
         _log.warning(
             "this process may open %d files only, and each client needs one; raise the limit to"
-            " %d or more (ulimit -Hn, LimitNOFILE)", soft, FEW_FILES,
+            " %d or more (ulimit -Hn, LimitNOFILE)",
+            soft,
+            FEW_FILES,
         )
 
 

@@ -46,8 +46,11 @@ class Security:
         """From those of the options that a command has. Raises InvalidArgument."""
         return cls(
             access_settings(options) if "access_control" in options else AccessSettings(),
-            _tls_settings(options), options.get("tls_port"), options.get("plain_storage", False),
-            read_logins(options.get("metadata_credentials", "")))
+            _tls_settings(options),
+            options.get("tls_port"),
+            options.get("plain_storage", False),
+            read_logins(options.get("metadata_credentials", "")),
+        )
 
     def load_tls(
         self, known_as: Address | None = None, *, calls_peers: bool = False, uses_grpc: bool = False
@@ -68,9 +71,13 @@ class Security:
     ) -> AsyncIterator[MetadataStore]:
         """A metadata session. ZooKeeper can be reached with TLS even if `tls` is None."""
         store = await open_store(
-            url, network=self.network(tls), clock=SystemClock(), session_timeout_s=timeout_s,
+            url,
+            network=self.network(tls),
+            clock=SystemClock(),
+            session_timeout_s=timeout_s,
             logins=self.logins,
-            tls=lambda: client_context(self.tls) if tls is None else tls.current().client)
+            tls=lambda: client_context(self.tls) if tls is None else tls.current().client,
+        )
         try:
             yield store
         finally:
@@ -91,24 +98,42 @@ class Security:
 
 def access_settings(options: Mapping[str, Any]) -> AccessSettings:
     """From the values of `magnetar.cli.operating.access_options`."""
+
     def repeated(name: str) -> tuple[str, ...]:
         return tuple(options[name] or ())
 
     return AccessSettings(
-        AccessControlMode(options["access_control"]), options["token_key"],
-        options["token_algorithm"], options["token_audience"], options["token_issuer"],
-        repeated("superuser"), options["certificate_role"], options["users_file"],
+        AccessControlMode(options["access_control"]),
+        options["token_key"],
+        options["token_algorithm"],
+        options["token_audience"],
+        options["token_issuer"],
+        repeated("superuser"),
+        options["certificate_role"],
+        options["users_file"],
         repeated("authentication_provider"),
         OidcSettings(
-            repeated("oidc_issuer"), options["oidc_audience"], options["oidc_jwks_url"],
-            options["oidc_role_claim"], options["oidc_groups_claim"], options["oidc_token_file"],
-            options["oidc_trust_certs"]),
+            repeated("oidc_issuer"),
+            options["oidc_audience"],
+            options["oidc_jwks_url"],
+            options["oidc_role_claim"],
+            options["oidc_groups_claim"],
+            options["oidc_token_file"],
+            options["oidc_trust_certs"],
+        ),
         LdapSettings(
-            repeated("ldap_url"), options["ldap_base"], options["ldap_user_attribute"],
-            options["ldap_bind_dn"], options["ldap_bind_password_file"],
-            repeated("ldap_group_role"), options["ldap_trust_certs"]),
-        metrics_roles=repeated("metrics_role"), replication_roles=repeated("replication_role"),
-        protect_limits=options["protect_limits"])
+            repeated("ldap_url"),
+            options["ldap_base"],
+            options["ldap_user_attribute"],
+            options["ldap_bind_dn"],
+            options["ldap_bind_password_file"],
+            repeated("ldap_group_role"),
+            options["ldap_trust_certs"],
+        ),
+        metrics_roles=repeated("metrics_role"),
+        replication_roles=repeated("replication_role"),
+        protect_limits=options["protect_limits"],
+    )
 
 
 def _tls_settings(options: Mapping[str, Any]) -> TlsSettings:
@@ -122,12 +147,18 @@ def _tls_settings(options: Mapping[str, Any]) -> TlsSettings:
     if mode is TlsMode.PERMISSIVE and "tls_port" in options and options["tls_port"] is None:
         raise InvalidArgument(
             "--tls-mode permissive needs --tls-port, such as 6651: gRPC cannot serve TLS and plain"
-            " connections on one port")
+            " connections on one port"
+        )
     if options.get("certificate_role") and not options["tls_client_ca"]:
         raise InvalidArgument(
-            "--certificate-role needs --tls-client-ca, the authority of the clients' certificates")
+            "--certificate-role needs --tls-client-ca, the authority of the clients' certificates"
+        )
     return TlsSettings(
-        certificate, options["tls_key"] or certificate,
+        certificate,
+        options["tls_key"] or certificate,
         options["tls_trust_certs"] or os.environ.get(TRUST_VARIABLE, ""),
-        options.get("tls_client_ca", ""), mode,
-        options.get("tls_client_certificate", ""), options.get("tls_client_key", ""))
+        options.get("tls_client_ca", ""),
+        mode,
+        options.get("tls_client_certificate", ""),
+        options.get("tls_client_key", ""),
+    )

@@ -23,8 +23,11 @@ _log = logging.getLogger(__name__)
 
 @asynccontextmanager
 async def session_when_available(
-    open_session: Callable[[], AbstractAsyncContextManager[MetadataStore]], clock: Clock,
-    admin_listen: Address | None, advertised: Address | None, tls: Tls | None,
+    open_session: Callable[[], AbstractAsyncContextManager[MetadataStore]],
+    clock: Clock,
+    admin_listen: Address | None,
+    advertised: Address | None,
+    tls: Tls | None,
 ) -> AsyncIterator[MetadataStore]:
     """Retry while no server answers. Other errors, such as a refused login, are raised. The HTTP
     port is free again when the session is open."""
@@ -34,7 +37,8 @@ async def session_when_available(
         if request.path == "/healthz":
             return web.Response(text="ok\n")
         return web.Response(
-            text=f"not ready: waiting for the metadata store: {reason}\n", status=503)
+            text=f"not ready: waiting for the metadata store: {reason}\n", status=503
+        )
 
     application = web.Application()
     application.router.add_route("*", "/{path:.*}", respond)

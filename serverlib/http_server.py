@@ -53,11 +53,13 @@ class _OneLine(logging.Filter):
         if isinstance(error, LineTooLong):
             record.msg = (
                 "%s sent a URL or header that is too long; a token may have"
-                f" {MAX_TOKEN_CHARACTERS} characters")
+                f" {MAX_TOKEN_CHARACTERS} characters"
+            )
             return self._strangers.should_log(f"{host} too long")
         record.msg = (
             "%s does not use HTTP/1 on this HTTP port; clients must connect to a broker's client"
-            " port, by default 6650")
+            " port, by default 6650"
+        )
         return self._strangers.should_log(host)
 
 
@@ -80,8 +82,11 @@ class _TlsSite(web.BaseSite):
         await super().start()
         assert self._runner.server is not None
         self._server = TlsServer(  # type: ignore[assignment]
-            self._address, self._runner.server, lambda: self._tls.current().http_server,
-            admit_plain=lambda _host: True)
+            self._address,
+            self._runner.server,
+            lambda: self._tls.current().http_server,
+            admit_plain=lambda _host: True,
+        )
 
 
 def _require(tls: Tls) -> Any:
@@ -93,11 +98,16 @@ def _require(tls: Tls) -> Any:
         if request.get_extra_info("ssl_object") is None:
             if not tls.admit_plain(f"the HTTP client {request.remote}"):
                 return web.json_response(
-                    {"reason": "this port requires TLS; begin the URL with https://"}, status=400)
+                    {"reason": "this port requires TLS; begin the URL with https://"}, status=400
+                )
         elif tls.settings.client_ca and not request.get_extra_info("peercert"):
             return web.json_response(
-                {"reason": "this port requires a client certificate; with curl, add --cert FILE"
-                           " --key FILE"}, status=403)
+                {
+                    "reason": "this port requires a client certificate; with curl, add --cert FILE"
+                    " --key FILE"
+                },
+                status=403,
+            )
         return await handler(request)
 
     return require
@@ -120,10 +130,12 @@ async def open_admin_port(
     await runner.setup()
     try:
         site: web.BaseSite = (
-            _TlsSite(runner, address, tls) if tls is not None
+            _TlsSite(runner, address, tls)
+            if tls is not None
             else web.SockSite(runner, open_every_interface(address.port))
             if address.host == EVERY_INTERFACE
-            else web.TCPSite(runner, address.host, address.port))
+            else web.TCPSite(runner, address.host, address.port)
+        )
         await site.start()
     except OSError as error:
         raise cannot_listen(address, "--http-port", error) from error

@@ -32,14 +32,16 @@ class MetricTable:
         for a value without a text."""
         declared = {
             shown.partition("{")[0]: (shown.rstrip("}").partition("{")[2].split(","), text)
-            for group in self.groups.values() for shown, text in group.items()
+            for group in self.groups.values()
+            for shown, text in group.items()
         }
         for shown, value in values.items():
             short = shown.partition("{")[0]
             label_names, text = declared[short]
             name = self.prefix + short
             family = Metric(
-                name.removesuffix(_TOTAL), text, "counter" if name.endswith(_TOTAL) else "gauge")
+                name.removesuffix(_TOTAL), text, "counter" if name.endswith(_TOTAL) else "gauge"
+            )
             if not isinstance(value, Mapping):
                 _add(family, name, {**self.labels}, value)
             else:

@@ -58,7 +58,8 @@ def add_operator_pages(
         if "text/html" in request.headers.get("Accept", ""):
             rows = "\n".join(_row(*route) for route in routes)
             return web.Response(
-                text=_PAGE.format(title=escape(heading), rows=rows), content_type="text/html")
+                text=_PAGE.format(title=escape(heading), rows=rows), content_type="text/html"
+            )
         width = max(len(path) for _, path, _ in routes)
         lines = [f"{method:<6} {path:<{width}}  {text}" for method, path, text in routes]
         return web.Response(text="\n".join([heading, "", *lines, ""]))
@@ -66,9 +67,13 @@ def add_operator_pages(
     async def metrics_with_slash(request: web.Request) -> web.Response:
         return await metrics(request)  # where Pulsar has them; not listed, for lack of a docstring
 
-    application.add_routes([
-        web.get("/metrics", metrics), web.get("/metrics/", metrics_with_slash),
-        web.get("/", start)])
+    application.add_routes(
+        [
+            web.get("/metrics", metrics),
+            web.get("/metrics/", metrics_with_slash),
+            web.get("/", start),
+        ]
+    )
 
 
 def _routes(application: web.Application) -> Iterator[tuple[str, str, str]]:

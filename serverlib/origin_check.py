@@ -42,8 +42,10 @@ def _name_problem(request: web.Request, known: Collection[str] | None) -> str:
         return ""
     if host.endswith(f".{LOCALHOST}"):
         return ""
-    return (f"this port is for this machine only, which is not known as {host}; use localhost, or"
-            " name it with --advertised")
+    return (
+        f"this port is for this machine only, which is not known as {host}; use localhost, or"
+        " name it with --advertised"
+    )
 
 
 def _origin_problem(request: web.Request) -> str:
@@ -52,13 +54,18 @@ def _origin_problem(request: web.Request) -> str:
     if site is not None:
         followed_link = request.method == "GET" and (
             request.headers.get("Sec-Fetch-Mode") == "navigate"
-            and request.headers.get("Sec-Fetch-Dest") == "document")
+            and request.headers.get("Sec-Fetch-Dest") == "document"
+        )
         allowed = site in _OWN or followed_link
     else:
         allowed = origin is None or (
-            urlsplit(origin).netloc.lower() == request.headers.get("Host", "").lower())
-    return "" if allowed else (
-        "a browser sent this for a page of another site, which may not use this port")
+            urlsplit(origin).netloc.lower() == request.headers.get("Host", "").lower()
+        )
+    return (
+        ""
+        if allowed
+        else ("a browser sent this for a page of another site, which may not use this port")
+    )
 
 
 def _host_of(url: str) -> str:
@@ -78,4 +85,5 @@ def _is_address(host: str) -> bool:
 
 def _is_loopback(host: str) -> bool:
     return host == LOCALHOST or (
-        _is_address(host) and ip_address(host.partition("%")[0]).is_loopback)
+        _is_address(host) and ip_address(host.partition("%")[0]).is_loopback
+    )

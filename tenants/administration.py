@@ -39,13 +39,7 @@ from metadata.tenants import (
 from metadata.topics import TopicRepository
 from tenants.errors import NamespaceNotFound, PolicyError
 from tenants.global_order import check_partitions_keep_order
-from tenants.policies import (
-    Level,
-    TopicPolicies,
-    check_names,
-    checked_from_store,
-    checked_to_store,
-)
+from tenants.policies import Level, TopicPolicies, check_names, checked_from_store, checked_to_store
 from tenants.roles import check_roles
 
 MAX_SHOWN: Final = 3
@@ -75,7 +69,10 @@ class TenantAdministration:
     """
 
     def __init__(
-        self, store: MetadataStore, *, defaults: TopicPolicies | None = None,
+        self,
+        store: MetadataStore,
+        *,
+        defaults: TopicPolicies | None = None,
         permit: Callable[[Iterable[str]], Awaitable[None]] = _permit_all,
         clock: Clock | None = None,
     ) -> None:
@@ -95,14 +92,20 @@ class TenantAdministration:
     # --- tenants
 
     async def create_tenant(
-        self, name: str, *, admin_roles: Sequence[str] = (),
-        allowed_clusters: Sequence[str] = (), properties: Mapping[str, str] | None = None,
+        self,
+        name: str,
+        *,
+        admin_roles: Sequence[str] = (),
+        allowed_clusters: Sequence[str] = (),
+        properties: Mapping[str, str] | None = None,
     ) -> TenantInfo:
         """Raises ResourceExists."""
         check_name(name, "tenant")
         check_roles(admin_roles)
         record = TenantRecord(
-            name, tuple(admin_roles), tuple(allowed_clusters),
+            name,
+            tuple(admin_roles),
+            tuple(allowed_clusters),
             tuple(sorted((properties or {}).items())),
         )
         try:
@@ -124,7 +127,10 @@ class TenantAdministration:
             raise no_tenant(name) from None
 
     async def update_tenant(
-        self, name: str, *, admin_roles: Sequence[str] | None = None,
+        self,
+        name: str,
+        *,
+        admin_roles: Sequence[str] | None = None,
         allowed_clusters: Sequence[str] | None = None,
     ) -> TenantInfo:
         """Change the tenant; None leaves a field as it is. Raises ResourceNotFound, ResourceInUse
@@ -138,8 +144,8 @@ class TenantAdministration:
                 record,
                 admin_roles=record.admin_roles if admin_roles is None else tuple(admin_roles),
                 allowed_clusters=(
-                    record.allowed_clusters if allowed_clusters is None
-                    else tuple(allowed_clusters)),
+                    record.allowed_clusters if allowed_clusters is None else tuple(allowed_clusters)
+                ),
             )
             await self._refuse_losing_peers(record, changed)
             await self._tenants.update(changed, version)
@@ -147,7 +153,8 @@ class TenantAdministration:
             raise no_tenant(name) from None
         except BadVersion:
             raise BadVersion(
-                f"tenant {name} was changed meanwhile; look at it, then change it again") from None
+                f"tenant {name} was changed meanwhile; look at it, then change it again"
+            ) from None
         return _tenant_info(changed)
 
     async def _refuse_losing_peers(self, before: TenantRecord, after: TenantRecord) -> None:
@@ -161,7 +168,8 @@ class TenantAdministration:
             if used := lost & {*cluster_names(policies.get("replication_clusters", ""))}:
                 raise ResourceInUse(
                     f"{name} is replicated to {min(used)}, so tenant {before.name} must be allowed"
-                    " to use it; remove it from the policy replication_clusters first")
+                    " to use it; remove it from the policy replication_clusters first"
+                )
 
     async def _own_policies(self, tenant: str) -> AsyncIterator[tuple[str, Mapping[str, object]]]:
         """What is set for each of the tenant's namespaces and topics."""
@@ -204,7 +212,8 @@ class TenantAdministration:
         await self._delete_orphans(tenant, name)  # of a deletion that was interrupted
         try:
             await self._namespaces.create(
-                NamespaceRecord(tenant, name, stored, created_ms=self._clock.wall_ms()))
+                NamespaceRecord(tenant, name, stored, created_ms=self._clock.wall_ms())
+            )
         except AlreadyExists:
             raise ResourceExists(f"namespace {tenant}/{name} already exists") from None
         except NotFound:
@@ -230,7 +239,8 @@ class TenantAdministration:
         if len(cluster_names(record.policies.get("replication_clusters", ""))) > 1:
             raise ResourceInUse(
                 f"namespace {tenant}/{name} is replicated, so a peer would create it again; remove"
-                " its replication_clusters first")
+                " its replication_clusters first"
+            )
         await self._refuse_topics(tenant, name)
         try:
             await self._namespaces.delete(tenant, name, version)
@@ -327,11 +337,13 @@ class TenantAdministration:
             namespace, _ = await self._namespace_record(topic.tenant, topic.namespace)
             record, version = await self._topic_record(name)
             stored = _changed(record.policies, changes, Level.TOPIC, check)
-            policies = self._defaults.overlay({
-                **await self._cluster(),
-                **checked_from_store(namespace.policies, Level.NAMESPACE),
-                **checked_from_store(stored, Level.TOPIC),
-            })
+            policies = self._defaults.overlay(
+                {
+                    **await self._cluster(),
+                    **checked_from_store(namespace.policies, Level.NAMESPACE),
+                    **checked_from_store(stored, Level.TOPIC),
+                }
+            )
             if changes.get("global_order"):
                 check_partitions_keep_order(topic.base, policies, await self._partitions(name))
             await self._policies.put_topic(name, replace(record, policies=stored), version)
@@ -351,15 +363,22 @@ class TenantAdministration:
             allowed = (await self.get_tenant(tenant)).allowed_clusters or known
             for name in names:
                 if name not in known:
-                    first = "" if registry.name_fixed else (
-                        "name this cluster with `magnetar admin clusters rename`, then ")
+                    first = (
+                        ""
+                        if registry.name_fixed
+                        else ("name this cluster with `magnetar admin clusters rename`, then ")
+                    )
                     raise PolicyError(
-                        policy, f"there is no cluster {name}, only {', '.join(known)}; {first}"
-                        "register peers with `magnetar admin clusters create`")
+                        policy,
+                        f"there is no cluster {name}, only {', '.join(known)}; {first}"
+                        "register peers with `magnetar admin clusters create`",
+                    )
                 if name not in (*allowed, registry.own_name):
                     raise PolicyError(
-                        policy, f"tenant {tenant} may use only {', '.join(allowed)}; add {name} to"
-                        " its allowed clusters")
+                        policy,
+                        f"tenant {tenant} may use only {', '.join(allowed)}; add {name} to"
+                        " its allowed clusters",
+                    )
 
     async def _partitions(self, topic: str) -> int:
         with contextlib.suppress(NotFound):
@@ -408,7 +427,9 @@ def no_namespace(tenant: str, name: str) -> ResourceNotFound:
 
 
 def _changed(
-    stored: Mapping[str, Any], changes: Mapping[str, object], level: Level,
+    stored: Mapping[str, Any],
+    changes: Mapping[str, object],
+    level: Level,
     check: Check | None = None,
 ) -> dict[str, Any]:
     """The policies to store. Those stored by a newer version are kept."""

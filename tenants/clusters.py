@@ -34,14 +34,16 @@ class ClusterAdministration:
         record, _ = await self._peers.get()
         return ClusterInfo(record.own_name, local=True), *(
             ClusterInfo(name, False, peer.service_url, peer.admin_url, bool(peer.token))
-            for name, peer in sorted(record.peers.items()))
+            for name, peer in sorted(record.peers.items())
+        )
 
     async def rename(self, name: str) -> None:
         def renamed(record: PeersRecord) -> PeersRecord:
             if record.name_fixed and name != record.own_name:
                 raise ResourceInUse(
                     f"this cluster keeps the name {record.own_name}: it has had a peer, and copied"
-                    " messages are recognised by the name of their origin")
+                    " messages are recognised by the name of their origin"
+                )
             return replace(record, own_name=name)
 
         cluster_names([name])
@@ -52,7 +54,8 @@ class ClusterAdministration:
             if name == record.own_name:
                 raise ResourceExists(
                     f"this cluster is called {name} itself; give each cluster a name of its own"
-                    " with `magnetar admin clusters rename`")
+                    " with `magnetar admin clusters rename`"
+                )
             if name in record.peers:
                 raise ResourceExists(f"cluster {name} is already registered; update it instead")
             if len(record.peers) >= MAX_PEERS:
@@ -64,14 +67,18 @@ class ClusterAdministration:
         await self._change(created)
 
     async def update(self, name: str, fields: Mapping[str, str]) -> None:
-        await self._change(lambda record: replace(
-            record, peers={**record.peers, name: _changed(peer_of(record, name), fields)}))
+        await self._change(
+            lambda record: replace(
+                record, peers={**record.peers, name: _changed(peer_of(record, name), fields)}
+            )
+        )
 
     async def delete(self, name: str) -> None:
         def deleted(record: PeersRecord) -> PeersRecord:
             peer_of(record, name)
             return replace(
-                record, peers={other: one for other, one in record.peers.items() if other != name})
+                record, peers={other: one for other, one in record.peers.items() if other != name}
+            )
 
         await self._change(deleted)
 
@@ -89,7 +96,8 @@ def peer_of(record: PeersRecord, name: str) -> Peer:
         raise ResourceNotFound(
             f"cluster {record.own_name} has no peer {name} (it has"
             f" {', '.join(sorted(record.peers)) or 'none'}); register it there with `magnetar"
-            " admin clusters create`")
+            " admin clusters create`"
+        )
     return record.peers[name]
 
 
@@ -98,7 +106,8 @@ def _changed(before: Peer, fields: Mapping[str, Any]) -> Peer:
         if name not in PEER_FIELDS or len(value.encode()) > MAX_FIELD_BYTES:
             raise InvalidArgument(
                 f"cannot store {name}: a peer has {', '.join(PEER_FIELDS)}, each of up to"
-                f" {MAX_FIELD_BYTES:,} bytes")
+                f" {MAX_FIELD_BYTES:,} bytes"
+            )
     peer = replace(before, **{name: value.strip() for name, value in fields.items()})
     url = ServiceUrl.parse(peer.service_url)
     if url.other_sites:

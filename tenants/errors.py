@@ -1,9 +1,9 @@
 """Errors of tenants and their policies.
 
-    InvalidArgument
-    └── PolicyError              a setting is unknown, out of bounds, or set at the wrong level
-    TopicNotFound
-    └── NamespaceNotFound        the topic's namespace does not exist, so neither can the topic
+InvalidArgument
+└── PolicyError              a setting is unknown, out of bounds, or set at the wrong level
+TopicNotFound
+└── NamespaceNotFound        the topic's namespace does not exist, so neither can the topic
 """
 
 from __future__ import annotations

@@ -7,9 +7,7 @@ from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
 
 
-def check_partitions_keep_order(
-    topic: TopicName, policies: TopicPolicies, partitions: int
-) -> None:
+def check_partitions_keep_order(topic: TopicName, policies: TopicPolicies, partitions: int) -> None:
     """Raise InvalidArgument for several partitions of a topic with `global_order`."""
     if policies.global_order and partitions > 1:
         raise InvalidArgument(

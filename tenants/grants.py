@@ -30,6 +30,7 @@ class GrantCache:
 
     async def is_revoked(self, token_id: str) -> bool:
         """Raises as `administrators`."""
+
         async def read() -> Mapping[str, int]:
             return (await self._tokens.get())[0].tokens
 
@@ -37,6 +38,7 @@ class GrantCache:
 
     async def administrators(self, tenant: str) -> tuple[str, ...]:
         """Their roles. Raises what the metadata store raises when it does not answer."""
+
         async def read() -> tuple[str, ...]:
             try:
                 return (await self._tenants.get(tenant))[0].admin_roles
@@ -44,10 +46,12 @@ class GrantCache:
                 return ()
 
         return await self._administrators.get(
-            tenant, read, lambda callback: self._tenants.watch(tenant, callback))
+            tenant, read, lambda callback: self._tenants.watch(tenant, callback)
+        )
 
     async def of_namespace(self, tenant: str, name: str) -> tuple[Grant, ...]:
         """Those of its topics too; raises as `administrators`."""
+
         async def read() -> tuple[Grant, ...]:
             try:
                 return (await self._namespaces.get(tenant, name))[0].grants
@@ -55,8 +59,10 @@ class GrantCache:
                 return ()
 
         return await self._grants.get(
-            f"{tenant}/{name}", read,
-            lambda callback: self._namespaces.watch(tenant, name, callback))
+            f"{tenant}/{name}",
+            read,
+            lambda callback: self._namespaces.watch(tenant, name, callback),
+        )
 
     async def policy_names(self, tenant: str, namespace: str, topic: str = "") -> set[str]:
         """Return the policies that are set for the topic itself or, without one, for the namespace

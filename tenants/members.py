@@ -21,9 +21,12 @@ class ClusterMembers:
         leader = leader_of(brokers)
         return tuple(
             BrokerInfo(
-                one.broker_id, str(one.address),
-                "" if one.admin_address is None else str(one.admin_address), one.incarnation,
-                one is leader, one.draining,
+                one.broker_id,
+                str(one.address),
+                "" if one.admin_address is None else str(one.admin_address),
+                one.incarnation,
+                one is leader,
+                one.draining,
             )
             for one in brokers
         )
@@ -43,6 +46,9 @@ def _bookie(name: str, found: BookieRegistration | None) -> BookieInfo:
     if found is None:
         return BookieInfo(name, "down", "", "", "")
     return BookieInfo(
-        name, "read-only" if found.read_only else "writable", str(found.address),
-        "" if found.admin_address is None else str(found.admin_address), found.rack,
+        name,
+        "read-only" if found.read_only else "writable",
+        str(found.address),
+        "" if found.admin_address is None else str(found.admin_address),
+        found.rack,
     )

@@ -32,8 +32,14 @@ class PermissionAdministration:
         self._namespaces = NamespaceRepository(store)
 
     async def grant(
-        self, role: str, actions: Sequence[str], *, tenant: str = "", namespace: str = "",
-        topic: str = "", subscription_prefix: str = "",
+        self,
+        role: str,
+        actions: Sequence[str],
+        *,
+        tenant: str = "",
+        namespace: str = "",
+        topic: str = "",
+        subscription_prefix: str = "",
     ) -> tuple[Permission, ...]:
         """In the place of what the role might do there before. Answers all permissions of the
         tenant or namespace. Raises InvalidArgument, ResourceNotFound."""
@@ -45,7 +51,8 @@ class PermissionAdministration:
             shown = [one[:80] for one in sorted(wanted.difference(possible))[:MAX_SHOWN]]
             raise InvalidArgument(
                 f"what can be granted there is {' and '.join(possible)}, not"
-                f" {', '.join(shown) or 'nothing'}")
+                f" {', '.join(shown) or 'nothing'}"
+            )
         check_prefix(subscription_prefix)
         if subscription_prefix and "consume" not in wanted:
             raise InvalidArgument("a prefix of subscriptions goes with consume")
@@ -53,16 +60,21 @@ class PermissionAdministration:
             return await self._change_tenant(tenant, lambda roles: (*roles, role))
         namespace, topic = _place(namespace, topic)
         made = Grant(
-            role, tuple(one for one in ACTIONS if one in wanted), topic, subscription_prefix)
+            role, tuple(one for one in ACTIONS if one in wanted), topic, subscription_prefix
+        )
         return await self._change_namespace(namespace, {(role, topic): made})
 
     async def grant_all(self, namespace: str, permissions: Iterable[Permission]) -> None:
         """Grant them in one write. The caller has checked their actions, prefixes and topics."""
         grants = (
             Grant(
-                one.role, tuple(action for action in ACTIONS if action in one.actions),
-                one.topic and _place("", one.topic)[1], one.subscription_prefix)
-            for one in permissions)
+                one.role,
+                tuple(action for action in ACTIONS if action in one.actions),
+                one.topic and _place("", one.topic)[1],
+                one.subscription_prefix,
+            )
+            for one in permissions
+        )
         await self._change_namespace(namespace, {(one.role, one.topic): one for one in grants})
 
     async def revoke(
@@ -71,7 +83,8 @@ class PermissionAdministration:
         """All that it was granted right there; nothing is fine. Raises ResourceNotFound."""
         if tenant:
             return await self._change_tenant(
-                tenant, lambda roles: tuple(one for one in roles if one != role))
+                tenant, lambda roles: tuple(one for one in roles if one != role)
+            )
         namespace, topic = _place(namespace, topic)
         return await self._change_namespace(namespace, {(role, topic): None})
 
@@ -120,7 +133,8 @@ class PermissionAdministration:
                 if len(grants) > max(MAX_GRANTS, len(record.grants)):
                     raise InvalidArgument(
                         f"namespace {namespace} has {MAX_GRANTS:,} grants, the most there can be;"
-                        " let several users share a role")
+                        " let several users share a role"
+                    )
                 if grants != record.grants:
                     await self._namespaces.update(replace(record, grants=grants), version)
             except NotFound:
@@ -134,7 +148,8 @@ def check_prefix(prefix: str) -> None:
     """Raise InvalidArgument for a prefix that no subscription can have."""
     if (size := len(prefix.encode())) > MAX_PREFIX_BYTES:
         raise InvalidArgument(
-            f"the prefix of subscriptions has {size:,} bytes; use at most {MAX_PREFIX_BYTES:,}")
+            f"the prefix of subscriptions has {size:,} bytes; use at most {MAX_PREFIX_BYTES:,}"
+        )
 
 
 def _administrators(roles: Sequence[str]) -> tuple[Permission, ...]:
@@ -144,7 +159,8 @@ def _administrators(roles: Sequence[str]) -> tuple[Permission, ...]:
 def _permissions(grants: Sequence[Grant]) -> tuple[Permission, ...]:
     return tuple(
         Permission(one.role, one.actions, one.topic, one.subscription_prefix)
-        for one in sorted(grants, key=lambda one: (one.topic, one.role)))
+        for one in sorted(grants, key=lambda one: (one.topic, one.role))
+    )
 
 
 def _place(namespace: str, topic: str) -> tuple[str, str]:

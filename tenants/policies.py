@@ -111,14 +111,13 @@ class Setting:
         if self.choices:
             chosen = value.lower().replace("-", "_") if isinstance(value, str) else value
             if chosen not in self.choices:
-                raise PolicyError(
-                    self.name, f"must be {' or '.join(self.choices)}, not {value!r}"
-                )
+                raise PolicyError(self.name, f"must be {' or '.join(self.choices)}, not {value!r}")
             return self.type(chosen)
         if self.type is str:
             if type(value) not in (str, int) or len(str(value)) > TEXT_CHARACTERS:
                 raise PolicyError(
-                    self.name, f"must be a text of at most {TEXT_CHARACTERS:,} characters")
+                    self.name, f"must be a text of at most {TEXT_CHARACTERS:,} characters"
+                )
             return str(value).strip()
         if isinstance(value, str):
             value = self._number(value)
@@ -161,7 +160,10 @@ def _setting(
 def _limit(doc: str, narrowest: Level = Level.TOPIC) -> Any:
     """Off by default. Pulsar's tools write both 0 and -1 for that."""
     return _setting(
-        UNLIMITED, f"{doc}; 0 or -1 means no limit.", minimum=UNLIMITED, maximum=INT64_MAX,
+        UNLIMITED,
+        f"{doc}; 0 or -1 means no limit.",
+        minimum=UNLIMITED,
+        maximum=INT64_MAX,
         narrowest=narrowest,
     )
 
@@ -176,172 +178,229 @@ class TopicPolicies:
     arguments."""
 
     ensemble_size: int = _setting(
-        3, "Bookies over which a ledger is striped; fewer if fewer are writable.",
-        minimum=1, maximum=32, local=True,
+        3,
+        "Bookies over which a ledger is striped; fewer if fewer are writable.",
+        minimum=1,
+        maximum=32,
+        local=True,
     )
-    write_quorum: int = _setting(
-        3, "Copies of every entry.", minimum=1, maximum=32, local=True,
-    )
+    write_quorum: int = _setting(3, "Copies of every entry.", minimum=1, maximum=32, local=True)
     ack_quorum: int = _setting(
-        2, "Copies that must be durable before a publish is acknowledged; never lowered"
+        2,
+        "Copies that must be durable before a publish is acknowledged; never lowered"
         " automatically.",
-        minimum=1, maximum=32, local=True,
+        minimum=1,
+        maximum=32,
+        local=True,
     )
     retention_minutes: int = _setting(
-        0, "How long messages are kept after every subscription has acknowledged them; -1 means"
+        0,
+        "How long messages are kept after every subscription has acknowledged them; -1 means"
         " for ever. If it is not set at any level, only `retention_bytes` applies.",
-        minimum=UNLIMITED, maximum=INT64_MAX // 60_000,
+        minimum=UNLIMITED,
+        maximum=INT64_MAX // 60_000,
     )
     retention_bytes: int = _setting(
-        UNLIMITED, "Maximum size of the acknowledged messages that are kept; -1 means no limit.",
-        minimum=UNLIMITED, maximum=INT64_MAX,
+        UNLIMITED,
+        "Maximum size of the acknowledged messages that are kept; -1 means no limit.",
+        minimum=UNLIMITED,
+        maximum=INT64_MAX,
     )
     max_message_size_bytes: int = _setting(
-        5 * MIB, "Maximum size of a batch as transmitted, and of a message before compression.",
-        minimum=KIB, maximum=MAX_MESSAGE_SIZE_BYTES,
+        5 * MIB,
+        "Maximum size of a batch as transmitted, and of a message before compression.",
+        minimum=KIB,
+        maximum=MAX_MESSAGE_SIZE_BYTES,
     )
     max_ledger_bytes: int = _setting(
-        256 * MIB, "Size at which a ledger is closed and the next one created; space is freed by"
+        256 * MIB,
+        "Size at which a ledger is closed and the next one created; space is freed by"
         " whole ledgers.",
-        minimum=64 * KIB, maximum=1024 * 1024 * MIB,
+        minimum=64 * KIB,
+        maximum=1024 * 1024 * MIB,
     )
     max_ledger_entries: int = _setting(
-        1_000_000, "Number of entries at which a ledger is closed and the next one created.",
-        minimum=1, maximum=1_000_000_000,
+        1_000_000,
+        "Number of entries at which a ledger is closed and the next one created.",
+        minimum=1,
+        maximum=1_000_000_000,
     )
     max_ledger_age_ms: int = _setting(
-        4 * 3_600_000, "Age in milliseconds at which a ledger is closed and the next one"
-        " created.",
-        minimum=1_000, maximum=366 * 24 * 3_600_000,
+        4 * 3_600_000,
+        "Age in milliseconds at which a ledger is closed and the next one created.",
+        minimum=1_000,
+        maximum=366 * 24 * 3_600_000,
     )
     roll_consumed_bytes: int = _setting(
-        64 * MIB, "An open ledger with this many consumed bytes is closed, so that their space"
-        " can be freed.",
-        minimum=64 * KIB, maximum=1024 * 1024 * MIB,
+        64 * MIB,
+        "An open ledger with this many consumed bytes is closed, so that their space can be freed.",
+        minimum=64 * KIB,
+        maximum=1024 * 1024 * MIB,
     )
     roll_consumed_idle_ms: int = _setting(
-        20_000, "An open ledger whose messages are all consumed is closed after this many"
+        20_000,
+        "An open ledger whose messages are all consumed is closed after this many"
         " milliseconds without new messages, so that its space can be freed; below 1 MiB, after"
         " fifteen times as long.",
-        minimum=100, maximum=366 * 24 * 3_600_000,
+        minimum=100,
+        maximum=366 * 24 * 3_600_000,
     )
     message_ttl_ms: int = _setting(
-        0, "Milliseconds after which a message that a subscription has not received counts as"
+        0,
+        "Milliseconds after which a message that a subscription has not received counts as"
         " acknowledged; 0 means never.",
-        minimum=0, maximum=INT64_MAX // 2,
+        minimum=0,
+        maximum=INT64_MAX // 2,
     )
     dead_letter_expired: bool = _setting(
-        False, "Whether expired messages go to the subscription's dead-letter topic.",
+        False, "Whether expired messages go to the subscription's dead-letter topic."
     )
     backlog_quota_bytes: int = _setting(
-        UNLIMITED, "Maximum size of the backlog, from the position of the slowest subscription"
+        UNLIMITED,
+        "Maximum size of the backlog, from the position of the slowest subscription"
         " to the end of the topic; -1 means no limit.",
-        minimum=UNLIMITED, maximum=INT64_MAX,
+        minimum=UNLIMITED,
+        maximum=INT64_MAX,
     )
     backlog_quota_age_ms: int = _setting(
-        UNLIMITED, "Maximum age of the oldest unconsumed message, in milliseconds; -1 means no"
-        " limit.",
-        minimum=UNLIMITED, maximum=INT64_MAX // 2,
+        UNLIMITED,
+        "Maximum age of the oldest unconsumed message, in milliseconds; -1 means no limit.",
+        minimum=UNLIMITED,
+        maximum=INT64_MAX // 2,
     )
     backlog_quota_policy: BacklogQuotaPolicy = _setting(  # noqa: RUF009
-        BacklogQuotaPolicy.PRODUCER_HOLD, "What happens above a backlog quota: producers wait,"
+        BacklogQuotaPolicy.PRODUCER_HOLD,
+        "What happens above a backlog quota: producers wait,"
         " their messages are refused, or the oldest messages are dropped unconsumed.",
     )
     auto_create_topics: bool = _setting(
-        True, "Whether topics are created on first use.", narrowest=Level.NAMESPACE,
+        True, "Whether topics are created on first use.", narrowest=Level.NAMESPACE
     )
     auto_create_partitions: int = _setting(
-        0, "Partitions of a topic that is created on first use; 0 means not partitioned.",
-        minimum=0, maximum=1_000, narrowest=Level.NAMESPACE,
+        0,
+        "Partitions of a topic that is created on first use; 0 means not partitioned.",
+        minimum=0,
+        maximum=1_000,
+        narrowest=Level.NAMESPACE,
     )
     max_unacked_messages_per_consumer: int = _setting(
-        50_000, "Unacknowledged messages above which a consumer gets no more; 0 or -1 means no"
-        " limit.",
-        minimum=UNLIMITED, maximum=INT64_MAX,
+        50_000,
+        "Unacknowledged messages above which a consumer gets no more; 0 or -1 means no limit.",
+        minimum=UNLIMITED,
+        maximum=INT64_MAX,
     )
     max_unacked_messages_per_subscription: int = _setting(
-        200_000, "Unacknowledged messages of all consumers together above which a subscription"
+        200_000,
+        "Unacknowledged messages of all consumers together above which a subscription"
         " delivers no new ones; 0 or -1 means no limit.",
-        minimum=UNLIMITED, maximum=INT64_MAX,
+        minimum=UNLIMITED,
+        maximum=INT64_MAX,
     )
     consumer_return_ms: int = _setting(
-        10_000, "Milliseconds for which a consumer that lost its connection keeps its messages;"
+        10_000,
+        "Milliseconds for which a consumer that lost its connection keeps its messages;"
         " then others get them.",
-        minimum=0, maximum=3_600_000,
+        minimum=0,
+        maximum=3_600_000,
     )
     primary_brokers: str = _setting(
-        "", "Ids of the brokers that serve the namespace, as patterns with commas between them:"
-        " `gold-*`, or `!gold-*` for all others; empty means all.", narrowest=Level.NAMESPACE,
+        "",
+        "Ids of the brokers that serve the namespace, as patterns with commas between them:"
+        " `gold-*`, or `!gold-*` for all others; empty means all.",
+        narrowest=Level.NAMESPACE,
         local=True,
     )
     secondary_brokers: str = _setting(
-        "", "The brokers that serve the namespace while no primary one can; if none of these can"
-        " either, any broker does.", narrowest=Level.NAMESPACE, local=True,
+        "",
+        "The brokers that serve the namespace while no primary one can; if none of these can"
+        " either, any broker does.",
+        narrowest=Level.NAMESPACE,
+        local=True,
     )
     anti_affinity_group: str = _setting(
-        "", "Namespaces of a tenant with the same group are served by different brokers, as far as"
-        " there are enough.", narrowest=Level.NAMESPACE,
+        "",
+        "Namespaces of a tenant with the same group are served by different brokers, as far as"
+        " there are enough.",
+        narrowest=Level.NAMESPACE,
     )
     global_order: bool = _setting(
-        False, "Whether the topic keeps one order of all its messages; then it cannot be"
+        False,
+        "Whether the topic keeps one order of all its messages; then it cannot be"
         " partitioned, whatever `auto_create_partitions` says.",
     )
     deduplication: bool = _setting(
-        True, "Whether a batch that is sent again is recognised and stored only once.",
+        True, "Whether a batch that is sent again is recognised and stored only once."
     )
     publish_rate_messages: int = _limit(
-        "Messages per second that a topic or partition accepts from all its producers")
+        "Messages per second that a topic or partition accepts from all its producers"
+    )
     publish_rate_bytes: int = _limit(
-        "Bytes per second that a topic or partition accepts from all its producers")
+        "Bytes per second that a topic or partition accepts from all its producers"
+    )
     dispatch_rate_messages: int = _limit(
-        "Messages per period that a topic or partition delivers to all consumers and readers")
+        "Messages per period that a topic or partition delivers to all consumers and readers"
+    )
     dispatch_rate_bytes: int = _limit(
-        "Bytes per period that a topic or partition delivers to all consumers and readers")
+        "Bytes per period that a topic or partition delivers to all consumers and readers"
+    )
     dispatch_rate_period_s: int = _period("The period of the two dispatch rates, in seconds.")
     subscription_dispatch_rate_messages: int = _limit(
-        "Messages per period that each subscription or reader gets from a topic or partition")
+        "Messages per period that each subscription or reader gets from a topic or partition"
+    )
     subscription_dispatch_rate_bytes: int = _limit(
-        "Bytes per period that each subscription or reader gets from a topic or partition")
+        "Bytes per period that each subscription or reader gets from a topic or partition"
+    )
     subscription_dispatch_rate_period_s: int = _period(
-        "The period of the two subscription dispatch rates, in seconds.")
+        "The period of the two subscription dispatch rates, in seconds."
+    )
     subscribe_rate: int = _limit(
-        "Times per period that one consumer may connect to a topic or partition")
+        "Times per period that one consumer may connect to a topic or partition"
+    )
     subscribe_rate_period_s: int = _period("The period of `subscribe_rate`, in seconds.")
     max_producers_per_topic: int = _limit("Maximum number of producers of a topic or partition")
     max_consumers_per_topic: int = _limit(
-        "Maximum number of consumers and readers of a topic or partition")
+        "Maximum number of consumers and readers of a topic or partition"
+    )
     max_consumers_per_subscription: int = _limit("Maximum number of consumers of a subscription")
     max_subscriptions_per_topic: int = _limit("Maximum number of subscriptions of a topic")
     max_topics_per_namespace: int = _limit(
-        "Maximum number of topics in a namespace, counting each partition", Level.NAMESPACE)
+        "Maximum number of topics in a namespace, counting each partition", Level.NAMESPACE
+    )
     replication_clusters: str = _setting(
-        "", "The clusters that get the topic's messages, separated by commas. Naming only this"
+        "",
+        "The clusters that get the topic's messages, separated by commas. Naming only this"
         " cluster stops sending. A cluster that is not named still sends its messages, but"
         " changes no subscription or policy of the others.",
     )
     replication_topology: ReplicationTopology = _setting(  # noqa: RUF009
-        ReplicationTopology.MESH, "In a mesh each cluster sends its own messages to all others; in"
+        ReplicationTopology.MESH,
+        "In a mesh each cluster sends its own messages to all others; in"
         " a ring it passes all messages to the next one in `replication_clusters`.",
     )
     replication_start: ReplicationStart = _setting(  # noqa: RUF009
-        ReplicationStart.EARLIEST, "Whether a cluster that is added gets the stored messages too,"
-        " or only new ones.",
+        ReplicationStart.EARLIEST,
+        "Whether a cluster that is added gets the stored messages too, or only new ones.",
     )
     replication_rate_messages: int = _limit(
-        "Messages per second that a topic or partition sends to each other cluster")
+        "Messages per second that a topic or partition sends to each other cluster"
+    )
     replication_rate_bytes: int = _limit(
-        "Bytes per second that a topic or partition sends to each other cluster")
+        "Bytes per second that a topic or partition sends to each other cluster"
+    )
     replicate_subscriptions: bool = _setting(
-        False, "Whether all durable subscriptions are replicated, or only those whose consumers"
+        False,
+        "Whether all durable subscriptions are replicated, or only those whose consumers"
         " ask for it.",
     )
     active_cluster: str = _setting(
-        "", "The only one of `replication_clusters` that takes producers; empty means all. A"
+        "",
+        "The only one of `replication_clusters` that takes producers; empty means all. A"
         " failover changes it.",
         narrowest=Level.NAMESPACE,
     )
     failover_pending: bool = _setting(
-        False, "Set during a planned failover: `active_cluster` takes no producers yet.",
+        False,
+        "Set during a planned failover: `active_cluster` takes no producers yet.",
         narrowest=Level.NAMESPACE,
     )
 
@@ -377,9 +436,15 @@ class TopicPolicies:
             return ""
         if self.failover_pending:
             return f"a failover to cluster {active} is in progress; try again"
-        return "" if cluster == active else (
-            f"cluster {cluster} is on standby; publish to {active}, or run `magnetar admin clusters"
-            " failover`")
+        return (
+            ""
+            if cluster == active
+            else (
+                f"cluster {cluster} is on standby; publish to {active}, or run `magnetar admin"
+                " clusters"
+                " failover`"
+            )
+        )
 
     @property
     def restrict_brokers(self) -> bool:
@@ -409,8 +474,10 @@ class TopicPolicies:
         ):
             lifted |= {"backlog_quota_bytes": UNLIMITED, "backlog_quota_age_ms": UNLIMITED}
         return dataclasses.replace(
-            self, keeps_unsubscribed=own.isdisjoint(("retention_minutes", "retention_bytes")),
-            **{name: value for name, value in lifted.items() if name not in own})
+            self,
+            keeps_unsubscribed=own.isdisjoint(("retention_minutes", "retention_bytes")),
+            **{name: value for name, value in lifted.items() if name not in own},
+        )
 
     def overlay(
         self, changes: Mapping[str, PolicyValue], set_for_topic: frozenset[str] = frozenset()
@@ -466,6 +533,7 @@ def parse_changes(texts: Iterable[str]) -> dict[str, PolicyValue | None]:
     level a policy is for, are checked when it is stored."""
     return {
         name: _BY_NAME[name].check(value, Level.CLUSTER)
-        if name in _BY_NAME and value is not None else value
+        if name in _BY_NAME and value is not None
+        else value
         for name, value in policy_changes(texts).items()
     }

@@ -47,7 +47,8 @@ class PolicyResolver:
         self._defaults = defaults if defaults is not None else TopicPolicies()
         self._kept: KeptRecords[dict[str, PolicyValue]] = KeptRecords(max_kept_levels)
         self._overlay: Callable[..., TopicPolicies] = lru_cache(_SHARED_POLICIES)(
-            lambda own, **changes: self._defaults.overlay(changes, own))
+            lambda own, **changes: self._defaults.overlay(changes, own)
+        )
 
     async def resolve(self, topic: TopicName) -> TopicPolicies:
         """Partitions have the policies of their topic. Raises NamespaceNotFound, PolicyError for
@@ -82,8 +83,10 @@ class PolicyResolver:
 
         try:
             found = await self._kept.get(
-                f"creation of {tenant}/{name}", read,
-                lambda callback: self._namespaces.watch(tenant, name, callback))
+                f"creation of {tenant}/{name}",
+                read,
+                lambda callback: self._namespaces.watch(tenant, name, callback),
+            )
         except NotFound:
             return None
         return int(found["created_ms"])

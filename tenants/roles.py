@@ -19,4 +19,5 @@ def check_roles(roles: Iterable[str], stored: Collection[str] = ()) -> None:
         if role.endswith("*"):
             raise InvalidArgument(
                 f"role {role!r} would match no other role, since there are no wildcards; name"
-                " each role, or a group that they share")
+                " each role, or a group that they share"
+            )

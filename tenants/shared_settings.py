@@ -56,8 +56,14 @@ class SharedSettings:
         self._clock = clock
 
     async def merge(
-        self, own_name: str, name: str, theirs: Iterable[Stamped] = (), *, create: bool = False,
-        changes: Mapping[str, object] | None = None, sender: str = "",
+        self,
+        own_name: str,
+        name: str,
+        theirs: Iterable[Stamped] = (),
+        *,
+        create: bool = False,
+        changes: Mapping[str, object] | None = None,
+        sender: str = "",
     ) -> list[Stamped]:
         """Stamp local changes, adopt those of `theirs` that are later, and return all settings.
         `changes` are made and stamped in the same write, even if their values are not new.
@@ -76,7 +82,8 @@ class SharedSettings:
             if version is None and "://" not in name and offered != shared:
                 raise InvalidArgument(
                     f"{name} was deleted in {own_name}; create it there again, or stop replicating"
-                    " it to that cluster")
+                    " it to that cluster"
+                )
             ended = record.get(_ENDED, {})
             offered = [one for one in offered if one.time_ms > ended.get(one.key, -1)]
             now_ms = max(self._clock.wall_ms(), max([mark.policies_ms, *ended.values()]) + 1)
@@ -116,7 +123,11 @@ class SharedSettings:
         return [one for one in offered if one.time_ms > mark.policies_ms]
 
     async def _while_listed(
-        self, name: str, sender: str, offered: list[Stamped], settings: Mapping[str, Stamped],
+        self,
+        name: str,
+        sender: str,
+        offered: list[Stamped],
+        settings: Mapping[str, Stamped],
         record: Mapping[str, Any],
     ) -> list[Stamped]:
         """Leave out what the sender has changed since it left replication_clusters."""
@@ -193,7 +204,8 @@ def _values(record: Mapping[str, Any]) -> dict[str, Any]:
     return {
         **{field: record[field] for field in _TENANT_FIELDS if record.get(field)},
         **{POLICY + name: value for name, value in record.get("policies", {}).items()},
-        **{_grant_key(one["role"], one["topic"]): one for one in record.get("grants", ())}}
+        **{_grant_key(one["role"], one["topic"]): one for one in record.get("grants", ())},
+    }
 
 
 def _stamped(
@@ -221,8 +233,10 @@ def _checked(name: str, record: Mapping[str, Any], settings: Iterable[Stamped]) 
         except ValueError as error:
             raise InvalidArgument(f"{one.key} of {name} is not JSON: {error}") from error
     fields: dict[str, Any] = {
-        field: value for field, value in record.items()
-        if field not in (*_TENANT_FIELDS, "policies", "grants")} | {STAMPS: stamps}
+        field: value
+        for field, value in record.items()
+        if field not in (*_TENANT_FIELDS, "policies", "grants")
+    } | {STAMPS: stamps}
     for key, value in values.items():
         if value is not None and key.startswith(POLICY):
             fields.setdefault("policies", {})[key.removeprefix(POLICY)] = value

@@ -40,4 +40,5 @@ async def delete_topic_settings(
         record, _ = await namespaces.get(topic.tenant, topic.namespace)
         if any(one.topic == topic.full for one in record.grants):  # else it need not wait
             await change_in_order(
-                store, delete_grants, f"namespace {topic.tenant}/{topic.namespace}")
+                store, delete_grants, f"namespace {topic.tenant}/{topic.namespace}"
+            )

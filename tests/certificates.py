@@ -1,9 +1,9 @@
 """Certificates for tests.
 
-    authority = Authority(tmp_path)
-    server = authority.issue("broker", mutual=True)  # TlsSettings; options(server) gives the flags
-    alice = authority.issue("alice")                 # its common name is alice
-    Client(url, **client_arguments(alice))
+authority = Authority(tmp_path)
+server = authority.issue("broker", mutual=True)  # TlsSettings; options(server) gives the flags
+alice = authority.issue("alice")                 # its common name is alice
+Client(url, **client_arguments(alice))
 """
 
 from __future__ import annotations
@@ -31,8 +31,13 @@ class Authority:
         self._authority.cert_pem.write_to_path(self.path)
 
     def issue(
-        self, name: str, hosts: tuple[str, ...] = ("127.0.0.1", "localhost"), *,
-        mutual: bool = False, mode: TlsMode = TlsMode.REQUIRED, not_after: datetime | None = None,
+        self,
+        name: str,
+        hosts: tuple[str, ...] = ("127.0.0.1", "localhost"),
+        *,
+        mutual: bool = False,
+        mode: TlsMode = TlsMode.REQUIRED,
+        not_after: datetime | None = None,
     ) -> TlsSettings:
         """Write a certificate for servers and clients, replacing an earlier one of this name."""
         issued = self._authority.issue_cert(*hosts, common_name=name, not_after=not_after)
@@ -47,7 +52,8 @@ class Authority:
         usual = x509.load_pem_x509_certificate(Path(files.certificate).read_bytes())
         now, day = datetime.now(UTC), timedelta(1)
         builder = x509.CertificateBuilder(
-            usual.issuer, usual.subject, key.public_key(), 1, now - day, now + day)
+            usual.issuer, usual.subject, key.public_key(), 1, now - day, now + day
+        )
         for extension in (
             usual.extensions.get_extension_for_class(x509.SubjectAlternativeName).value,
             x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH]),
@@ -57,15 +63,19 @@ class Authority:
         pem = serialization.Encoding.PEM
         Path(files.certificate).write_bytes(builder.sign(signer, hashes.SHA256()).public_bytes(pem))
         Path(files.key).write_bytes(
-            key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()))
+            key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+        )
         return files
 
 
 def options(tls: TlsSettings) -> list[str]:
     """The options of a server command."""
     return [
-        f"--tls-certificate={tls.certificate}", f"--tls-key={tls.key}", f"--tls-mode={tls.mode}",
-        f"--tls-trust-certs={tls.trust_certs}", f"--tls-client-ca={tls.client_ca}",
+        f"--tls-certificate={tls.certificate}",
+        f"--tls-key={tls.key}",
+        f"--tls-mode={tls.mode}",
+        f"--tls-trust-certs={tls.trust_certs}",
+        f"--tls-client-ca={tls.client_ca}",
     ]
 
 
@@ -73,5 +83,6 @@ def client_arguments(tls: TlsSettings) -> dict[str, Any]:
     """The arguments of a `Client` that presents this certificate."""
     return {
         "tls_trust_certs_file_path": tls.trust_certs,
-        "tls_certificate_file_path": tls.certificate, "tls_private_key_file_path": tls.key,
+        "tls_certificate_file_path": tls.certificate,
+        "tls_private_key_file_path": tls.key,
     }

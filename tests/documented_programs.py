@@ -24,8 +24,16 @@ LIMIT_S = 60
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Where a fresh `magnetar standalone` listens."""
     command = [
-        sys.executable, "-m", "magnetar", "standalone", "--port", "0", "--admin-port", "0",
-        "--data", str(tmp_path_factory.mktemp("standalone")),
+        sys.executable,
+        "-m",
+        "magnetar",
+        "standalone",
+        "--port",
+        "0",
+        "--admin-port",
+        "0",
+        "--data",
+        str(tmp_path_factory.mktemp("standalone")),
     ]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr is not None
@@ -45,7 +53,11 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def run(*command: str, url: str, given: str = "", limit_s: float = LIMIT_S) -> str:
     """What the command printed; it must succeed."""
     done = subprocess.run(
-        command, input=given, capture_output=True, text=True, timeout=limit_s,
+        command,
+        input=given,
+        capture_output=True,
+        text=True,
+        timeout=limit_s,
         env={**os.environ, "MAGNETAR_SERVICE_URL": url},
     )
     assert done.returncode == 0, done.stderr

@@ -87,15 +87,24 @@ class IdentityProvider:
             return web.Response(status=503)
         match request.path:
             case "/.well-known/openid-configuration":
-                return web.json_response({
-                    "issuer": self.url, "jwks_uri": f"{self.url}/keys",
-                    "token_endpoint": f"{self.url}/token",
-                    "token_endpoint_auth_methods_supported": self.listed_methods})
+                return web.json_response(
+                    {
+                        "issuer": self.url,
+                        "jwks_uri": f"{self.url}/keys",
+                        "token_endpoint": f"{self.url}/token",
+                        "token_endpoint_auth_methods_supported": self.listed_methods,
+                    }
+                )
             case "/keys":
                 self.key_requests += 1
-                return web.json_response({"keys": [
-                    {**ECAlgorithm.to_jwk(key.public_key(), as_dict=True), "kid": name}
-                    for name, key in self.keys.items()]})
+                return web.json_response(
+                    {
+                        "keys": [
+                            {**ECAlgorithm.to_jwk(key.public_key(), as_dict=True), "kid": name}
+                            for name, key in self.keys.items()
+                        ]
+                    }
+                )
             case "/token":
                 return await self._issue(request)
         return web.Response(status=404)
@@ -104,7 +113,7 @@ class IdentityProvider:
         form = await request.post()
         client = [form.get(name) for name in CLIENT]
         if self._method == "client_secret_basic":
-            pair = b64decode(request.headers.get("Authorization", "")[len("Basic "):]).decode()
+            pair = b64decode(request.headers.get("Authorization", "")[len("Basic ") :]).decode()
             client = [unquote_plus(part) for part in pair.split(":")]
         if client != [*CLIENT.values()] or form["grant_type"] != "client_credentials":
             return web.json_response({"error": "invalid_client"}, status=401)

@@ -28,16 +28,21 @@ def skip_for(*names: str) -> NoReturn:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
-        "--require-programs", action="store_true",
-        help="fail if a test was skipped for a missing system program")
+        "--require-programs",
+        action="store_true",
+        help="fail if a test was skipped for a missing system program",
+    )
 
 
 def _skipped_by_program(config: pytest.Config) -> Counter[str]:
     reporter = config.pluginmanager.get_plugin("terminalreporter")
     reasons = [report.longrepr[2] for report in reporter.stats.get("skipped", ())]
     return Counter(
-        name for reason in reasons if MISSING in reason
-        for name in reason.partition(MISSING)[2].split(", "))
+        name
+        for reason in reasons
+        if MISSING in reason
+        for name in reason.partition(MISSING)[2].split(", ")
+    )
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:

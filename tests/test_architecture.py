@@ -12,13 +12,33 @@ import pytest
 REPOSITORY = Path(__file__).resolve().parent.parent
 
 CORES = [
-    "magnetar.entry", "magnetar.sending.producer_core", "magnetar.topic",
-    "metadata.store", "metadata.paths", "metadata.ledgers", "metadata.topics",
-    "metadata.bookies", "metadata.brokers", "metadata.tenants", "metadata.cluster",
-    "ledger.wire", "ledger.handshake", "ledger.driver", "ledger.managed_log",
-    "ledger.state_log", "bookie.storage", "bookie.server", "bookie.index", "bookie.garbage",
-    "tenants.policies", "tenants.resolver", "broker.topic.topic", "broker.broker",
-    "broker.forwarding.topic_queues", "broker.forwarding.port", "broker.forwarding.redrive",
+    "magnetar.entry",
+    "magnetar.sending.producer_core",
+    "magnetar.topic",
+    "metadata.store",
+    "metadata.paths",
+    "metadata.ledgers",
+    "metadata.topics",
+    "metadata.bookies",
+    "metadata.brokers",
+    "metadata.tenants",
+    "metadata.cluster",
+    "ledger.wire",
+    "ledger.handshake",
+    "ledger.driver",
+    "ledger.managed_log",
+    "ledger.state_log",
+    "bookie.storage",
+    "bookie.server",
+    "bookie.index",
+    "bookie.garbage",
+    "tenants.policies",
+    "tenants.resolver",
+    "broker.topic.topic",
+    "broker.broker",
+    "broker.forwarding.topic_queues",
+    "broker.forwarding.port",
+    "broker.forwarding.redrive",
     "broker.pulling.pull_sessions",
 ]
 """Modules that the simulator runs, so that importing them loads nothing it cannot simulate."""
@@ -50,7 +70,7 @@ def test_cores_load_nothing_that_cannot_be_simulated(core: str) -> None:
 
 def test_the_code_map_names_what_there_is() -> None:
     text = (REPOSITORY / "ARCHITECTURE.md").read_text()
-    code_map = text[text.index("## Code map"):text.index("### Who may import whom")]
+    code_map = text[text.index("## Code map") : text.index("### Who may import whom")]
     rooms = [*REPOSITORY.glob("[a-z]*/"), REPOSITORY / "client" / "magnetar"]
     there = {path.stem for room in rooms for path in (room, *room.rglob("*"))}
 

@@ -19,7 +19,8 @@ TWO_SITES = COOKBOOK / "two_sites.md"
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.S | re.M)
 PROGRAMS = [
     pytest.param(text, id=f"{page.stem}-{number}")
-    for page in PAGES if page != TWO_SITES
+    for page in PAGES
+    if page != TWO_SITES
     for number, text in enumerate(BLOCK.findall(page.read_text()))
 ]
 
@@ -34,8 +35,9 @@ SESSION_LIMIT_S = 480
 """Some have two dozen commands, each a process of its own: a busy machine takes seconds for one."""
 
 TOPIC = re.compile(
-    r'\b(?:create_producer|subscribe|create_reader|create_puller|on|reply|request|create)\('
-    r'\s*"([^"]+)"|magnetar (?:produce|consume|read|pull) ([\w-]+)')
+    r"\b(?:create_producer|subscribe|create_reader|create_puller|on|reply|request|create)\("
+    r'\s*"([^"]+)"|magnetar (?:produce|consume|read|pull) ([\w-]+)'
+)
 """Where a program or a shell session names one."""
 
 TIMES = [1, pytest.param(2, marks=pytest.mark.slow)]
@@ -97,11 +99,16 @@ def test_two_sites_fail_over_and_back(tmp_path: Path) -> None:
     page = BLOCK.sub(r"```sh\npython - <<'END'\n\1END\n```", page)
     start = (
         f"cd {tmp_path}; PATH={Path(sys.executable).parent}:$PATH\n"
-        "trap 'kill $(jobs -pr) 2>/dev/null || true' EXIT\n")
+        "trap 'kill $(jobs -pr) 2>/dev/null || true' EXIT\n"
+    )
 
     printed = run(
-        "bash", "-euc", start + "".join(SHELL.findall(page)), limit_s=SESSION_LIMIT_S,
-        url=f"magnetar://127.0.0.1:{ports['7650']}")
+        "bash",
+        "-euc",
+        start + "".join(SHELL.findall(page)),
+        limit_s=SESSION_LIMIT_S,
+        url=f"magnetar://127.0.0.1:{ports['7650']}",
+    )
 
     assert re.findall(r"^\d$", printed, re.M) == [*"12345"], printed
     assert re.search(r"it has all messages of east up to \d{4}-", printed), printed

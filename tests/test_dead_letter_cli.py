@@ -27,22 +27,49 @@ def marked(where: str, url: str, message: str, **marks: str) -> None:
 
 def test_dead_letters_are_listed_shown_and_moved_back(url: str) -> None:
     dead_topic = "cli-orders-audit-dead"
-    marked(dead_topic, url, "first", topic="cli-orders", subscription="audit", attempts="3",
-           reason="no such customer", failed_at_ms="1700000000000")
-    marked(dead_topic, url, "second", topic="cli-orders", subscription="audit", attempts="3",
-           reason="timeout", failed_at_ms="1700000000000")
+    marked(
+        dead_topic,
+        url,
+        "first",
+        topic="cli-orders",
+        subscription="audit",
+        attempts="3",
+        reason="no such customer",
+        failed_at_ms="1700000000000",
+    )
+    marked(
+        dead_topic,
+        url,
+        "second",
+        topic="cli-orders",
+        subscription="audit",
+        attempts="3",
+        reason="timeout",
+        failed_at_ms="1700000000000",
+    )
     none = run(*MAGNETAR, "dlq", "redrive", dead_topic, "--filter", "tag = 'x'", url=url)
     assert none == ""  # and now the subscription that keeps them is there
 
     rows = json.loads(run(*MAGNETAR, "dlq", "list", dead_topic, "--json", url=url))
     assert [(row["topic"], row["attempts"], row["reason"]) for row in rows] == [
-        ("cli-orders", 3, "no such customer"), ("cli-orders", 3, "timeout")]
+        ("cli-orders", 3, "no such customer"),
+        ("cli-orders", 3, "timeout"),
+    ]
     shown = run(*MAGNETAR, "dlq", "peek", dead_topic, "-n", "1", url=url)
     assert "dead_letter.reason: no such customer" in shown and "  first" in shown
 
-    moved = json.loads(run(
-        *MAGNETAR, "dlq", "redrive", dead_topic, "--json", "--filter",
-        "dead_letter.reason LIKE '%time%'", url=url))
+    moved = json.loads(
+        run(
+            *MAGNETAR,
+            "dlq",
+            "redrive",
+            dead_topic,
+            "--json",
+            "--filter",
+            "dead_letter.reason LIKE '%time%'",
+            url=url,
+        )
+    )
     assert moved == [{"moved": 1, "topic": "persistent://public/default/cli-orders"}]
     printed = run(*MAGNETAR, "consume", "cli-orders", "-s", "s", "-n", "1", url=url)
     assert printed == "second\n"
@@ -64,8 +91,11 @@ def test_that_there_are_no_dead_letters_is_told(url: str) -> None:
 
     for verb in ("list", "peek"):
         done = subprocess.run(
-            [*MAGNETAR, "dlq", verb, "cli-none-dead", "--url", url], capture_output=True,
-            text=True, timeout=60)
+            [*MAGNETAR, "dlq", verb, "cli-none-dead", "--url", url],
+            capture_output=True,
+            text=True,
+            timeout=60,
+        )
         assert (done.returncode, done.stdout, done.stderr) == (0, "", "no dead letters\n"), verb
 
 
@@ -73,8 +103,11 @@ def test_what_cannot_go_back_is_told(url: str) -> None:
     dead("cli-lost", url, "one", "two")
 
     done = subprocess.run(
-        [*MAGNETAR, "dlq", "redrive", "cli-lost", "--url", url], capture_output=True, text=True,
-        timeout=60)
+        [*MAGNETAR, "dlq", "redrive", "cli-lost", "--url", url],
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
 
     assert done.returncode == 0
     assert "2 stay: have no original topic; name a topic with --to" in done.stderr

@@ -25,8 +25,12 @@ def test_missing_programs_are_named_at_the_end(tmp_path, monkeypatch, options, s
     monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
 
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "tests.programs", *options], cwd=tmp_path,
-        capture_output=True, text=True, check=False)
+        [sys.executable, "-m", "pytest", "-p", "tests.programs", *options],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
 
     assert done.returncode == status, done.stdout
     assert "1 passed, 2 skipped" in done.stdout

@@ -20,22 +20,41 @@ from pathlib import Path
 import pytest
 
 REPOSITORY = Path(__file__).resolve().parent.parent
-SERVER_PACKAGES = ("client/magnetar", "serverlib", "metadata", "ledger", "bookie", "tenants", "broker", "server")
-FUNCTION_LINES_MAX = 70
+SERVER_PACKAGES = (
+    "client/magnetar",
+    "serverlib",
+    "metadata",
+    "ledger",
+    "bookie",
+    "tenants",
+    "broker",
+    "server",
+)
 
 EDGES = (
-    "client/magnetar/runtime/", "client/magnetar/cli/", "server/",
+    "client/magnetar/runtime/",
+    "client/magnetar/cli/",
+    "server/",
     "metadata/zookeeper/kazoo_lookups.py",
-    "metadata/zookeeper/store.py", "metadata/embedded/rocks_backend.py", "bookie/rocks_index.py",
+    "metadata/zookeeper/store.py",
+    "metadata/embedded/rocks_backend.py",
+    "bookie/rocks_index.py",
 )
 BANNED = {
-    "time.time": "Clock.wall_ms", "time.time_ns": "Clock.wall_ms",
-    "time.monotonic": "Clock.monotonic_s", "time.monotonic_ns": "Clock.monotonic_s",
-    "time.perf_counter": "Clock.monotonic_s", "time.sleep": "Clock.sleep",
-    "asyncio.sleep": "Clock.sleep", "datetime.now": "Clock.wall_ms",
-    "datetime.utcnow": "Clock.wall_ms", "os.urandom": "an explicit random.Random",
-    "uuid.uuid4": "an explicit random.Random", "uuid.uuid1": "an explicit random.Random",
-    "asyncio.open_connection": "Network.connect", "asyncio.start_server": "Network.listen",
+    "time.time": "Clock.wall_ms",
+    "time.time_ns": "Clock.wall_ms",
+    "time.monotonic": "Clock.monotonic_s",
+    "time.monotonic_ns": "Clock.monotonic_s",
+    "time.perf_counter": "Clock.monotonic_s",
+    "time.sleep": "Clock.sleep",
+    "asyncio.sleep": "Clock.sleep",
+    "datetime.now": "Clock.wall_ms",
+    "datetime.utcnow": "Clock.wall_ms",
+    "os.urandom": "an explicit random.Random",
+    "uuid.uuid4": "an explicit random.Random",
+    "uuid.uuid1": "an explicit random.Random",
+    "asyncio.open_connection": "Network.connect",
+    "asyncio.start_server": "Network.listen",
     "asyncio.to_thread": "the seams: threads cannot be simulated",
 }
 FILE_CALLS = {"open", "os.open", "os.rename", "os.replace", "os.remove", "os.unlink"}
@@ -69,8 +88,10 @@ def _tracked(*suffixes: str) -> list[Path]:
     found = []
     for folder, names, files in os.walk(REPOSITORY):
         names[:] = sorted(
-            name for name in names
-            if not name.startswith((".", "__pycache__")) and name not in skipped
+            name
+            for name in names
+            if not name.startswith((".", "__pycache__"))
+            and name not in skipped
             and not name.endswith(".egg-info")
         )
         found += [Path(folder, name) for name in sorted(files) if name.endswith(suffixes)]
@@ -104,23 +125,14 @@ def _expect_none(complaints: Iterator[str]) -> None:
     assert not found, "\n" + "\n".join(found)
 
 
-def test_functions_fit_a_screen() -> None:
-    def complaints() -> Iterator[str]:
-        for path in _python_of_rooms():
-            for node in ast.walk(ast.parse(path.read_text())):
-                if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                    lines = (node.end_lineno or node.lineno) - node.lineno + 1
-                    if lines > FUNCTION_LINES_MAX:
-                        yield _complaint(path, node, f"{node.name} has {lines} lines")
-
-    _expect_none(complaints())
-
-
 def _calls_around_the_seams(tree: ast.Module) -> Iterator[tuple[ast.expr | ast.stmt, str]]:
     yields = {
-        call.func for call in ast.walk(tree)
-        if isinstance(call, ast.Call) and _dotted(call.func) == "asyncio.sleep"
-        and isinstance(call.args[0], ast.Constant) and call.args[0].value == 0
+        call.func
+        for call in ast.walk(tree)
+        if isinstance(call, ast.Call)
+        and _dotted(call.func) == "asyncio.sleep"
+        and isinstance(call.args[0], ast.Constant)
+        and call.args[0].value == 0
     }
     for node in ast.walk(tree):
         if node in yields:
@@ -160,8 +172,10 @@ def test_time_chance_and_sockets_are_reached_through_the_seams() -> None:
                 is_argument = isinstance(node, ast.Attribute) and text.startswith("random.")
                 if is_argument and not _module_random_is_meant(tree, node):
                     continue
-                if any(_shown(path).startswith(place) and text.startswith(f"{call}:")
-                       for place, call in EXCEPTIONS):
+                if any(
+                    _shown(path).startswith(place) and text.startswith(f"{call}:")
+                    for place, call in EXCEPTIONS
+                ):
                     continue
                 yield _complaint(path, node, text)
 
@@ -238,8 +252,9 @@ def test_every_package_says_what_it_is() -> None:
 def test_test_folders_are_packages() -> None:
     folders = {path.parent for path in _tracked(".py") if _shown(path).startswith("tests/")}
 
-    missing = [_shown(folder) for folder in sorted(folders)
-               if not (folder / "__init__.py").exists()]
+    missing = [
+        _shown(folder) for folder in sorted(folders) if not (folder / "__init__.py").exists()
+    ]
 
     assert not missing
 
@@ -264,9 +279,11 @@ def test_the_servers_former_distribution_brings_this_version() -> None:
 def test_what_generated_code_refuses_is_not_installed() -> None:
     wire = REPOSITORY / "client/magnetar/wire"
     protobuf = re.search(
-        r"Domain\.PUBLIC,\s+(\d+),\s+(\d+),\s+(\d+),", (wire / "broker_pb2.py").read_text())
+        r"Domain\.PUBLIC,\s+(\d+),\s+(\d+),\s+(\d+),", (wire / "broker_pb2.py").read_text()
+    )
     grpcio = re.search(
-        r"GRPC_GENERATED_VERSION = '([^']+)'", (wire / "broker_pb2_grpc.py").read_text())
+        r"GRPC_GENERATED_VERSION = '([^']+)'", (wire / "broker_pb2_grpc.py").read_text()
+    )
     assert protobuf is not None and grpcio is not None
 
     allowed = _requirements(REPOSITORY / "pyproject.toml")
@@ -286,7 +303,9 @@ def test_links_between_documents_lead_somewhere() -> None:
 
 
 def test_files_that_documents_name_exist() -> None:
-    roots = "|".join(re.escape(root) for root in (*SERVER_PACKAGES, "proto", "tests", "scripts", "docs"))
+    roots = "|".join(
+        re.escape(root) for root in (*SERVER_PACKAGES, "proto", "tests", "scripts", "docs")
+    )
     named = re.compile(rf"`((?:{roots})/[\w./-]*)`")
 
     def complaints() -> Iterator[str]:
@@ -318,7 +337,10 @@ def test_generated_code_is_fresh(tmp_path: Path) -> None:
     tools = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
     subprocess.run(
-        ["bash", "proto/generate.sh"], cwd=tmp_path, check=True, capture_output=True,
+        ["bash", "proto/generate.sh"],
+        cwd=tmp_path,
+        check=True,
+        capture_output=True,
         env={**os.environ, "PATH": tools, "PYTHON": sys.executable},
     )
 

@@ -30,8 +30,19 @@ DOWNLOADED = Path(__file__).resolve().parents[1] / ".cache/zookeeper"
 OWN_JARS = os.environ.get("ZOOKEEPER_JARS") or (DOWNLOADED if DOWNLOADED.exists() else "")
 JARS = Path(OWN_JARS or "/usr/share/java").resolve()
 # Debian's zookeeper.jar does not name all the parts of Netty that TLS needs.
-CLASS_PATH = f"{JARS}/*" if OWN_JARS else ":".join(f"{JARS / name}.jar" for name in (
-    "zookeeper", "netty-codec", "netty-resolver", "netty-transport-native-unix-common"))
+CLASS_PATH = (
+    f"{JARS}/*"
+    if OWN_JARS
+    else ":".join(
+        f"{JARS / name}.jar"
+        for name in (
+            "zookeeper",
+            "netty-codec",
+            "netty-resolver",
+            "netty-transport-native-unix-common",
+        )
+    )
+)
 TICK_MS = 500
 START_PATIENCE_S = 30.0
 _AUTH = "org.apache.zookeeper.server.auth"
@@ -48,7 +59,10 @@ class ZooKeeperServer:
     With `tls` it also has a `tls_port`, which requires a client certificate."""
 
     def __init__(
-        self, directory: Path, logins: Logins = (), tls: TlsSettings | None = None,
+        self,
+        directory: Path,
+        logins: Logins = (),
+        tls: TlsSettings | None = None,
         java_options: Sequence[str] = (),
     ) -> None:
         self._java_options = java_options
@@ -103,14 +117,17 @@ class ZooKeeperServer:
             return ""
         key = serialization.load_pem_private_key(Path(self._tls.key).read_bytes(), None)
         pkcs8 = key.private_bytes(
-            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8,
-            serialization.NoEncryption())
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.NoEncryption(),
+        )
         both = self.directory / "key-store.pem"
         both.write_bytes(pkcs8 + Path(self._tls.certificate).read_bytes())
         return (
             f"secureClientPort={self.tls_port}\nsecureClientPortAddress=127.0.0.1\n"
             "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n"
-            f"ssl.keyStore.location={both}\nssl.trustStore.location={self._tls.trust_certs}\n")
+            f"ssl.keyStore.location={both}\nssl.trustStore.location={self._tls.trust_certs}\n"
+        )
 
     def _sasl_options(self) -> list[str]:
         if not self._logins:
@@ -119,8 +136,10 @@ class ZooKeeperServer:
         jaas = self.directory / "jaas.conf"
         jaas.write_text(f"Server {{ {_AUTH}.DigestLoginModule required {users}; }};")
         return [
-            "-Dzookeeper.fips-mode=false", f"-Djava.security.auth.login.config={jaas}",
-            f"-Dzookeeper.authProvider.sasl={_AUTH}.SASLAuthenticationProvider"]
+            "-Dzookeeper.fips-mode=false",
+            f"-Djava.security.auth.login.config={jaas}",
+            f"-Dzookeeper.authProvider.sasl={_AUTH}.SASLAuthenticationProvider",
+        ]
 
     def _serves(self) -> bool:
         """Not by `ruok`, which is answered before sessions can be opened."""

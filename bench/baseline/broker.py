@@ -57,7 +57,9 @@ class Broker:
         loop = asyncio.get_running_loop()
         for number, port in enumerate(ports):
             _, link = await loop.create_connection(
-                lambda number=number: Link(self, number), "127.0.0.1", port  # type: ignore[misc]
+                lambda number=number: Link(self, number),
+                "127.0.0.1",
+                port,  # type: ignore[misc]
             )
             self._links.append(link)
             self._synced_to.append(-1)

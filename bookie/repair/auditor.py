@@ -48,9 +48,13 @@ class Auditor:
         """Do what is due. Raises MetadataError."""
         roster, now_s = self._roster(), self._clock.monotonic_s()
         if roster != self._audited or now_s >= self._due_s:
-            self._worklist.replace([
-                ledger_id async for ledger_id in self._records.list()
-                if auditor_of(ledger_id, roster) == self._bookie_id])
+            self._worklist.replace(
+                [
+                    ledger_id
+                    async for ledger_id in self._records.list()
+                    if auditor_of(ledger_id, roster) == self._bookie_id
+                ]
+            )
             self._checked = {one: self._checked.get(one, -1) for one in self._worklist.left}
             self._audited, self._due_s = roster, now_s + self._limits.audit_interval_s
             self._short_of_bookies = 0

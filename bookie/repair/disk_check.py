@@ -31,8 +31,13 @@ class DiskCheck:
     """Its calls raise StorageError and MetadataError."""
 
     def __init__(
-        self, bookie_id: BookieId, storage: BookieStorage, compactor: Compactor,
-        parts: RepairParts, status: RepairStatus, small_files: Callable[[], Awaitable[None]],
+        self,
+        bookie_id: BookieId,
+        storage: BookieStorage,
+        compactor: Compactor,
+        parts: RepairParts,
+        status: RepairStatus,
+        small_files: Callable[[], Awaitable[None]],
     ) -> None:
         """`small_files` checks and repairs the files that the node keeps beside the log."""
         self._bookie_id = bookie_id
@@ -81,6 +86,6 @@ class DiskCheck:
                 with suppress(LedgerError, InvalidFrame):  # then the file stays
                     metadata, _ = await self._parts.records.get(ledger_id)
                     entry = Copy(
-                        self._bookie_id, entry_id, entry_id, slot=0, ensemble_size=1,
-                        write_quorum=1)
+                        self._bookie_id, entry_id, entry_id, slot=0, ensemble_size=1, write_quorum=1
+                    )
                     await self._parts.copier.fill(metadata, [entry])

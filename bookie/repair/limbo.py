@@ -47,7 +47,8 @@ class LimboRepair:
             if await self._records.next_id() <= state.limbo_ceiling:
                 raise RepairIncomplete("this replica of the metadata is older than the loss")
             self._worklist.replace(
-                [one async for one in self._records.list() if one <= state.limbo_ceiling])
+                [one async for one in self._records.list() if one <= state.limbo_ceiling]
+            )
             self._epoch, self._restored_below = state.limbo_epoch, restored_below
         await self._worklist.work()
         if self._worklist.left:
@@ -62,7 +63,8 @@ class LimboRepair:
         metadata, version = await self._records.get(ledger_id)
         # Restored metadata may have forgotten the ensemble that named this bookie (R8).
         written_here = (
-            self._bookie_id in metadata.fragments[-1].ensemble or ledger_id < self._restored_below)
+            self._bookie_id in metadata.fragments[-1].ensemble or ledger_id < self._restored_below
+        )
         if written_here and metadata.state is not LedgerState.CLOSED:
             await self._repairer.close(metadata, version)
             return await self._refill(ledger_id)

@@ -40,8 +40,12 @@ class Scrubber:
     """Starts a scrub every `scrub_interval_s`, at a rate that finishes it in half that time."""
 
     def __init__(
-        self, bookie_id: BookieId, storage: BookieStorage, disk_check: DiskCheck,
-        parts: RepairParts, status: RepairStatus,
+        self,
+        bookie_id: BookieId,
+        storage: BookieStorage,
+        disk_check: DiskCheck,
+        parts: RepairParts,
+        status: RepairStatus,
     ) -> None:
         self._disk_check = disk_check
         self._bookie_id = bookie_id
@@ -109,7 +113,8 @@ class Scrubber:
             if await self._records.exists(ledger_id):
                 self._status.scrub_failures += 1
                 _log.error(
-                    "cannot scrub ledger %d: %s; run `magnetar fsck --repair`", ledger_id, error)
+                    "cannot scrub ledger %d: %s; run `magnetar fsck --repair`", ledger_id, error
+                )
 
     def _load(self) -> _Position:
         try:

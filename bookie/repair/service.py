@@ -25,8 +25,12 @@ class RepairService:
     """Each job has its own task, since a scrub takes days."""
 
     def __init__(
-        self, bookie_id: BookieId, storage: BookieStorage, disk_check: DiskCheck,
-        parts: RepairParts, status: RepairStatus,
+        self,
+        bookie_id: BookieId,
+        storage: BookieStorage,
+        disk_check: DiskCheck,
+        parts: RepairParts,
+        status: RepairStatus,
     ) -> None:
         self._bookie_id = bookie_id
         self._storage = storage

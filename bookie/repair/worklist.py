@@ -18,7 +18,10 @@ class Worklist:
     """Holds each ledger at most once. The pause between attempts doubles while none succeeds."""
 
     def __init__(
-        self, name: str, visit: Callable[[LedgerId], Awaitable[None]], clock: Clock,
+        self,
+        name: str,
+        visit: Callable[[LedgerId], Awaitable[None]],
+        clock: Clock,
         limits: RepairLimits,
     ) -> None:
         self._name = name

@@ -39,7 +39,8 @@ def credentials_of(header: str, certificate: bytes) -> Credentials:
                 return Credentials(username=username, password=password)
     raise Unauthorized(
         "send `Authorization: Bearer TOKEN`, or `Authorization: Basic` with USER:PASSWORD in"
-        " Base64; no part may be empty")
+        " Base64; no part may be empty"
+    )
 
 
 def _text(content: bytes) -> str:
@@ -77,7 +78,8 @@ class Authenticator:
             if (reason := self._wrong.reason(key, peer)) is not None:
                 raise Unauthorized(reason)
             check = self._checks[credentials] = asyncio.create_task(
-                self._check(credentials, peer, key), name="authentication")
+                self._check(credentials, peer, key), name="authentication"
+            )
             check.add_done_callback(lambda done: done.cancelled() or done.exception())
         return await asyncio.shield(check)  # others may wait for the same check
 
@@ -114,7 +116,8 @@ class Authenticator:
             return None
         if self._pending[name] >= limits.pending:
             raise self._failed(
-                name, f"{limits.pending:,} checks are in progress (setting authentication.pending)")
+                name, f"{limits.pending:,} checks are in progress (setting authentication.pending)"
+            )
         self._pending[name] += 1
         try:
             async with asyncio.timeout(limits.timeout_s):
@@ -138,8 +141,11 @@ class Authenticator:
         if name not in self._logged:
             self._logged.add(name)
             _log.error(
-                "cannot check %s: %s", name, cause or reason,
-                exc_info=None if isinstance(cause, MagnetarError) else cause)
+                "cannot check %s: %s",
+                name,
+                cause or reason,
+                exc_info=None if isinstance(cause, MagnetarError) else cause,
+            )
         return ConnectionFailed(f"cannot check {name} now: {reason}; try again")
 
     def _unknown(self, credentials: Credentials) -> Unauthorized:
@@ -152,4 +158,5 @@ class Authenticator:
             return Unauthorized(f"these credentials are unknown; this cluster accepts {accepted}")
         return Unauthorized(
             f"this cluster asks who you are, and accepts {accepted}: give the client"
-            " authentication=..., or set a variable such as MAGNETAR_TOKEN or MAGNETAR_TOKEN_FILE")
+            " authentication=..., or set a variable such as MAGNETAR_TOKEN or MAGNETAR_TOKEN_FILE"
+        )

@@ -37,13 +37,15 @@ class BrokerTokens:
 
     def header(self, principal: Principal) -> str:
         claims: dict[str, Any] = {
-            "iss": _BROKERS, "sub": self._broker_id,
+            "iss": _BROKERS,
+            "sub": self._broker_id,
             "exp": self._clock.wall_ms() // 1000 + BROKER_TOKEN_S,
         }
         if not principal.is_broker:
             claims["for"] = {
                 name: getattr(principal, name)
-                for name in ("peer", "role", "ends_ms", "problem", "groups", "token_id")}
+                for name in ("peer", "role", "ends_ms", "problem", "groups", "token_id")
+            }
         return SCHEME + jwt.encode(claims, _derived(self._keys.current), _ALGORITHM)
 
     def principal(self, peer: str, header: str) -> Principal | None:
@@ -54,18 +56,29 @@ class BrokerTokens:
         if (caller := claims.get("for")) is None:
             return Principal(peer, claims["sub"], is_broker=True)
         return Principal(
-            caller["peer"], caller["role"], caller["ends_ms"], caller["problem"],
-            via=claims["sub"], groups=tuple(caller["groups"]), token_id=caller["token_id"])
+            caller["peer"],
+            caller["role"],
+            caller["ends_ms"],
+            caller["problem"],
+            via=claims["sub"],
+            groups=tuple(caller["groups"]),
+            token_id=caller["token_id"],
+        )
 
     def _claims(self, token: str) -> dict[str, Any]:
         for key in self._keys.accepted:
             with suppress(jwt.InvalidTokenError, UnicodeError):
                 return jwt.decode(
-                    token, _derived(key), algorithms=[_ALGORITHM], issuer=_BROKERS,
-                    options={"require": ["exp", "sub"]})
+                    token,
+                    _derived(key),
+                    algorithms=[_ALGORITHM],
+                    issuer=_BROKERS,
+                    options={"require": ["exp", "sub"]},
+                )
         raise Unauthorized(
             "this is no token of a broker of this cluster, or the clocks of both differ by"
-            f" {BROKER_TOKEN_S // 60} minutes")
+            f" {BROKER_TOKEN_S // 60} minutes"
+        )
 
 
 def _derived(cluster_key: bytes) -> bytes:

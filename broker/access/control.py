@@ -36,10 +36,16 @@ class AccessControl:
     a tenant."""
 
     def __init__(
-        self, mode: AccessControlMode = AccessControlMode.OFF, superusers: Collection[str] = (),
-        authenticator: Authenticator | None = None, book: GrantCache | None = None,
-        clock: Clock | None = None, brokers: BrokerTokens | None = None, *,
-        metrics_roles: Collection[str] = (), replication_roles: Collection[tuple[str, str]] = (),
+        self,
+        mode: AccessControlMode = AccessControlMode.OFF,
+        superusers: Collection[str] = (),
+        authenticator: Authenticator | None = None,
+        book: GrantCache | None = None,
+        clock: Clock | None = None,
+        brokers: BrokerTokens | None = None,
+        *,
+        metrics_roles: Collection[str] = (),
+        replication_roles: Collection[tuple[str, str]] = (),
         protect_limits: bool = False,
     ) -> None:
         self._metrics_roles = frozenset(metrics_roles)
@@ -74,9 +80,13 @@ class AccessControl:
                 raise
             return Principal(peer, problem=str(error))
         return Principal(
-            peer, found.role, None if found.ends_s is None else found.ends_s * 1000,
-            groups=tuple(found.groups), token_id=credentials.token and token_id(credentials.token),
-            credentials=credentials)
+            peer,
+            found.role,
+            None if found.ends_s is None else found.ends_s * 1000,
+            groups=tuple(found.groups),
+            token_id=credentials.token and token_id(credentials.token),
+            credentials=credentials,
+        )
 
     async def has_changed(self, principal: Principal) -> bool:
         """Whether its credentials are now refused, or give other roles. While a provider is down
@@ -139,7 +149,8 @@ class AccessControl:
         if operation == METRICS and self._metrics_roles and not roles & self._metrics_roles:
             return NotPermitted(
                 f"role {role!r} may not read the metrics, which are for superusers and the roles"
-                " that --metrics-role names")
+                " that --metrics-role names"
+            )
         is_for_peers = operation in PEER_OPERATIONS and bool(resource.tenant)
         if need is Need.ROLE or (is_for_peers and self._replicates(roles, resource.tenant)):
             return None
@@ -147,14 +158,16 @@ class AccessControl:
             for_peer = f", and --replication-role {quote(f'{role}={resource.tenant}')} allows it"
             return NotPermitted(
                 f"role {role!r} may not do {operation} on {resource}, which is for superusers;"
-                f" --superuser names them at the brokers{for_peer if is_for_peers else ''}")
+                f" --superuser names them at the brokers{for_peer if is_for_peers else ''}"
+            )
         if roles.intersection(await self._book.administrators(resource.tenant)):
             return await self._refusal_to_delete(role, operation, resource)
         if need is Need.TENANT:
             return NotPermitted(
                 f"role {role!r} may not do {operation} on {resource}, which is for administrators"
                 f" of the tenant; one of them, or a superuser, makes it one: magnetar admin"
-                f" permissions grant {quote(role)} admin --tenant {quote(resource.tenant)}")
+                f" permissions grant {quote(role)} admin --tenant {quote(resource.tenant)}"
+            )
         grants = await self._book.of_namespace(resource.tenant, resource.namespace)
         if any(one.role in roles and _allows(one, need, resource) for one in grants):
             return None
@@ -163,7 +176,8 @@ class AccessControl:
     def _replicates(self, roles: Collection[str], tenant: str) -> bool:
         return any(
             role in roles and allowed in (tenant, ALL_TENANTS)
-            for role, allowed in self._replication_roles)
+            for role, allowed in self._replication_roles
+        )
 
     async def _refusal_to_delete(
         self, role: str, operation: str, resource: Resource
@@ -176,7 +190,8 @@ class AccessControl:
         if protected := sorted(names & PROTECTED_POLICIES):
             return NotPermitted(
                 f"role {role!r} may not delete {resource}, since that would remove"
-                f" {', '.join(protected)}; with --protect-limits, a superuser has to delete it")
+                f" {', '.join(protected)}; with --protect-limits, a superuser has to delete it"
+            )
         return None
 
 
@@ -186,7 +201,8 @@ def _allows(grant: Grant, need: Need, resource: Resource) -> bool:
     if need is Need.USE:
         return True
     return need.value in grant.actions and (
-        need is Need.PRODUCE or resource.subscription.startswith(grant.subscription_prefix))
+        need is Need.PRODUCE or resource.subscription.startswith(grant.subscription_prefix)
+    )
 
 
 def _missing(role: str, need: Need, resource: Resource, grants: Collection[Grant]) -> str:
@@ -197,10 +213,14 @@ def _missing(role: str, need: Need, resource: Resource, grants: Collection[Grant
         action = ",".join(sorted({*held.actions, action}))
         if held.subscription_prefix and need is Need.PRODUCE:
             action += f" --subscription-prefix {quote(held.subscription_prefix)}"
-    where = f"--topic {quote(resource.topic)}" if resource.topic else (
-        f"--namespace {quote(f'{resource.tenant}/{resource.namespace}')}")
+    where = (
+        f"--topic {quote(resource.topic)}"
+        if resource.topic
+        else (f"--namespace {quote(f'{resource.tenant}/{resource.namespace}')}")
+    )
     subscription = f" with the subscription {resource.subscription!r}" * bool(resource.subscription)
     return (
         f"role {role!r} lacks the grant to {need.value} on {resource}{subscription}; an"
         f" administrator of the tenant gives it: magnetar admin permissions grant {quote(role)}"
-        f" {action} {where}")
+        f" {action} {where}"
+    )

@@ -20,7 +20,10 @@ from tenants.grants import GrantCache
 
 
 def access_control(
-    settings: AccessSettings, store: MetadataStore, keys: ClusterKeys, broker_id: BrokerId,
+    settings: AccessSettings,
+    store: MetadataStore,
+    keys: ClusterKeys,
+    broker_id: BrokerId,
     clock: Clock,
 ) -> AccessControl:
     """Raises InvalidArgument for settings or files that cannot be used."""
@@ -33,12 +36,19 @@ def access_control(
         raise InvalidArgument(
             f"--access-control {settings.mode} needs --token-key (`magnetar token create-key FILE`"
             " makes one), --oidc-issuer, --certificate-role, --users-file, --ldap-url or"
-            " --authentication-provider")
+            " --authentication-provider"
+        )
     return AccessControl(
-        settings.mode, settings.superusers, Authenticator(providers, settings.limits, clock),
-        GrantCache(store), clock, BrokerTokens(keys, broker_id, clock),
-        metrics_roles=settings.metrics_roles, protect_limits=settings.protect_limits,
-        replication_roles=[*map(_role_and_tenant, settings.replication_roles)])
+        settings.mode,
+        settings.superusers,
+        Authenticator(providers, settings.limits, clock),
+        GrantCache(store),
+        clock,
+        BrokerTokens(keys, broker_id, clock),
+        metrics_roles=settings.metrics_roles,
+        protect_limits=settings.protect_limits,
+        replication_roles=[*map(_role_and_tenant, settings.replication_roles)],
+    )
 
 
 def _role_and_tenant(text: str) -> tuple[str, str]:
@@ -46,7 +56,8 @@ def _role_and_tenant(text: str) -> tuple[str, str]:
     if not role or not tenant:
         raise InvalidArgument(
             f"--replication-role {text!r} is not ROLE=TENANT; for all tenants give"
-            f" ROLE={ALL_TENANTS}")
+            f" ROLE={ALL_TENANTS}"
+        )
     if tenant != ALL_TENANTS:
         check_name(tenant, "tenant")
     return role, tenant
@@ -88,4 +99,5 @@ def exposure_warning(mode: AccessControlMode, *listening: Address | None) -> str
         return ""
     return (
         f"NO AUTHENTICATION is enforced on {', '.join(sorted(hosts))}: anybody who can connect may"
-        " read, change and delete everything; use --access-control enforce")
+        " read, change and delete everything; use --access-control enforce"
+    )

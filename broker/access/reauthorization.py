@@ -76,7 +76,10 @@ class Reauthorizer:
                 principal.login.on_end.append(session.end)
 
     async def during(
-        self, principal: Principal, operation: str, resource: Resource,
+        self,
+        principal: Principal,
+        operation: str,
+        resource: Resource,
         work: Coroutine[Any, Any, Result],
     ) -> Result:
         """Do the work as long as it is allowed; raises what it raises, and why it no longer is."""
@@ -119,8 +122,10 @@ class Reauthorizer:
             checked = one.principal.current
             if await self._access.has_changed(checked):
                 self._credentials_ended(
-                    one, checked,
-                    f"the credentials or roles of {checked.role} changed; connect again")
+                    one,
+                    checked,
+                    f"the credentials or roles of {checked.role} changed; connect again",
+                )
             await asyncio.sleep(0)
 
     async def judge(self) -> None:

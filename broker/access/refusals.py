@@ -32,8 +32,14 @@ class Refusals:
         self, principal: Principal, operation: str, resource: Resource, reason: str, enforced: bool
     ) -> None:
         new = Refusal(
-            printable(principal.role), principal.host, operation, printable(resource),
-            printable(reason), 1, self._clock.wall_ms())
+            printable(principal.role),
+            principal.host,
+            operation,
+            printable(resource),
+            printable(reason),
+            1,
+            self._clock.wall_ms(),
+        )
         case = repr((new.role, new.host, operation, new.resource))
         if earlier := self._latest.pop(case, None):
             new = replace(new, count=earlier.count + 1)
@@ -43,8 +49,13 @@ class Refusals:
         if enforced or case not in self._logged:
             self._logged.add(case)
             _log.warning(
-                "%s on %s by %s: %s: %s", operation, new.resource, printable(principal),
-                "refused" if enforced else "would be refused", new.reason)
+                "%s on %s by %s: %s: %s",
+                operation,
+                new.resource,
+                printable(principal),
+                "refused" if enforced else "would be refused",
+                new.reason,
+            )
 
     def latest(self) -> tuple[Refusal, ...]:
         return tuple(self._latest.values())

@@ -30,22 +30,34 @@ WATCH: Final = "topics.watch"
 REPLICATE: Final = "topics.replicate"
 SET_RATES: Final = "policies.set_rates"
 RATE_POLICIES: Final = frozenset(
-    field.name for field in fields(TopicPolicies) if "rate" in field.name.split("_"))
+    field.name for field in fields(TopicPolicies) if "rate" in field.name.split("_")
+)
 """They protect tenants from each other, so a tenant's administrator cannot change them."""
 SET_ISOLATION: Final = "policies.set_isolation"
 ISOLATION_POLICIES: Final = frozenset({"primary_brokers", "secondary_brokers"})
 SET_LIMITS: Final = "policies.set_limits"
 LIMIT_POLICIES: Final = frozenset(
-    field.name for field in fields(TopicPolicies)
-    if field.name.startswith(("max_", "backlog_quota_")))
+    field.name
+    for field in fields(TopicPolicies)
+    if field.name.startswith(("max_", "backlog_quota_"))
+)
 """For superusers only with --protect-limits."""
 PROTECTED_POLICIES: Final = RATE_POLICIES | ISOLATION_POLICIES | LIMIT_POLICIES
 DELETES_POLICIES: Final = frozenset({"topics.delete", "namespaces.delete"})
 METRICS: Final = "cluster.metrics"
 SHARE_SETTINGS: Final = "clusters.share_settings"
-PEER_OPERATIONS: Final = frozenset({
-    REPLICATE, SHARE_SETTINGS, LOOKUP, "topics.get", "topics.create", "topics.grow", "topics.list",
-    "topics.stats"})
+PEER_OPERATIONS: Final = frozenset(
+    {
+        REPLICATE,
+        SHARE_SETTINGS,
+        LOOKUP,
+        "topics.get",
+        "topics.create",
+        "topics.grow",
+        "topics.list",
+        "topics.stats",
+    }
+)
 """What another cluster asks for in order to replicate a tenant and to fail over."""
 
 RULES: Final[Mapping[str, Need]] = {

@@ -71,7 +71,8 @@ class WrongPasswords:
             refusals.popitem(last=False)
         peers = last.peers if last and last.until_s > now_s else ()
         refusals[key] = _Refusal(
-            now_s + self._limits.refused_s, reason[:MAX_REASON_CHARACTERS], (*peers, peer))
+            now_s + self._limits.refused_s, reason[:MAX_REASON_CHARACTERS], (*peers, peer)
+        )
         for number in range(PROMPT_REFUSALS):
             if (failure := _digest(username, number)) not in self._failures:
                 self._failures.add(failure)

@@ -48,9 +48,13 @@ class AccessAdministration:
         """Fails if a broker does not answer: an incomplete list would look like good news."""
         me = self._broker.settings.broker_id
         here = [replace(one, broker_id=me) for one in self._broker.access.refusals.latest()]
-        elsewhere = await asyncio.gather(*(
-            self._peer(str(other.address)).access.refusals()
-            for other in self._broker.directory.all() if other.broker_id != me and not only_here))
+        elsewhere = await asyncio.gather(
+            *(
+                self._peer(str(other.address)).access.refusals()
+                for other in self._broker.directory.all()
+                if other.broker_id != me and not only_here
+            )
+        )
         return tuple(sorted(chain(here, *elsewhere), key=lambda one: -one.last_time_ms)[:MAX_KEPT])
 
     async def _change(self, token_id: str, expires_ms: int | None) -> None:
@@ -58,23 +62,28 @@ class AccessAdministration:
         if not re.fullmatch(f"[0-9a-f]{{{TOKEN_ID_CHARACTERS}}}", token_id):
             raise InvalidArgument(
                 f"the id of a token has {TOKEN_ID_CHARACTERS} hexadecimal digits; `magnetar token"
-                " show` and the audit log have it")
+                " show` and the audit log have it"
+            )
         oldest_ms = self._broker.clock.wall_ms() - KEPT_AFTER_EXPIRY_MS
         if expires_ms and expires_ms <= oldest_ms:  # also catches a time in seconds
             raise InvalidArgument(
-                f"a token that expired at {expires_ms} ms since 1970 need not be revoked")
+                f"a token that expired at {expires_ms} ms since 1970 need not be revoked"
+            )
 
         async def attempt() -> None:
             record, version = await self._revoked.get()
             tokens = {
-                one: ends_ms for one, ends_ms in record.tokens.items()
-                if one != token_id and (not ends_ms or ends_ms > oldest_ms)}
+                one: ends_ms
+                for one, ends_ms in record.tokens.items()
+                if one != token_id and (not ends_ms or ends_ms > oldest_ms)
+            }
             if expires_ms is not None:
                 tokens[token_id] = expires_ms
             if len(tokens) > MAX_REVOKED:
                 raise InvalidArgument(
                     f"limit of revoked tokens reached ({MAX_REVOKED:,}); replace their signing"
-                    " key, then remove them from the list with `magnetar admin access restore`")
+                    " key, then remove them from the list with `magnetar admin access restore`"
+                )
             await self._revoked.put(replace(record, tokens=tokens), version)
 
         await change_in_order(self._store, attempt, "the revoked tokens")

@@ -63,8 +63,11 @@ class Administration(NamedTuple):
 
 
 def administration_of(
-    broker: Broker, store: MetadataStore, clock: Clock,
-    peer: Callable[[str], PeerAdministration], defaults: TopicPolicies | None = None,
+    broker: Broker,
+    store: MetadataStore,
+    clock: Clock,
+    peer: Callable[[str], PeerAdministration],
+    defaults: TopicPolicies | None = None,
     links: PeerLinks | None = None,
 ) -> Administration:
     """`peer` is another broker's administration, by its address; `defaults` are the policies where
@@ -91,11 +94,19 @@ def administration_of(
     links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())
     sharing = Sharing(store, broker.peers, links.transport, clock)
     return Administration(
-        topics, here, tenants,
-        PermissionAdministration(store), AccessAdministration(broker, store, peer),
-        PolicyView(store, defaults=defaults), ClusterMembers(store), ClusterAdministration(store),
-        sharing, Failover(broker, tenants, topics.topics, sharing, links.transport),
+        topics,
+        here,
+        tenants,
+        PermissionAdministration(store),
+        AccessAdministration(broker, store, peer),
+        PolicyView(store, defaults=defaults),
+        ClusterMembers(store),
+        ClusterAdministration(store),
+        sharing,
+        Failover(broker, tenants, topics.topics, sharing, links.transport),
         UnclaimedAdministration(store, broker.ledgers, broker.catalog, broker.resolver),
-        CallLimiter(broker.settings.limits.administration.calls), clock, subscribing,
+        CallLimiter(broker.settings.limits.administration.calls),
+        clock,
+        subscribing,
         Patterns(store, broker.topic_subscriptions, clock),
     )

@@ -8,7 +8,9 @@ from magnetar.admin.topic_values import TopicStats
 
 
 def left_behind(
-    sources: Mapping[str, Sequence[TopicStats]], target: str, before: Sequence[TopicStats],
+    sources: Mapping[str, Sequence[TopicStats]],
+    target: str,
+    before: Sequence[TopicStats],
     after: Sequence[TopicStats],
 ) -> list[str]:
     """Return one line for each such subscription of a topic or partition. `before` and `after` are
@@ -21,7 +23,8 @@ def left_behind(
             there = earlier.get(topic.topic, TopicStats(topic.topic))
             new = max(published.get(topic.topic, 0) - there.incoming.messages, 0)
             found += (
-                f"{topic.topic} in {source}: {gap}" for gap in _gaps(topic, there, new, target))
+                f"{topic.topic} in {source}: {gap}" for gap in _gaps(topic, there, new, target)
+            )
     return found
 
 
@@ -36,8 +39,10 @@ def _gaps(here: TopicStats, there: TopicStats, new: int, target: str) -> Iterato
         if one.name not in backlogs:
             yield (
                 f"subscription {one.name!r} with a backlog of {owed:,} messages does not exist in"
-                f" {target}{cause}; consume its backlog at the old site")
+                f" {target}{cause}; consume its backlog at the old site"
+            )
         elif (held := backlogs[one.name] + there.scheduled_messages + new) < owed:
             yield (
                 f"subscription {one.name!r} has a backlog of {owed:,} messages, but only {held:,}"
-                f" in {target}{cause}; consume the rest at the old site")
+                f" in {target}{cause}; consume the rest at the old site"
+            )

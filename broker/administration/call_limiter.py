@@ -22,7 +22,8 @@ class CallLimiter:
         if self._calls >= self._limit:
             raise NotOwner(
                 f"limit of administration calls reached ({self._limit:,} per broker; setting"
-                " administration.calls); try another broker")
+                " administration.calls); try another broker"
+            )
         self._calls += 1
         try:
             yield

@@ -75,11 +75,13 @@ class AdministeredCatalog:
         record = await self._catalog.existing(name)
         properties = dict(record.properties)
         if isinstance(record, PartitionedTopicRecord):
-            return TopicInfo(
-                name.full, record.partitions, record.created_ms, properties=properties
-            )
+            return TopicInfo(name.full, record.partitions, record.created_ms, properties=properties)
         return TopicInfo(
-            name.full, 0, record.created_ms, record.terminated, self._living_owner(record),
+            name.full,
+            0,
+            record.created_ms,
+            record.terminated,
+            self._living_owner(record),
             properties,
         )
 
@@ -105,7 +107,10 @@ class AdministeredCatalog:
                 TopicSummary(one.name, one.partitions)
                 for one in await self._catalog.list_topics(tenant, name)
             ],
-            namespace, pattern, page_size, page,
+            namespace,
+            pattern,
+            page_size,
+            page,
         )
 
 
@@ -113,7 +118,8 @@ def _persistent(topic: str) -> TopicName:
     name = TopicName.parse(topic)
     if not name.persistent:
         raise NotSupported(
-            f"{name.full} is not persistent, so administration cannot create or change it")
+            f"{name.full} is not persistent, so administration cannot create or change it"
+        )
     return name
 
 

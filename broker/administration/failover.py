@@ -35,8 +35,12 @@ class Failover:
     """`transport` reaches a peer by its name."""
 
     def __init__(
-        self, broker: Broker, tenants: TenantAdministration, topics: RoutedTopics,
-        sharing: Sharing, transport: Callable[[str], Transport],
+        self,
+        broker: Broker,
+        tenants: TenantAdministration,
+        topics: RoutedTopics,
+        sharing: Sharing,
+        transport: Callable[[str], Transport],
     ) -> None:
         self._clock = broker.clock
         self._peers = broker.peers
@@ -81,7 +85,8 @@ class Failover:
         _, active, pending = await self._state(namespace, target)
         if active != target:
             raise InvalidArgument(
-                f"the active cluster of {namespace} was changed to {active or 'all'} meanwhile")
+                f"the active cluster of {namespace} was changed to {active or 'all'} meanwhile"
+            )
         if pending:
             await self._set(namespace, target, pending=False)
             await self._share(namespace, sources, target)
@@ -108,7 +113,10 @@ class Failover:
             behind = left_behind(found, target, before, after)
         return behind, [
             f"{topic.topic} in {source}: {gap}"
-            for source, topics in found.items() for topic in topics for gap in _gaps(topic)]
+            for source, topics in found.items()
+            for topic in topics
+            for gap in _gaps(topic)
+        ]
 
     async def _state(self, namespace: str, target: str) -> tuple[tuple[str, ...], str, bool]:
         """The other clusters, in the order in which a ring leads to the target; the active cluster;
@@ -118,16 +126,25 @@ class Failover:
         if target not in clusters:
             raise InvalidArgument(
                 f"{namespace} is not replicated to {target}: its replication_clusters are"
-                f" {', '.join(clusters) or 'not set'}")
+                f" {', '.join(clusters) or 'not set'}"
+            )
         at = clusters.index(target)
         return (
-            clusters[at + 1:] + clusters[:at], str(policies.get("active_cluster", "")),
-            bool(policies.get("failover_pending")))
+            clusters[at + 1 :] + clusters[:at],
+            str(policies.get("active_cluster", "")),
+            bool(policies.get("failover_pending")),
+        )
 
     async def _set(self, namespace: str, target: str, *, pending: bool) -> None:
         """Both policies get one stamp, so that two failovers never mix."""
-        await self._sharing.settings.merge(self._peers.own_name, namespace, changes={
-            f"{POLICY}active_cluster": target, f"{POLICY}failover_pending": pending or None})
+        await self._sharing.settings.merge(
+            self._peers.own_name,
+            namespace,
+            changes={
+                f"{POLICY}active_cluster": target,
+                f"{POLICY}failover_pending": pending or None,
+            },
+        )
 
     async def _share(self, namespace: str, clusters: Sequence[str], target: str) -> None:
         for cluster in clusters:
@@ -135,10 +152,12 @@ class Failover:
                 if cluster != self._peers.own_name:
                     await self._sharing.share(cluster, *_parts(namespace))
             except MagnetarError as error:
-                advice = "" if cluster == target else (
-                    f"; if {cluster} is lost, fail over with --force")
+                advice = (
+                    "" if cluster == target else (f"; if {cluster} is lost, fail over with --force")
+                )
                 raise InvalidArgument(
-                    f"the failover needs cluster {cluster}: {error}{advice}") from error
+                    f"the failover needs cluster {cluster}: {error}{advice}"
+                ) from error
 
     async def _left_to_send(self, namespace: str, sources: Sequence[str], target: str) -> str:
         for source in sources:
@@ -157,15 +176,18 @@ class Failover:
         those that were made before `topics` were read are waited for."""
         owed = {
             key: lag.confirmed_acknowledgements + lag.pending_acknowledgements
-            for key, lag in _lagging(topics).items()}
+            for key, lag in _lagging(topics).items()
+        }
         for wait_s in ACKNOWLEDGEMENT_WAITS_S:
             if not owed:
                 break
             await self._clock.sleep(wait_s)
             lags = _lagging(await self._statistics(cluster, namespace, target))
             owed = {
-                key: count for key, count in owed.items()
-                if key in lags and lags[key].confirmed_acknowledgements < count}
+                key: count
+                for key, count in owed.items()
+                if key in lags and lags[key].confirmed_acknowledgements < count
+            }
         if not owed:
             return ""
         topic, peer, name = min(owed)
@@ -174,7 +196,8 @@ class Failover:
     async def _statistics(self, cluster: str, namespace: str, target: str) -> list[TopicStats]:
         """Those of each topic or partition in `cluster` that is replicated to the target."""
         topics = (
-            self._topics if cluster == self._peers.own_name else Topics(self._transport(cluster)))
+            self._topics if cluster == self._peers.own_name else Topics(self._transport(cluster))
+        )
 
         async def of_topic(name: TopicName) -> Sequence[TopicStats]:
             clusters = (await self._resolver.resolve(name)).clusters
@@ -214,8 +237,12 @@ def _first_obstacle(
 def _lagging(topics: Sequence[TopicStats]) -> dict[tuple[str, str, str], SubscriptionLag]:
     """By topic, peer and subscription."""
     return {
-        (topic.topic, link.cluster, lag.name): lag for topic in topics
-        for link in topic.replication for lag in link.subscriptions if lag.pending_acknowledgements}
+        (topic.topic, link.cluster, lag.name): lag
+        for topic in topics
+        for link in topic.replication
+        for lag in link.subscriptions
+        if lag.pending_acknowledgements
+    }
 
 
 def _broken_link(topic: TopicStats) -> str:
@@ -234,7 +261,8 @@ def _not_drained(topic: TopicStats) -> str:
         if link.backlog_messages:
             return (
                 f"has {link.backlog_messages:,} messages left for {link.cluster}"
-                f"{link.waiting and ': '}{link.waiting}")
+                f"{link.waiting and ': '}{link.waiting}"
+            )
     return _broken_link(topic)
 
 
@@ -250,5 +278,6 @@ def _gaps(topic: TopicStats) -> Iterator[str]:
 def _complete_until(source: str, topics: Sequence[TopicStats]) -> OriginStats:
     times_ms = (
         next((one.complete_until_ms for one in topic.origins if one.cluster == source), 0)
-        for topic in topics)
+        for topic in topics
+    )
     return OriginStats(source, min(times_ms, default=0))

@@ -15,12 +15,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from magnetar.admin.schedule_values import ScheduleOutcome, SchedulePage
-from magnetar.admin.topic_values import (
-    PeekedMessages,
-    StoredMessage,
-    SubscriptionStats,
-    Where,
-)
+from magnetar.admin.topic_values import PeekedMessages, StoredMessage, SubscriptionStats, Where
 from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
 
@@ -38,9 +33,7 @@ class SubscriptionOperations(Protocol):
     async def list(self, topic: str) -> tuple[str, ...]:
         """Names, sorted."""
 
-    async def stats(
-        self, topic: str, subscription: str, *, member: str = ""
-    ) -> SubscriptionStats:
+    async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
         """The statistics of the topic's owner."""
 
     async def delete(
@@ -49,14 +42,10 @@ class SubscriptionOperations(Protocol):
         """Delete it. Raises ResourceInUse while consumers are connected; `force` disconnects
         them."""
 
-    async def seek(
-        self, topic: str, subscription: str, where: Where, *, member: str = ""
-    ) -> None:
+    async def seek(self, topic: str, subscription: str, where: Where, *, member: str = "") -> None:
         """Continue from this position; connected consumers stay."""
 
-    async def skip(
-        self, topic: str, subscription: str, messages: int, *, member: str = ""
-    ) -> int:
+    async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
         """Acknowledge this many next messages of each partition without consuming them; returns how
         many."""
 
@@ -73,7 +62,12 @@ class SubscriptionOperations(Protocol):
         many."""
 
     async def peek(
-        self, topic: str, subscription: str, max_messages: int = 1, *, member: str = "",
+        self,
+        topic: str,
+        subscription: str,
+        max_messages: int = 1,
+        *,
+        member: str = "",
         after: Sequence[MessageId] = (),
     ) -> PeekedMessages:
         """The next unacknowledged messages, in each partition those `after` the id given for it;
@@ -97,8 +91,7 @@ class ScheduleOperations(Protocol):
     """Delayed messages."""
 
     async def list(
-        self, topic: str, *, from_ms: int = 0, until_ms: int = 0, page_size: int = 0,
-        page: str = "",
+        self, topic: str, *, from_ms: int = 0, until_ms: int = 0, page_size: int = 0, page: str = ""
     ) -> SchedulePage:
         """By time, those due from `from_ms` on and before `until_ms` (0: no end)."""
 

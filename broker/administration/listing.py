@@ -24,9 +24,7 @@ def page_of(
         local = rest.removeprefix(f"{namespace}/")
         return name > page and local != rest and (matches is None or bool(matches.match(local)))
 
-    found = sorted(
-        (one for one in topics if is_wanted(one.name)), key=lambda one: one.name
-    )
+    found = sorted((one for one in topics if is_wanted(one.name)), key=lambda one: one.name)
     shown = tuple(found[: page_size or PAGE_ITEMS])
     return TopicPage(shown, shown[-1].name if len(found) > len(shown) else "")
 

@@ -51,9 +51,7 @@ class LocalTopics:
 
     async def stats(self, topic: str) -> TopicStats:
         found = await self._broker.existing_topic(topic)
-        return await topic_stats(
-            found, self._broker.settings.broker_id, self._clock.monotonic_s()
-        )
+        return await topic_stats(found, self._broker.settings.broker_id, self._clock.monotonic_s())
 
     async def terminate(self, topic: str) -> tuple[MessageId, ...]:
         last = await self._broker.lifecycle.terminate(topic)
@@ -66,7 +64,8 @@ class LocalTopics:
         found = await self._broker.existing_topic(topic)
         if found.memory is not None:
             raise NotSupported(
-                f"{topic} is only in memory: its messages would be lost, so it is not unloaded")
+                f"{topic} is only in memory: its messages would be lost, so it is not unloaded"
+            )
         await self._broker.unload(found)
 
     async def delete(self, topic: str, force: bool = False) -> None:
@@ -77,10 +76,14 @@ class LocalTopics:
     ) -> TopicPage:
         return page_of(
             [
-                TopicSummary(topic.name) for topic in self._broker.registry.all()
+                TopicSummary(topic.name)
+                for topic in self._broker.registry.all()
                 if topic.memory is not None and not topic.closing
             ],
-            namespace, pattern, page_size, page,
+            namespace,
+            pattern,
+            page_size,
+            page,
         )
 
     async def why_space(self, topic: str) -> SpaceReport:

@@ -135,11 +135,21 @@ async def _prepare_subscribing(topic: Topic, proposal: Proposal) -> Prepared:
 
 
 def _shown(topic: Topic, subscription: Subscription, proposal: Proposal) -> PartitionSubscription:
-    settings = subscription.settings if proposal.settings is None else agreed_settings(
-        subscription.settings, subscription, proposal.type, proposal.settings, proposal.joining)
+    settings = (
+        subscription.settings
+        if proposal.settings is None
+        else agreed_settings(
+            subscription.settings, subscription, proposal.type, proposal.settings, proposal.joining
+        )
+    )
     return PartitionSubscription(
-        subscription.name, subscription.kind, subscription.created_ms, subscription.in_use,
-        subscription.name in topic.replication.subscriptions, settings)
+        subscription.name,
+        subscription.kind,
+        subscription.created_ms,
+        subscription.in_use,
+        subscription.name in topic.replication.subscriptions,
+        settings,
+    )
 
 
 def _chosen(topic: Topic, name: str) -> Chosen:

@@ -19,8 +19,7 @@ class LocalSchedule:
         self._broker = broker
 
     async def list(
-        self, topic: str, *, from_ms: int = 0, until_ms: int = 0, page_size: int = 0,
-        page: str = "",
+        self, topic: str, *, from_ms: int = 0, until_ms: int = 0, page_size: int = 0, page: str = ""
     ) -> SchedulePage:
         if not 0 <= page_size <= PAGE_ITEMS_MAX:
             raise InvalidArgument(f"page_size must be between 1 and {PAGE_ITEMS_MAX:,}")
@@ -28,9 +27,7 @@ class LocalSchedule:
             from_ms=from_ms, until_ms=until_ms or None, limit=page_size or PAGE_ITEMS, cursor=page
         )
         partition = TopicName.parse(topic).partition
-        return SchedulePage(
-            tuple(_shown(one, partition) for one in found.messages), found.cursor
-        )
+        return SchedulePage(tuple(_shown(one, partition) for one in found.messages), found.cursor)
 
     async def count(self, topic: str) -> int:
         return (await self._broker.existing_topic(topic)).schedule.count
@@ -53,15 +50,17 @@ def _place(topic: str, scheduled_id: ScheduledId) -> SchedulePlace:
     name = TopicName.parse(topic)
     if scheduled_id.partition != name.partition:
         raise InvalidArgument(f"{scheduled_id} is not of {name.full}")
-    return SchedulePlace(
-        scheduled_id.ledger_id, scheduled_id.entry_id, scheduled_id.batch_index
-    )
+    return SchedulePlace(scheduled_id.ledger_id, scheduled_id.entry_id, scheduled_id.batch_index)
 
 
 def _shown(one: Waiting, partition: int) -> ScheduledMessage:
     place = one.place
     return ScheduledMessage(
         ScheduledId(partition, place.ledger_id, place.entry_id, place.batch_index),
-        one.deliver_at_ms, one.producer_name, one.sequence_id, one.publish_time_ms,
-        one.size_bytes, one.key,
+        one.deliver_at_ms,
+        one.producer_name,
+        one.sequence_id,
+        one.publish_time_ms,
+        one.size_bytes,
+        one.key,
     )

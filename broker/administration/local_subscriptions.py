@@ -64,7 +64,8 @@ def has_consumers(topic: str, subscription: str, consumers: int) -> ResourceInUs
     """The refusal of a deletion."""
     return ResourceInUse(
         f"subscription {subscription!r} of {topic} has {consumers} consumers; close them first, or"
-        " force it")
+        " force it"
+    )
 
 
 async def delete_chosen(chosen: Chosen) -> None:
@@ -74,13 +75,22 @@ async def delete_chosen(chosen: Chosen) -> None:
         one.deleted = True
     for one in subscriptions:
         for consumer in list(one.consumers):
-            one.disconnect(consumer, SubscriptionNotFound(
-                f"subscription {group_of(one.name)!r} of {topic.name} was deleted"))
+            one.disconnect(
+                consumer,
+                SubscriptionNotFound(
+                    f"subscription {group_of(one.name)!r} of {topic.name} was deleted"
+                ),
+            )
     # Once begun it is done for all, also when nobody waits for it any more.
-    await asyncio.shield(asyncio.gather(*(
-        topic.delete_subscription(one.name) for one in subscriptions
-        if topic.state.subscriptions.get(one.name) is one  # lasting ones only
-    )))
+    await asyncio.shield(
+        asyncio.gather(
+            *(
+                topic.delete_subscription(one.name)
+                for one in subscriptions
+                if topic.state.subscriptions.get(one.name) is one  # lasting ones only
+            )
+        )
+    )
 
 
 class LocalSubscriptions:
@@ -99,21 +109,28 @@ class LocalSubscriptions:
         place = place_of(start, TopicName.parse(topic))
         if place.position is not None:
             refuse_foreign(found, place.position)
-        await found.create_subscription(OpenConsumer(
-            topic, subscription, initial_position=place.initial, start=place.position,
-            start_inclusive=True, start_time_ms=place.time_ms,
-        ))
+        await found.create_subscription(
+            OpenConsumer(
+                topic,
+                subscription,
+                initial_position=place.initial,
+                start=place.position,
+                start_inclusive=True,
+                start_time_ms=place.time_ms,
+            )
+        )
 
     async def list(self, topic: str) -> tuple[str, ...]:
         found = await self._broker.existing_topic(topic)
         return tuple(found.subscription_names())
 
-    async def stats(
-        self, topic: str, subscription: str, *, member: str = ""
-    ) -> SubscriptionStats:
+    async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
         chosen = await self._choose(topic, subscription, member)
         return stats_of(
-            subscription, chosen.subscriptions, chosen.topic, self._clock.monotonic_s(),
+            subscription,
+            chosen.subscriptions,
+            chosen.topic,
+            self._clock.monotonic_s(),
             as_group=not member,
         )
 
@@ -125,9 +142,7 @@ class LocalSubscriptions:
             refuse_if_consumed(chosen)
         await delete_chosen(chosen)
 
-    async def seek(
-        self, topic: str, subscription: str, where: Where, *, member: str = ""
-    ) -> None:
+    async def seek(self, topic: str, subscription: str, where: Where, *, member: str = "") -> None:
         owner, chosen = await self._choose(topic, subscription, member)
         place = place_of(where, TopicName.parse(topic))
         if place.position is not None:
@@ -135,9 +150,7 @@ class LocalSubscriptions:
         for one in chosen:
             await one.seek(place.position, place.initial, place.time_ms)
 
-    async def skip(
-        self, topic: str, subscription: str, messages: int, *, member: str = ""
-    ) -> int:
+    async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
         owner, chosen = await self._choose(topic, subscription, member)
         return await _sum_over(chosen, lambda one: skip_messages(owner.log, one, messages))
 
@@ -148,7 +161,8 @@ class LocalSubscriptions:
             if one.name not in owner.replication.subscriptions:
                 raise NotSupported(
                     f"subscription {subscription!r} cannot be replicated: it must be durable, and"
-                    " all brokers must run a release with replication")
+                    " all brokers must run a release with replication"
+                )
         await owner.durable_epoch()
 
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
@@ -162,7 +176,12 @@ class LocalSubscriptions:
         return await _sum_over(chosen, lambda one: expire_messages(one, older_than_ms))
 
     async def peek(
-        self, topic: str, subscription: str, max_messages: int = 1, *, member: str = "",
+        self,
+        topic: str,
+        subscription: str,
+        max_messages: int = 1,
+        *,
+        member: str = "",
         after: Sequence[MessageId] = (),
     ) -> PeekedMessages:
         if not 1 <= max_messages <= PEEK_MESSAGES_MAX:
@@ -192,5 +211,6 @@ async def _sum_over(
             if not found:
                 raise
             raise ConnectionFailed(
-                f"{error} ({len(found)} of {len(chosen)} members were done)") from error
+                f"{error} ({len(found)} of {len(chosen)} members were done)"
+            ) from error
     return sum(found)

@@ -17,9 +17,17 @@ from magnetar.admin.topic_values import (
 )
 
 SUMMED: Final = (
-    "backlog_messages", "unacknowledged_messages", "redelivering_messages", "expired_messages",
-    "dead_lettered_messages", "dropped_messages", "delayed_messages", "dead_lettering_messages",
-    "set_aside_messages", "held_keys", "draining_keys",
+    "backlog_messages",
+    "unacknowledged_messages",
+    "redelivering_messages",
+    "expired_messages",
+    "dead_lettered_messages",
+    "dropped_messages",
+    "delayed_messages",
+    "dead_lettering_messages",
+    "set_aside_messages",
+    "held_keys",
+    "draining_keys",
 )
 """Numbers of a subscription that add up."""
 
@@ -47,7 +55,8 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
         subscriptions=tuple(sum_of_partitions(found) for found in by_name.values()),
         blocked=tuple(
             Blocked(reason.reason, f"{one.topic}: {reason.text}")
-            for one in partitions for reason in one.blocked
+            for one in partitions
+            for reason in one.blocked
         ),
         scheduled_messages=sum(one.scheduled_messages for one in partitions),
         next_due_ms=min((one.next_due_ms for one in partitions if one.next_due_ms), default=0),
@@ -56,9 +65,11 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
         dropped_messages=sum(one.dropped_messages for one in partitions),
         partitions=tuple(partitions),
         replication=tuple(
-            _sum_of_peer(cluster, partitions) for cluster in
-            sorted({peer.cluster for one in partitions for peer in one.replication})),
-        origins=_origins(partitions), standby=min(one.standby for one in partitions),
+            _sum_of_peer(cluster, partitions)
+            for cluster in sorted({peer.cluster for one in partitions for peer in one.replication})
+        ),
+        origins=_origins(partitions),
+        standby=min(one.standby for one in partitions),
     )
 
 
@@ -69,7 +80,8 @@ def _sum_of_peer(cluster: str, partitions: Sequence[TopicStats]) -> ReplicationS
         for lag in part.subscriptions:
             lags.setdefault(lag.name, []).append(lag)
     return ReplicationStats(
-        cluster, connected=all(one.connected for one in parts),
+        cluster,
+        connected=all(one.connected for one in parts),
         backlog_messages=sum(one.backlog_messages for one in parts),
         backlog_bytes=sum(one.backlog_bytes for one in parts),
         backlog_seconds=max(one.backlog_seconds for one in parts),
@@ -83,9 +95,12 @@ def _sum_of_peer(cluster: str, partitions: Sequence[TopicStats]) -> ReplicationS
 
 def _sum_of_lags(parts: Sequence[SubscriptionLag]) -> SubscriptionLag:
     return SubscriptionLag(
-        parts[0].name, sum(one.pending_acknowledgements for one in parts),
+        parts[0].name,
+        sum(one.pending_acknowledgements for one in parts),
         sum(one.confirmed_acknowledgements for one in parts),
-        sum(one.pending_bytes for one in parts), max(one.pending_seconds for one in parts))
+        sum(one.pending_bytes for one in parts),
+        max(one.pending_seconds for one in parts),
+    )
 
 
 def _origins(partitions: Sequence[TopicStats]) -> tuple[OriginStats, ...]:
@@ -93,7 +108,8 @@ def _origins(partitions: Sequence[TopicStats]) -> tuple[OriginStats, ...]:
     times = [{one.cluster: one.complete_until_ms for one in part.origins} for part in partitions]
     return tuple(
         OriginStats(cluster, min(one.get(cluster, 0) for one in times))
-        for cluster in sorted({cluster for one in times for cluster in one}))
+        for cluster in sorted({cluster for one in times for cluster in one})
+    )
 
 
 def _sum(numbers: Iterable[int]) -> int:
@@ -116,7 +132,8 @@ def sum_of_partitions(partitions: Sequence[SubscriptionStats]) -> SubscriptionSt
 def group_of_members(name: str, members: Sequence[SubscriptionStats]) -> SubscriptionStats:
     """A broadcast group; it has a member."""
     return replace(
-        _sum_of(name, members), members=tuple(members),
+        _sum_of(name, members),
+        members=tuple(members),
         backlog_messages=max(one.backlog_messages for one in members),
     )
 
@@ -125,8 +142,11 @@ def _sum_of(name: str, parts: Sequence[SubscriptionStats]) -> SubscriptionStats:
     reasons = dict.fromkeys(reason for one in parts for reason in one.blocked)
     sums = {field: sum(getattr(one, field) for one in parts) for field in SUMMED}
     return replace(
-        parts[0], name=name, created_ms=min(one.created_ms for one in parts),
+        parts[0],
+        name=name,
+        created_ms=min(one.created_ms for one in parts),
         outgoing=sum((one.outgoing for one in parts), Traffic()),
         consumers=tuple(consumer for one in parts for consumer in one.consumers),
-        blocked=tuple(reasons), **sums,
+        blocked=tuple(reasons),
+        **sums,
     )

@@ -26,12 +26,7 @@ from broker.administration.routing import Owner, Routing
 from broker.api import SYSTEM
 from broker.broker import Broker
 from broker.state.subscription_name import SEPARATOR, group_of
-from magnetar.errors import (
-    AlreadyExists,
-    ConnectionFailed,
-    MagnetarError,
-    SubscriptionNotFound,
-)
+from magnetar.errors import AlreadyExists, ConnectionFailed, MagnetarError, SubscriptionNotFound
 from magnetar.links.backoff import Backoff
 from magnetar.topic import TopicName
 from metadata.operations import Operation, OperationKind, OperationRepository
@@ -78,12 +73,14 @@ class PartitionedOperations:
 
     async def prepare(self, topic: PartitionedTopicRecord, proposal: Proposal) -> list[Prepared]:
         """Return the answer of each partition; raises the first refusal."""
+
         async def ask(owner: Owner, name: str) -> Prepared:
             current_principal.set(SYSTEM)
             return await owner.operations.prepare(name, proposal)
 
         return await self._routing.at_partitions(
-            topic.name, ask, None if _makes_partitions(proposal.kind) else Prepared)
+            topic.name, ask, None if _makes_partitions(proposal.kind) else Prepared
+        )
 
     async def run(
         self, topic: PartitionedTopicRecord, proposal: Proposal, planner: Planner | None = None
@@ -96,8 +93,14 @@ class PartitionedOperations:
         assert proposal.kind is not None
         broker = self._broker
         operation = Operation(
-            f"{broker.random.getrandbits(64):016x}", proposal.kind, topic.name, topic.created_ms,
-            proposal.subscription, broker.settings.broker_id, broker.incarnation)
+            f"{broker.random.getrandbits(64):016x}",
+            proposal.kind,
+            topic.name,
+            topic.created_ms,
+            proposal.subscription,
+            broker.settings.broker_id,
+            broker.incarnation,
+        )
         async with self._locks.setdefault(operation.key, asyncio.Lock()):
             try:
                 await self._lock(operation)
@@ -117,10 +120,14 @@ class PartitionedOperations:
                 await clock.sleep(backoff.next_s())
         raise ConnectionFailed(
             f"an earlier operation on {operation.topic} is not finished after {LOCK_TIMEOUT_S:g} s;"
-            " nothing was changed, try again")
+            " nothing was changed, try again"
+        )
 
     async def _run_locked(
-        self, topic: PartitionedTopicRecord, operation: Operation, proposal: Proposal,
+        self,
+        topic: PartitionedTopicRecord,
+        operation: Operation,
+        proposal: Proposal,
         planner: Planner,
     ) -> int:
         try:
@@ -132,7 +139,8 @@ class PartitionedOperations:
             await self._operations.delete(operation)
             return 0
         decided = replace(
-            operation, targets=tuple(one.targets for one in plan.partitions), record=plan.record)
+            operation, targets=tuple(one.targets for one in plan.partitions), record=plan.record
+        )
         await self._operations.replace(operation, decided)
         return await self._finish(decided) + sum(one.skipped_messages for one in plan.partitions)
 
@@ -158,7 +166,8 @@ class PartitionedOperations:
         except MagnetarError as error:
             raise ConnectionFailed(
                 f"the {operation.kind} operation on {operation.topic} is recorded and will be"
-                f" finished, but not all partitions are done: {error}") from error
+                f" finished, but not all partitions are done: {error}"
+            ) from error
         return discarded
 
     async def _store_subscription(
@@ -179,8 +188,11 @@ class PartitionedOperations:
             current_principal.set(SYSTEM)
             return await owner.operations.apply(name, operation.key, operation.id)
 
-        return sum(await self._routing.at_partitions(
-            operation.topic, apply, None if _makes_partitions(operation.kind) else int))
+        return sum(
+            await self._routing.at_partitions(
+                operation.topic, apply, None if _makes_partitions(operation.kind) else int
+            )
+        )
 
     # --- after failures
 
@@ -226,9 +238,14 @@ class PartitionedOperations:
         if found is None:
             return True
         me = self._broker.settings.broker_id
-        runner = next((
-            one for one in self._broker.directory.all()
-            if (one.broker_id, one.incarnation) == (found.broker_id, found.incarnation)), None)
+        runner = next(
+            (
+                one
+                for one in self._broker.directory.all()
+                if (one.broker_id, one.incarnation) == (found.broker_id, found.incarnation)
+            ),
+            None,
+        )
         if runner is not None and runner.broker_id != me:
             return False
         if found.targets is None:

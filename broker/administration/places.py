@@ -41,6 +41,4 @@ def position_of(message_id: MessageId, topic: TopicName) -> MessagePosition:
 
 
 def id_of(position: MessagePosition, topic: TopicName) -> MessageId:
-    return MessageId(
-        topic.partition, position.ledger_id, position.entry_id, position.batch_index
-    )
+    return MessageId(topic.partition, position.ledger_id, position.entry_id, position.batch_index)

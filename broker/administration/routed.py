@@ -15,13 +15,7 @@ from broker.administration.routed_subscriptions import RoutedSubscriptions
 from broker.administration.routing import Routing
 from broker.administration.subscribing import Subscribing
 from broker.schedule.remaining import in_the_way
-from magnetar.admin.topic_values import (
-    SpaceReport,
-    StoredMessage,
-    TopicInfo,
-    TopicPage,
-    TopicStats,
-)
+from magnetar.admin.topic_values import SpaceReport, StoredMessage, TopicInfo, TopicPage, TopicStats
 from magnetar.errors import InvalidArgument, ResourceInUse
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
@@ -32,7 +26,10 @@ class RoutedAdministration:
     """A `TopicAdministration`."""
 
     def __init__(
-        self, catalog: AdministeredCatalog, routing: Routing, operations: PartitionedOperations,
+        self,
+        catalog: AdministeredCatalog,
+        routing: Routing,
+        operations: PartitionedOperations,
         subscribing: Subscribing,
     ) -> None:
         self.topics = RoutedTopics(catalog, routing, operations, subscribing)
@@ -45,7 +42,10 @@ class RoutedTopics:
     """See `TopicOperations`."""
 
     def __init__(
-        self, catalog: AdministeredCatalog, routing: Routing, operations: PartitionedOperations,
+        self,
+        catalog: AdministeredCatalog,
+        routing: Routing,
+        operations: PartitionedOperations,
         subscribing: Subscribing,
     ) -> None:
         self._catalog = catalog
@@ -72,12 +72,9 @@ class RoutedTopics:
     ) -> TopicPage:
         stored = await self._catalog.list(namespace, pattern, page_size=page_size, page=page)
         in_memory, unreachable = await self._routing.at_every_broker(
-            lambda broker: broker.topics.list(
-                namespace, pattern, page_size=page_size, page=page)
+            lambda broker: broker.topics.list(namespace, pattern, page_size=page_size, page=page)
         )
-        return replace(
-            joined([*in_memory, stored], page_size), unreachable_brokers=unreachable
-        )
+        return replace(joined([*in_memory, stored], page_size), unreachable_brokers=unreachable)
 
     async def get(self, topic: str) -> TopicInfo:
         return await self._catalog.get(topic)
@@ -105,9 +102,11 @@ class RoutedTopics:
     async def truncate(self, topic: str) -> int:
         if (whole := await self._operations.topic(topic)) is not None:
             return await self._operations.run(whole, Proposal(OperationKind.TRUNCATE))
-        return sum(await self._routing.where_used(
-            topic, lambda owner, name: owner.topics.truncate(name), lambda _: 0
-        ))
+        return sum(
+            await self._routing.where_used(
+                topic, lambda owner, name: owner.topics.truncate(name), lambda _: 0
+            )
+        )
 
     async def unload(self, topic: str) -> None:
         await self._routing.where_used(
@@ -123,7 +122,8 @@ class RoutedTopics:
             )
         if not await self._catalog.partitions_of(name):
             await self._routing.at_owner(
-                name, lambda owner, full: owner.topics.delete(full, force), load=False)
+                name, lambda owner, full: owner.topics.delete(full, force), load=False
+            )
             return
         if not force:
             _refuse_if_used(await self.stats(topic))
@@ -139,7 +139,9 @@ class RoutedTopics:
 
     async def _end_partitions(self, name: TopicName) -> None:
         await self._routing.where_used(
-            name.full, lambda owner, full: owner.topics.delete(full, True), lambda _: None,
+            name.full,
+            lambda owner, full: owner.topics.delete(full, True),
+            lambda _: None,
             load=False,
         )
         await self._catalog.forget(name)
@@ -151,9 +153,7 @@ class RoutedTopics:
         base = TopicName.parse(topic).full
         if found[0].topic == base:
             return found[0]
-        return SpaceReport(
-            base, sum(one.storage_bytes for one in found), partitions=tuple(found)
-        )
+        return SpaceReport(base, sum(one.storage_bytes for one in found), partitions=tuple(found))
 
 
 def _refuse_growth_during_upgrade(stats: TopicStats) -> None:
@@ -163,7 +163,8 @@ def _refuse_growth_during_upgrade(stats: TopicStats) -> None:
             raise ResourceInUse(
                 f"subscription {one.name!r} of {stats.topic} has no consumer and would miss the new"
                 " partitions; connect one, or wait until ten minutes after all brokers were"
-                " upgraded")
+                " upgraded"
+            )
 
 
 def _refuse_if_used(stats: TopicStats) -> None:

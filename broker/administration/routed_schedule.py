@@ -19,8 +19,7 @@ class RoutedSchedule:
         self._routing = routing
 
     async def list(
-        self, topic: str, *, from_ms: int = 0, until_ms: int = 0, page_size: int = 0,
-        page: str = "",
+        self, topic: str, *, from_ms: int = 0, until_ms: int = 0, page_size: int = 0, page: str = ""
     ) -> SchedulePage:
         names = await self._routing.names(topic)
         at, page = _parse_page(page, len(names)) if len(names) > 1 else (0, page)
@@ -28,10 +27,15 @@ class RoutedSchedule:
         found: list[ScheduledMessage] = []
         while len(found) < wanted and at < len(names):
             (part,) = await self._routing.where_used(
-                names[at].full, lambda owner, name: owner.schedule.list(
-                    name, from_ms=from_ms, until_ms=until_ms,
-                    page_size=wanted - len(found), page=page,  # noqa: B023
-                ), lambda _: FIRST,
+                names[at].full,
+                lambda owner, name: owner.schedule.list(
+                    name,
+                    from_ms=from_ms,
+                    until_ms=until_ms,
+                    page_size=wanted - len(found),  # noqa: B023
+                    page=page,  # noqa: B023
+                ),
+                lambda _: FIRST,
             )
             found += part.messages
             page = part.next_page
@@ -41,9 +45,11 @@ class RoutedSchedule:
         return SchedulePage(tuple(found), f"{at}/{page}" if at < len(names) else "")
 
     async def count(self, topic: str) -> int:
-        return sum(await self._routing.where_used(
-            topic, lambda owner, name: owner.schedule.count(name), lambda _: 0
-        ))
+        return sum(
+            await self._routing.where_used(
+                topic, lambda owner, name: owner.schedule.count(name), lambda _: 0
+            )
+        )
 
     async def cancel(self, topic: str, scheduled_id: ScheduledId) -> ScheduleOutcome:
         name = await self._partition(topic, scheduled_id)

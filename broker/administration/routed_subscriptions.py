@@ -49,12 +49,9 @@ class RoutedSubscriptions:
         )
         return tuple(sorted({name for names in found for name in names}))
 
-    async def stats(
-        self, topic: str, subscription: str, *, member: str = ""
-    ) -> SubscriptionStats:
+    async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
         found = await self._routing.where_subscribed(
-            topic,
-            lambda owner, name: owner.subscriptions.stats(name, subscription, member=member),
+            topic, lambda owner, name: owner.subscriptions.stats(name, subscription, member=member)
         )
         return found[0] if len(found) == 1 else sum_of_partitions(found)
 
@@ -62,8 +59,12 @@ class RoutedSubscriptions:
         self, topic: str, subscription: str, force: bool = False, *, member: str = ""
     ) -> None:
         if whole := await self._operations.topic(topic):
-            await self._operations.run(whole, Proposal(
-                OperationKind.UNSUBSCRIBE, _name(subscription, member), None if force else 0))
+            await self._operations.run(
+                whole,
+                Proposal(
+                    OperationKind.UNSUBSCRIBE, _name(subscription, member), None if force else 0
+                ),
+            )
             return
         if not force and len(await self._routing.names(topic)) > 1:
             stats = await self.stats(topic, subscription, member=member)
@@ -76,66 +77,82 @@ class RoutedSubscriptions:
             ),
         )
 
-    async def seek(
-        self, topic: str, subscription: str, where: Where, *, member: str = ""
-    ) -> None:
+    async def seek(self, topic: str, subscription: str, where: Where, *, member: str = "") -> None:
         await self._refuse_id(topic, where)
         if (whole := await self._operations.topic(topic)) and not isinstance(where, MessageId):
             place = place_of(where, TopicName.parse(topic))
-            await self._operations.run(whole, Proposal(
-                OperationKind.SEEK, _name(subscription, member), None, place.initial,
-                place.time_ms))
+            await self._operations.run(
+                whole,
+                Proposal(
+                    OperationKind.SEEK,
+                    _name(subscription, member),
+                    None,
+                    place.initial,
+                    place.time_ms,
+                ),
+            )
             return
         await self._routing.where_subscribed(
             topic,
-            lambda owner, name: owner.subscriptions.seek(
-                name, subscription, where, member=member
-            ),
+            lambda owner, name: owner.subscriptions.seek(name, subscription, where, member=member),
         )
 
-    async def skip(
-        self, topic: str, subscription: str, messages: int, *, member: str = ""
-    ) -> int:
+    async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
         if whole := await self._operations.topic(topic):
             return await self._operations.run(
-                whole, Proposal(OperationKind.SKIP, _name(subscription, member), max(messages, 0)))
-        return sum(await self._routing.where_subscribed(
-            topic,
-            lambda owner, name: owner.subscriptions.skip(
-                name, subscription, messages, member=member
-            ),
-        ))
+                whole, Proposal(OperationKind.SKIP, _name(subscription, member), max(messages, 0))
+            )
+        return sum(
+            await self._routing.where_subscribed(
+                topic,
+                lambda owner, name: owner.subscriptions.skip(
+                    name, subscription, messages, member=member
+                ),
+            )
+        )
 
     async def replicate(self, topic: str, subscription: str) -> None:
         await self._routing.where_subscribed(
-            topic, lambda owner, name: owner.subscriptions.replicate(name, subscription))
+            topic, lambda owner, name: owner.subscriptions.replicate(name, subscription)
+        )
 
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
         if whole := await self._operations.topic(topic):
             return await self._operations.run(
-                whole, Proposal(OperationKind.SKIP, _name(subscription, member)))
-        return sum(await self._routing.where_subscribed(
-            topic,
-            lambda owner, name: owner.subscriptions.clear_backlog(
-                name, subscription, member=member
-            ),
-        ))
+                whole, Proposal(OperationKind.SKIP, _name(subscription, member))
+            )
+        return sum(
+            await self._routing.where_subscribed(
+                topic,
+                lambda owner, name: owner.subscriptions.clear_backlog(
+                    name, subscription, member=member
+                ),
+            )
+        )
 
     async def expire(
         self, topic: str, subscription: str, older_than_ms: int, *, member: str = ""
     ) -> int:
         if older_than_ms >= 0 and (whole := await self._operations.topic(topic)):
             return await self._operations.run(
-                whole, Proposal(OperationKind.EXPIRE, _name(subscription, member), older_than_ms))
-        return sum(await self._routing.where_subscribed(
-            topic,
-            lambda owner, name: owner.subscriptions.expire(
-                name, subscription, older_than_ms, member=member
-            ),
-        ))
+                whole, Proposal(OperationKind.EXPIRE, _name(subscription, member), older_than_ms)
+            )
+        return sum(
+            await self._routing.where_subscribed(
+                topic,
+                lambda owner, name: owner.subscriptions.expire(
+                    name, subscription, older_than_ms, member=member
+                ),
+            )
+        )
 
     async def peek(
-        self, topic: str, subscription: str, max_messages: int = 1, *, member: str = "",
+        self,
+        topic: str,
+        subscription: str,
+        max_messages: int = 1,
+        *,
+        member: str = "",
         after: Sequence[MessageId] = (),
     ) -> PeekedMessages:
         starts: dict[str, list[MessageId]] = {}

@@ -99,8 +99,11 @@ class Routing:
     """`peer` is another broker's administration, by its address."""
 
     def __init__(
-        self, broker: Broker, here: Owner,
-        peer: Callable[[str], Owner], clock: Clock,
+        self,
+        broker: Broker,
+        here: Owner,
+        peer: Callable[[str], Owner],
+        clock: Clock,
         partitions_of: Callable[[TopicName], Awaitable[int]],
     ) -> None:
         self._broker = broker
@@ -141,7 +144,8 @@ class Routing:
                 await self._clock.sleep(pause_s)
                 pause_s = min(pause_s * 2, OWNER_PAUSE_MAX_S)
             found = await self._broker.lookup(
-                SYSTEM, name.full, unreachable, create=make, load=load)
+                SYSTEM, name.full, unreachable, create=make, load=load
+            )
             here = found.owner_address == str(self._broker.address)
             owner = self._here if here else self._peer(found.owner_address)
             try:
@@ -176,6 +180,7 @@ class Routing:
         self, topic: str, work: Work[Result], absent: Callable[[str], Result], *, load: bool = True
     ) -> list[Result]:
         """As `everywhere`, with `absent` in the place of partitions that were never used."""
+
         async def at(name: TopicName) -> Result:
             try:
                 return await self.at_owner(name, work, load=load)
@@ -190,6 +195,7 @@ class Routing:
         self, topic: str, work: Work[Result], absent: Callable[[], Result] | None
     ) -> list[Result]:
         """As `where_used`, or without `absent` as `everywhere`, and raises errors as they are."""
+
         async def at(name: TopicName) -> Result:
             try:
                 return await self.at_owner(name, work, make=absent is None)
@@ -227,15 +233,15 @@ class Routing:
             mine = broker.broker_id == self._broker.settings.broker_id
             try:
                 async with asyncio.timeout(EVERY_BROKER_S):
-                    return await work(
-                        self._here if mine else self._peer(str(broker.address)))
+                    return await work(self._here if mine else self._peer(str(broker.address)))
             except (ConnectionFailed, OperationTimeout, NotOwner, TimeoutError):
                 return None
 
         brokers = self._broker.directory.all()
         answers = await asyncio.gather(*map(at, brokers))
         return [one for one in answers if one is not None], tuple(
-            broker.broker_id for broker, answer in zip(brokers, answers, strict=True)
+            broker.broker_id
+            for broker, answer in zip(brokers, answers, strict=True)
             if answer is None
         )
 

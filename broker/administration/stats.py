@@ -35,27 +35,41 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
     log, record = topic.log.managed, topic.log.managed.record
     subscriptions = _subscriptions(topic, now_s)
     return TopicStats(
-        topic=topic.name, owner=owner, epoch=log.owner.epoch, created_ms=record.created_ms,
-        terminated=record.terminated, incoming=topic.publishing.traffic.read(now_s),
+        topic=topic.name,
+        owner=owner,
+        epoch=log.owner.epoch,
+        created_ms=record.created_ms,
+        terminated=record.terminated,
+        incoming=topic.publishing.traffic.read(now_s),
         outgoing=sum((one.outgoing for one in subscriptions), Traffic()),
-        messages=await _kept_messages(topic), entries=log.entries, storage_bytes=log.size_bytes,
-        state_bytes=log.state.size_bytes, pending_publish_bytes=topic.publishing.pending_bytes,
+        messages=await _kept_messages(topic),
+        entries=log.entries,
+        storage_bytes=log.size_bytes,
+        state_bytes=log.state.size_bytes,
+        pending_publish_bytes=topic.publishing.pending_bytes,
         ledgers=tuple(
             LedgerStats(
-                info.ledger_id, log.entries_of(info), log.bytes_of(info), not info.closed_ms,
+                info.ledger_id,
+                log.entries_of(info),
+                log.bytes_of(info),
+                not info.closed_ms,
                 info.closed_ms,
             )
             for info in record.ledgers
         ),
-        producers=_producers(topic), waiting_producers=topic.publishing.door.waiting,
-        subscriptions=subscriptions, blocked=(*_blocked(topic), *_throttled(topic, now_s)),
-        scheduled_messages=topic.schedule.count, next_due_ms=topic.schedule.next_due_ms or 0,
+        producers=_producers(topic),
+        waiting_producers=topic.publishing.door.waiting,
+        subscriptions=subscriptions,
+        blocked=(*_blocked(topic), *_throttled(topic, now_s)),
+        scheduled_messages=topic.schedule.count,
+        next_due_ms=topic.schedule.next_due_ms or 0,
         expired_messages=sum(one.expired_messages for one in subscriptions),
         dead_lettered_messages=sum(one.dead_lettered_messages for one in subscriptions),
-        dropped_messages=topic.quota.status().evicted_messages + (
-            0 if topic.memory is None else topic.memory.dropped_messages
-        ),
-        quota=_quota(topic), standby=topic.standby, replication=topic.replication.peers(),
+        dropped_messages=topic.quota.status().evicted_messages
+        + (0 if topic.memory is None else topic.memory.dropped_messages),
+        quota=_quota(topic),
+        standby=topic.standby,
+        replication=topic.replication.peers(),
         origins=topic.replication.origins(),
     )
 
@@ -63,8 +77,13 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
 def _quota(topic: Topic) -> QuotaStats:
     status = topic.quota.status()
     return QuotaStats(
-        status.size_bytes, status.limit_bytes, status.oldest_ms, status.limit_age_ms,
-        status.policy.value, status.slowest_subscription, status.problem or "",
+        status.size_bytes,
+        status.limit_bytes,
+        status.oldest_ms,
+        status.limit_age_ms,
+        status.policy.value,
+        status.slowest_subscription,
+        status.problem or "",
         status.evicted_messages,
     )
 
@@ -83,8 +102,10 @@ async def _kept_messages(topic: Topic) -> int:
 def _producers(topic: Topic) -> tuple[ProducerStats, ...]:
     return tuple(
         ProducerStats(
-            session.producer_name, session.producer_epoch,
-            session.admission.mode.name.lower(), session.outstanding,
+            session.producer_name,
+            session.producer_epoch,
+            session.admission.mode.name.lower(),
+            session.outstanding,
             session.source.last_stored,
         )
         for session in topic.publishing.producers.values()
@@ -102,16 +123,20 @@ def _blocked(topic: Topic) -> tuple[Blocked, ...]:
     if problem is not None:
         reasons.append(Blocked("backlog_quota", problem))
     elif topic.schedule.congested:
-        reasons.append(Blocked(
-            "congested",
-            "delayed messages use too much memory on this broker; producers wait until some are"
-            " written to bookies",
-        ))
+        reasons.append(
+            Blocked(
+                "congested",
+                "delayed messages use too much memory on this broker; producers wait until some are"
+                " written to bookies",
+            )
+        )
     elif held:
-        reasons.append(Blocked(
-            "congested",
-            f"{topic.log.pending_bytes:,} bytes are being sent to bookies; producers wait",
-        ))
+        reasons.append(
+            Blocked(
+                "congested",
+                f"{topic.log.pending_bytes:,} bytes are being sent to bookies; producers wait",
+            )
+        )
     for subscription, problem in topic.forward_queues.problems.items():
         reasons.append(Blocked("dead_letters", f"{subscription} {problem}"))
     return tuple(reasons)
@@ -123,16 +148,19 @@ def _throttled(topic: Topic, now_s: float) -> Iterator[Blocked]:
     if throttle.on and throttle.throttled:
         names = ", ".join(session.producer_name for session in throttle.throttled)
         yield Blocked(
-            "publish_rate", f"publishing is limited to {throttle.limit}; slowed down: {names}")
+            "publish_rate", f"publishing is limited to {throttle.limit}; slowed down: {names}"
+        )
     for reader in topic.subscriptions():
         if not reader.name and (limit := reader.dispatcher.throttled_by):
             yield Blocked(
                 "dispatch_rate",
-                f"delivery is limited to {limit}; slowed down: reader {reader.consumers[0].name}")
+                f"delivery is limited to {limit}; slowed down: reader {reader.consumers[0].name}",
+            )
     if held := topic.subscribe_rate.held(now_s):
         yield Blocked(
             "subscribe_rate",
-            f"each consumer is limited to {topic.subscribe_rate}; waiting: {some_of(held)}")
+            f"each consumer is limited to {topic.subscribe_rate}; waiting: {some_of(held)}",
+        )
 
 
 def _subscriptions(topic: Topic, now_s: float) -> tuple[SubscriptionStats, ...]:
@@ -143,7 +171,11 @@ def _subscriptions(topic: Topic, now_s: float) -> tuple[SubscriptionStats, ...]:
 
 
 def stats_of(
-    name: str, subscriptions: Sequence[Subscription], topic: Topic, now_s: float, *,
+    name: str,
+    subscriptions: Sequence[Subscription],
+    topic: Topic,
+    now_s: float,
+    *,
     as_group: bool = True,
 ) -> SubscriptionStats:
     """The statistics of one subscription, or of a broadcast group with these members."""
@@ -161,36 +193,58 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
     return SubscriptionStats(
         name=now.member or now.name,
         type=ConsumerType(SubscriptionKind(now.kind).name.lower()),
-        durable=now.durable, created_ms=subscription.created_ms, filter=now.filter, tags=now.tags,
-        backlog_messages=now.backlog, unacknowledged_messages=now.unacknowledged,
-        redelivering_messages=now.waiting, outgoing=subscription.dispatcher.traffic.read(now_s),
+        durable=now.durable,
+        created_ms=subscription.created_ms,
+        filter=now.filter,
+        tags=now.tags,
+        backlog_messages=now.backlog,
+        unacknowledged_messages=now.unacknowledged,
+        redelivering_messages=now.waiting,
+        outgoing=subscription.dispatcher.traffic.read(now_s),
         consumers=tuple(
             ConsumerStats(
-                one.name, one.consumer_id, one.permits, one.delivered_messages,
-                one.unacknowledged_messages, one.active,
+                one.name,
+                one.consumer_id,
+                one.permits,
+                one.delivered_messages,
+                one.unacknowledged_messages,
+                one.active,
             )
             for one in now.consumers
         ),
         blocked=tuple(Blocked(one.reason.name.lower(), one.text) for one in now.blocked),
         expired_messages=subscription.expiry.expired_messages,
-        dead_lettered_messages=subscription.dead_lettered_messages, dropped_messages=dropped,
-        delayed_messages=now.delayed, dead_lettering_messages=now.dead_lettering,
-        set_aside_messages=now.set_aside, held_keys=now.held_keys,
-        draining_keys=now.draining_keys, hold_failed_keys=now.hold_failed_keys,
-        max_deliveries=now.max_deliveries, dead_letter_topic=now.dead_letter_topic,
+        dead_lettered_messages=subscription.dead_lettered_messages,
+        dropped_messages=dropped,
+        delayed_messages=now.delayed,
+        dead_lettering_messages=now.dead_lettering,
+        set_aside_messages=now.set_aside,
+        held_keys=now.held_keys,
+        draining_keys=now.draining_keys,
+        hold_failed_keys=now.hold_failed_keys,
+        max_deliveries=now.max_deliveries,
+        dead_letter_topic=now.dead_letter_topic,
         replicated=name in topic.replication.subscriptions,
     )
 
 
 def space_value(found: space_report.SpaceReport) -> SpaceReport:
     """As clients see it."""
-    return SpaceReport(found.topic, found.size_bytes, tuple(
-        LedgerSpace(
-            one.ledger_id, one.use.name.lower(), one.entries, one.size_bytes, one.last_append_ms,
-            tuple(
-                Holder(held.hold.name.lower(), held.text, held.subscription, held.until_ms)
-                for held in one.held_by
-            ),
-        )
-        for one in found.ledgers
-    ))
+    return SpaceReport(
+        found.topic,
+        found.size_bytes,
+        tuple(
+            LedgerSpace(
+                one.ledger_id,
+                one.use.name.lower(),
+                one.entries,
+                one.size_bytes,
+                one.last_append_ms,
+                tuple(
+                    Holder(held.hold.name.lower(), held.text, held.subscription, held.until_ms)
+                    for held in one.held_by
+                ),
+            )
+            for one in found.ledgers
+        ),
+    )

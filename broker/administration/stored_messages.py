@@ -4,12 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from broker.administration.limits import (
-    PAYLOAD_BYTES,
-    PEEK_BYTES,
-    PEEK_ENTRIES,
-    PEEK_READ_BYTES,
-)
+from broker.administration.limits import PAYLOAD_BYTES, PEEK_BYTES, PEEK_ENTRIES, PEEK_READ_BYTES
 from broker.api import MessagePosition
 from broker.log.stored_entry import StoredEntry
 from broker.state.cursor import full_mask
@@ -33,12 +28,19 @@ def message_of(
     place = origin.scheduled
     return StoredMessage(
         message_id=MessageId(topic.partition, entry.ledger_id, entry.entry_id, index),
-        data=payload[:PAYLOAD_BYTES], data_bytes=len(payload), topic_name=topic.full,
-        properties=view.properties(index), partition_key=view.partition_key(index),
-        ordering_key=view.ordering_key(index), tag=view.tag(index),
-        producer_name=origin.producer_name, sequence_id=origin.sequence_id,
-        publish_timestamp=origin.publish_time_ms, event_timestamp=view.event_time_ms(index),
-        append_timestamp=entry.append_time_ms, redelivery_count=redelivery_count,
+        data=payload[:PAYLOAD_BYTES],
+        data_bytes=len(payload),
+        topic_name=topic.full,
+        properties=view.properties(index),
+        partition_key=view.partition_key(index),
+        ordering_key=view.ordering_key(index),
+        tag=view.tag(index),
+        producer_name=origin.producer_name,
+        sequence_id=origin.sequence_id,
+        publish_timestamp=origin.publish_time_ms,
+        event_timestamp=view.event_time_ms(index),
+        append_timestamp=entry.append_time_ms,
+        redelivery_count=redelivery_count,
         scheduled_id=None if place is None else ScheduledId(topic.partition, *place),
     )
 

@@ -46,11 +46,18 @@ class Subscribing:
         turn, so that only the first one goes to all partitions.
         """
         proposal = Proposal(
-            OperationKind.SUBSCRIBE, request.subscription, None,
-            start_of(request, topic.created_ms), request.start_time_ms, request.kind,
-            settings_of(request, topic.name), request.joining)
+            OperationKind.SUBSCRIBE,
+            request.subscription,
+            None,
+            start_of(request, topic.created_ms),
+            request.start_time_ms,
+            request.kind,
+            settings_of(request, topic.name),
+            request.joining,
+        )
         return await self._operations.run(
-            topic, proposal, partial(self._plan_joining, request, is_done))
+            topic, proposal, partial(self._plan_joining, request, is_done)
+        )
 
     async def leave(self, topic: str, subscription: str, member: str) -> None:
         """Delete the subscription for a consumer that is still connected. Raises ConsumerBusy if
@@ -70,8 +77,10 @@ class Subscribing:
         """Create a subscription without a consumer. Raises ResourceExists."""
         name = _given(check_name("a subscription name", name))
         await self._operations.run(
-            topic, Proposal(OperationKind.SUBSCRIBE, name, None, initial, time_ms),
-            self._plan_creating)
+            topic,
+            Proposal(OperationKind.SUBSCRIBE, name, None, initial, time_ms),
+            self._plan_creating,
+        )
 
     async def before_growth(self, topic: PartitionedTopicRecord) -> None:
         """Store each subscription that all partitions have as one of the whole topic, since release
@@ -86,13 +95,18 @@ class Subscribing:
                 continue
             stored = await self._records.find(topic, paths.key_of(one.name))
             if stored is None or (stored.settings, stored.replicated) != (
-                one.settings, one.replicated
+                one.settings,
+                one.replicated,
             ):
                 await self._operations.run(
-                    topic, Proposal(OperationKind.SUBSCRIBE, one.name), self._plan_storing)
+                    topic, Proposal(OperationKind.SUBSCRIBE, one.name), self._plan_storing
+                )
 
     async def _plan_joining(
-        self, request: OpenConsumer, is_done: Callable[[], bool], topic: PartitionedTopicRecord,
+        self,
+        request: OpenConsumer,
+        is_done: Callable[[], bool],
+        topic: PartitionedTopicRecord,
         proposal: Proposal,
     ) -> Plan | None:
         if is_done():
@@ -104,9 +118,16 @@ class Subscribing:
         # A partition that is in use answers with the settings that its consumers keep.
         agreed = sorted(found, key=lambda one: not one.in_use)
         replicated = request.replicated or any(one.replicated for one in found)
-        return Plan(partitions, SubscriptionRecord(
-            proposal.subscription, len(partitions), request.kind,
-            agreed[0].settings if agreed else proposal.settings, replicated))
+        return Plan(
+            partitions,
+            SubscriptionRecord(
+                proposal.subscription,
+                len(partitions),
+                request.kind,
+                agreed[0].settings if agreed else proposal.settings,
+                replicated,
+            ),
+        )
 
     async def _plan_creating(self, topic: PartitionedTopicRecord, proposal: Proposal) -> Plan:
         partitions, found = await self._prepare(topic, proposal)
@@ -143,6 +164,9 @@ def _record_of(
     proposal: Proposal, partitions: int, found: Sequence[PartitionSubscription]
 ) -> SubscriptionRecord:
     return SubscriptionRecord(
-        proposal.subscription, partitions, found[0].type if found else proposal.type,
+        proposal.subscription,
+        partitions,
+        found[0].type if found else proposal.type,
         found[0].settings if found else SubscriptionSettings(),
-        any(one.replicated for one in found))
+        any(one.replicated for one in found),
+    )

@@ -96,7 +96,9 @@ class UnclaimedAdministration:
             may_have_them = True
             await self._topics.update(
                 replace(
-                    record, ledgers=tuple(infos), last_ledger_id=infos[-1].ledger_id,
+                    record,
+                    ledgers=tuple(infos),
+                    last_ledger_id=infos[-1].ledger_id,
                     next_ordinal=end,
                 ),
                 version,
@@ -121,7 +123,8 @@ class UnclaimedAdministration:
 def _described(ledger_id: LedgerId, entries: int, first: bytes | None) -> UnclaimedLedger:
     if first is None:
         return UnclaimedLedger(
-            ledger_id, entries, "unknown: the bookies with its first entry are down")
+            ledger_id, entries, "unknown: the bookies with its first entry are down"
+        )
     try:
         prefix, batch = parse_prefix(first)
         producer = parse_header(batch).producer_name
@@ -147,7 +150,11 @@ async def _measured(found: ReadHandle, follows: int) -> tuple[LedgerInfo, int]:
             f" before {follows}: they are not neighbours in one topic; adopt them apart"
         )
     info = LedgerInfo(
-        ledger_id, last + 1, found.metadata.length_bytes, first_ordinal, append_time_ms,
+        ledger_id,
+        last + 1,
+        found.metadata.length_bytes,
+        first_ordinal,
+        append_time_ms,
         append_time_ms,
     )
     return info, ordinal + count

@@ -34,8 +34,14 @@ class Arrivals:
     """The topics that other brokers have announced; at most one task per topic."""
 
     def __init__(
-        self, broker_id: str, topics: TopicRepository, ledgers: LedgerStore,
-        registry: TopicRegistry, resolver: PolicyResolver, clock: Clock, limits: BalanceLimits,
+        self,
+        broker_id: str,
+        topics: TopicRepository,
+        ledgers: LedgerStore,
+        registry: TopicRegistry,
+        resolver: PolicyResolver,
+        clock: Clock,
+        limits: BalanceLimits,
     ) -> None:
         self._broker_id = broker_id
         self._topics = topics
@@ -63,7 +69,8 @@ class Arrivals:
         if name in self.tasks:
             self.tasks[name].cancel()
         self.tasks[name] = asyncio.create_task(
-            self._receive(name, grant), name=f"arrival of {name}")
+            self._receive(name, grant), name=f"arrival of {name}"
+        )
 
     def take_warm_start(self, name: str) -> WarmStart | None:
         """Every load of the topic must call this."""

@@ -41,10 +41,19 @@ class Balancer:
     """`unload` closes a topic and leaves it without an owner."""
 
     def __init__(
-        self, membership: Membership, directory: BrokerDirectory, placement: Placement,
-        registry: TopicRegistry, topics: TopicRepository, ledgers: LedgerStore,
-        resolver: PolicyResolver, unload: Callable[[Topic], Awaitable[None]], connect: Connect,
-        clock: Clock, settings: BrokerSettings, claims: Claims,
+        self,
+        membership: Membership,
+        directory: BrokerDirectory,
+        placement: Placement,
+        registry: TopicRegistry,
+        topics: TopicRepository,
+        ledgers: LedgerStore,
+        resolver: PolicyResolver,
+        unload: Callable[[Topic], Awaitable[None]],
+        connect: Connect,
+        clock: Clock,
+        settings: BrokerSettings,
+        claims: Claims,
     ) -> None:
         self._membership = membership
         self._directory = directory
@@ -58,7 +67,8 @@ class Balancer:
         self.hand_offs = HandOffs(registry, connect, clock, limits)
         self.leader = Leader(me, directory, placement, self._peer, clock, limits)
         self._eviction = Eviction(
-            me, membership, directory, placement, self.hand_offs, unload, connect, clock, limits)
+            me, membership, directory, placement, self.hand_offs, unload, connect, clock, limits
+        )
         self._evict_now = asyncio.Event()
         self._loops: list[asyncio.Task[None]] = []
 
@@ -84,11 +94,14 @@ class Balancer:
                 await self._membership.set_draining(True)
                 for _ in range(LEAVING_PASSES):
                     await self._eviction.evict(
-                        one for one in self._registry.all() if one.needs_owner)
+                        one for one in self._registry.all() if one.needs_owner
+                    )
         except TimeoutError:
             _log.warning(
                 "not all topics were handed over within %g s (setting balance.stop_s); closing the"
-                " rest", self._limits.stop_s)
+                " rest",
+                self._limits.stop_s,
+            )
         except MagnetarError as error:
             _log.warning("closing the topics without a hand-off: %s", error)
 
@@ -119,7 +132,8 @@ class Balancer:
         if draining and not self._has_successor():
             raise ResourceInUse(
                 f"no other broker can take the topics of {self._broker_id}; start, upgrade or"
-                " resume one first")
+                " resume one first"
+            )
         await self._membership.set_draining(draining)
         self._evict_now.set()
         with suppress(TimeoutError):

@@ -1,8 +1,8 @@
 """Decides which topics to move so that brokers have similar loads. Pure: no I/O and no clock.
 
-Balancing starts when a broker has been above `start_ratio` times the mean for `trigger_delay_s`, and
-goes on until none is above `stop_ratio`. The mean is that of the brokers that may serve the topic,
-so isolated groups of brokers are balanced each on its own.
+Balancing starts when a broker has been above `start_ratio` times the mean for `trigger_delay_s`,
+and goes on until none is above `stop_ratio`. The mean is that of the brokers that may serve the
+topic, so isolated groups of brokers are balanced each on its own.
 """
 
 from __future__ import annotations
@@ -41,7 +41,10 @@ class History:
 
 
 def decide(
-    brokers: Sequence[BrokerLoad], allowed: Allowed, history: History, now_s: float,
+    brokers: Sequence[BrokerLoad],
+    allowed: Allowed,
+    history: History,
+    now_s: float,
     limits: BalanceLimits,
 ) -> tuple[list[Move], History]:
     """The moves to make now, in order."""
@@ -79,7 +82,10 @@ def _moves(
 
 
 def _best_move(
-    source: str, topics: Collection[TopicLoad], loads: Mapping[str, float], allowed: Allowed,
+    source: str,
+    topics: Collection[TopicLoad],
+    loads: Mapping[str, float],
+    allowed: Allowed,
     ratio: float,
 ) -> tuple[TopicLoad, str] | None:
     """The move that reduces the variance of the loads most."""

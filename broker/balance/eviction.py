@@ -32,9 +32,16 @@ class Eviction:
     """`unload` closes a topic and leaves it without an owner."""
 
     def __init__(
-        self, broker_id: str, membership: Membership, directory: BrokerDirectory,
-        placement: Placement, hand_offs: HandOffs, unload: Callable[[Topic], Awaitable[None]],
-        connect: Connect, clock: Clock, limits: BalanceLimits,
+        self,
+        broker_id: str,
+        membership: Membership,
+        directory: BrokerDirectory,
+        placement: Placement,
+        hand_offs: HandOffs,
+        unload: Callable[[Topic], Awaitable[None]],
+        connect: Connect,
+        clock: Clock,
+        limits: BalanceLimits,
     ) -> None:
         self._broker_id = broker_id
         self._membership = membership
@@ -62,15 +69,18 @@ class Eviction:
             topics = await self._misplaced(topics)
         topics = [topic for topic in topics if topic.memory is None]
         others = {
-            str(one.broker_id): one for one in hand_off_targets(self._directory.all())
-            if one.broker_id != self._broker_id}
+            str(one.broker_id): one
+            for one in hand_off_targets(self._directory.all())
+            if one.broker_id != self._broker_id
+        }
         if not topics or not others:
             return
         answers = await loads_of(list(others.values()), self._connect)
         loads = {one.broker_id: one.load for one in answers}
         busy = await busy_topics(topics, self._clock, self._limits.window_s)
         allowed = await self._placement.allowed(
-            (topic.name for topic in topics), leaving=self._broker_id if draining else "")
+            (topic.name for topic in topics), leaving=self._broker_id if draining else ""
+        )
 
         async def move(topic: Topic) -> None:
             if topic.closing or draining != self._membership.draining:

@@ -51,7 +51,8 @@ class HandOffs:
         """Hand the topic over, or join its hand-off. Cancelling the caller does not stop it."""
         if topic not in self.tasks:
             task = self.tasks[topic] = asyncio.create_task(
-                self._move(topic, target), name=f"hand-off of {topic.name}")
+                self._move(topic, target), name=f"hand-off of {topic.name}"
+            )
             task.add_done_callback(lambda _: self._ended(topic))
         await asyncio.shield(self.tasks[topic])
 
@@ -74,8 +75,10 @@ class HandOffs:
                     await topic.state.compact()
         await self._connect(target).expect(topic.name)
         await all_done(
-            self._settle(one) for one in topic.durable_subscriptions()
-            if one.consumers or one.absences)
+            self._settle(one)
+            for one in topic.durable_subscriptions()
+            if one.consumers or one.absences
+        )
         topic.refuse_if_closing()
         _log.info("handing %s over to %s", topic.name, target.broker_id)
         await self._registry.unload(topic, target)

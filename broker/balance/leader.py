@@ -27,8 +27,13 @@ class Leader:
     """Runs on every broker, and acts on the elected one."""
 
     def __init__(
-        self, broker_id: str, directory: BrokerDirectory, placement: Placement, connect: Connect,
-        clock: Clock, limits: BalanceLimits,
+        self,
+        broker_id: str,
+        directory: BrokerDirectory,
+        placement: Placement,
+        connect: Connect,
+        clock: Clock,
+        limits: BalanceLimits,
     ) -> None:
         self._broker_id = broker_id
         self._directory = directory
@@ -48,7 +53,8 @@ class Leader:
         """Run rounds until cancelled."""
         while self._limits.moves_per_minute:
             await self._clock.sleep(
-                max(self._limits.interval_s, self._most_topics / MEASURED_TOPICS_PER_S))
+                max(self._limits.interval_s, self._most_topics / MEASURED_TOPICS_PER_S)
+            )
             try:
                 await self.balance()
             except Exception:
@@ -60,9 +66,11 @@ class Leader:
         loads = await loads_of(brokers, self._connect) if self.elected and len(brokers) > 1 else []
         self._most_topics = max((one.topics for one in loads), default=0)
         allowed = await self._placement.allowed(
-            topic.topic for one in loads for topic in one.movable)
+            topic.topic for one in loads for topic in one.movable
+        )
         moves, self._history = decide(
-            loads, allowed, self._history, self._clock.monotonic_s(), self._limits)
+            loads, allowed, self._history, self._clock.monotonic_s(), self._limits
+        )
         by_id = {str(one.broker_id): one for one in brokers}
         for move in moves:
             if hand_off_targets(self._directory.all()) != brokers:

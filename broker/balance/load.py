@@ -47,8 +47,11 @@ async def report(
     movable = (one for one in loads if one.loaded_s <= rested_s and _moves_without_loss(one))
     busiest = heapq.nlargest(limits.reported_topics, movable, key=loads.__getitem__)
     return BrokerLoad(
-        broker_id, sum(loads.values()), len(topics),
-        tuple(TopicLoad(topic.name, loads[topic]) for topic in busiest))
+        broker_id,
+        sum(loads.values()),
+        len(topics),
+        tuple(TopicLoad(topic.name, loads[topic]) for topic in busiest),
+    )
 
 
 def _moves_without_loss(topic: Topic) -> bool:

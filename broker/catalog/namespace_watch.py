@@ -70,8 +70,7 @@ class NamespaceWatch:
     """The view of one watched namespace, kept current by one task."""
 
     def __init__(
-        self, catalog: TopicCatalog, tenant: str, namespace: str, clock: Clock,
-        limits: BrokerLimits,
+        self, catalog: TopicCatalog, tenant: str, namespace: str, clock: Clock, limits: BrokerLimits
     ) -> None:
         self._catalog = catalog
         self._tenant = tenant
@@ -191,7 +190,9 @@ class NamespaceWatch:
             except MetadataError as error:
                 _log.info(
                     "the topics of %s/%s cannot be read now: %s",
-                    self._tenant, self._namespace, error,
+                    self._tenant,
+                    self._namespace,
+                    error,
                 )
                 self._stale.set()
                 self._not_before_s = self._clock.monotonic_s() + RETRY_S
@@ -232,7 +233,8 @@ class NamespaceWatch:
         """Match new topics against all patterns, and all topics against new patterns."""
         gone = self._topics.keys() - topics.keys()
         came = {
-            name: partitions for name, partitions in topics.items()
+            name: partitions
+            for name, partitions in topics.items()
             if self._topics.get(name) != partitions
         }
         for matching in list(self._patterns.values()):
@@ -258,7 +260,8 @@ class NamespaceWatch:
             if watcher not in self.watchers:
                 continue
             topics = {
-                name: partitions for name in watcher.names
+                name: partitions
+                for name in watcher.names
                 if (partitions := self._names[name].partitions) is not None
             }
             if watcher.pattern:
@@ -266,10 +269,12 @@ class NamespaceWatch:
             if topics == watcher.last:
                 continue
             if len(topics) > self._limits.topics_per_watch:
-                watcher.ended(InvalidArgument(
-                    f"{watcher.pattern!r} matches {len(topics):,} topics, above"
-                    f" {self._limits.topics_per_watch:,} (setting topics_per_watch); narrow it"
-                ))
+                watcher.ended(
+                    InvalidArgument(
+                        f"{watcher.pattern!r} matches {len(topics):,} topics, above"
+                        f" {self._limits.topics_per_watch:,} (setting topics_per_watch); narrow it"
+                    )
+                )
                 continue
             watcher.last = topics
             watcher.told([CatalogTopic(name, topics[name]) for name in sorted(topics)])

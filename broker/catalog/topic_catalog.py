@@ -98,7 +98,8 @@ class TopicCatalog:
         taken by either kind, NamespaceNotFound, InvalidArgument."""
         if not name.persistent:
             raise InvalidArgument(
-                "non-persistent topics cannot be created; they exist while they are used")
+                "non-persistent topics cannot be created; they exist while they are used"
+            )
         if name.partition >= 0:
             raise InvalidArgument(
                 f"{name.full} is named as a partition; create {name.base.full} with partitions"
@@ -128,7 +129,9 @@ class TopicCatalog:
 
     @contextlib.asynccontextmanager
     async def room_for(
-        self, name: TopicName, partitions: int = 0,
+        self,
+        name: TopicName,
+        partitions: int = 0,
         unrecorded: Callable[[TopicName], int] = lambda _name: 0,
     ) -> AsyncIterator[None]:
         """Create or grow the topic inside this block. Raises InvalidArgument if that would exceed
@@ -149,7 +152,8 @@ class TopicCatalog:
                 raise InvalidArgument(
                     f"topic limit of namespace {name.tenant}/{name.namespace} reached ({most:,};"
                     f" policy max_topics_per_namespace): it has {used:,} topics and partitions, and"
-                    f" {name.local} needs {more:,} more; delete topics or raise the limit")
+                    f" {name.local} needs {more:,} more; delete topics or raise the limit"
+                )
             yield
 
     async def close_partitions(self, name: TopicName) -> list[TopicName]:
@@ -193,7 +197,8 @@ class TopicCatalog:
         wanted = TopicPattern(pattern) if pattern else None
         found = await self.partitions_by_topic(tenant, namespace)
         return [
-            CatalogTopic(name, found[name]) for name in sorted(found)
+            CatalogTopic(name, found[name])
+            for name in sorted(found)
             if wanted is None or wanted.matches(name)
         ]
 
@@ -230,9 +235,7 @@ class TopicCatalog:
         except MetadataError as error:
             _log.warning("clients watching topics will see the change of %s late: %s", name, error)
 
-    def watch_namespace(
-        self, tenant: str, namespace: str, callback: Callable[[], None]
-    ) -> Cancel:
+    def watch_namespace(self, tenant: str, namespace: str, callback: Callable[[], None]) -> Cancel:
         """Call back after topics of the namespace were created, deleted or grown."""
         return self._generations.watch(tenant, namespace, callback)
 
@@ -259,13 +262,13 @@ class TopicCatalog:
         now_ms, pairs = self._clock.wall_ms(), tuple(sorted(properties.items()))
         async with self.room_for(name, partitions):
             if partitions:
-                await self._partitioned.create(PartitionedTopicRecord(
-                    name.full, partitions, now_ms, properties=pairs
-                ))
+                await self._partitioned.create(
+                    PartitionedTopicRecord(name.full, partitions, now_ms, properties=pairs)
+                )
             else:
-                await self._topics.create(TopicRecord(
-                    name.full, created_ms=now_ms, properties=pairs
-                ))
+                await self._topics.create(
+                    TopicRecord(name.full, created_ms=now_ms, properties=pairs)
+                )
         await self.tell_changed(name)
 
     async def _obtain_partition(

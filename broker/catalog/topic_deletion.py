@@ -48,7 +48,10 @@ class TopicDeletion:
     """Every method may raise MetadataError; the deletion must then be finished later."""
 
     def __init__(
-        self, store: MetadataStore, catalog: TopicCatalog, ledgers: LedgerStore,
+        self,
+        store: MetadataStore,
+        catalog: TopicCatalog,
+        ledgers: LedgerStore,
         me: Callable[[], BrokerRegistration],
     ) -> None:
         self._topics = TopicRepository(store)

@@ -31,7 +31,10 @@ class TopicLifecycle:
     one, which the caller must handle partition by partition."""
 
     def __init__(
-        self, catalog: TopicCatalog, registry: TopicRegistry, deletion: TopicDeletion,
+        self,
+        catalog: TopicCatalog,
+        registry: TopicRegistry,
+        deletion: TopicDeletion,
         open_topic: Callable[[str], Awaitable[Topic]],
     ) -> None:
         self._catalog = catalog
@@ -84,7 +87,8 @@ class TopicLifecycle:
         name = TopicName.parse(topic)
         if not name.persistent:
             raise InvalidArgument(
-                f"{name.full} is not persistent; it is deleted when nobody uses it")
+                f"{name.full} is not persistent; it is deleted when nobody uses it"
+            )
         if await self._catalog.partitions_of(name):
             raise InvalidArgument(f"{name.full} is partitioned; name one of its partitions")
         return await self._open_topic(topic)
@@ -109,7 +113,7 @@ def _refuse_if_used(topic: Topic) -> None:
         if peer.backlog_messages:
             raise ResourceInUse(
                 f"{topic.name} has {peer.backlog_messages:,} messages that cluster {peer.cluster}"
-                " has not confirmed; wait for that, or delete by force")
+                " has not confirmed; wait for that, or delete by force"
+            )
     if topic.in_use:
         raise ResourceInUse(f"{topic.name} has connected readers; close them, or delete by force")
-

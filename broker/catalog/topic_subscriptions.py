@@ -72,7 +72,10 @@ class TopicSubscriptions:
                 await self.adopt(topic, base, record, None)
 
     async def adopt(
-        self, topic: Topic, base: PartitionedTopicRecord, record: SubscriptionRecord,
+        self,
+        topic: Topic,
+        base: PartitionedTopicRecord,
+        record: SubscriptionRecord,
         floor: int | None,
     ) -> None:
         """Make the partition's subscription match the record. If it is missing, it starts at the
@@ -80,7 +83,8 @@ class TopicSubscriptions:
         if floor is None:
             _, floor = await topic.log.locate(None, InitialPosition.EARLIEST, 0)
         subscription = await topic.obtain_subscription(
-            record.name, SubscriptionKind(record.type), floor, record.settings)
+            record.name, SubscriptionKind(record.type), floor, record.settings
+        )
         topic.replication.subscribed(subscription, asked=record.replicated)
         self._link(subscription, base)
         await subscription.change_settings(record.settings)

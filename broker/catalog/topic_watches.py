@@ -46,7 +46,8 @@ class TopicWatches:
         if self.watchers >= self._limits.topic_watchers:
             raise NotServing(
                 f"limit of clients that watch topics reached ({self._limits.topic_watchers:,} per"
-                " broker; setting topic_watchers); try another broker")
+                " broker; setting topic_watchers); try another broker"
+            )
         watch = self._namespaces.get((tenant, local))
         if watch is None:
             watch = NamespaceWatch(self._catalog, tenant, local, self._clock, self._limits)
@@ -78,7 +79,8 @@ class TopicWatches:
         if len(names) > self._limits.topics_per_watch:
             raise InvalidArgument(
                 f"name at most {self._limits.topics_per_watch:,} topics to watch (setting"
-                " topics_per_watch)")
+                " topics_per_watch)"
+            )
         for name in names:
             if (name.tenant, name.namespace) != (tenant, namespace) or not name.persistent:
                 raise InvalidArgument(f"{name} is not a persistent topic of {tenant}/{namespace}")

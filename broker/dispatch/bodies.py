@@ -24,8 +24,13 @@ class Bodies:
     entry that no longer exists."""
 
     def __init__(
-        self, log: TopicLog, limits: BrokerLimits, clock: Clock, waiting: Container[Key],
-        wake: Callable[[], None], gone: Callable[[Key], None],
+        self,
+        log: TopicLog,
+        limits: BrokerLimits,
+        clock: Clock,
+        waiting: Container[Key],
+        wake: Callable[[], None],
+        gone: Callable[[Key], None],
     ) -> None:
         self._log = log
         self._limits = limits

@@ -125,7 +125,10 @@ class ActiveOne:
     switch waits up to `drain_s` for unacknowledged messages, then calls `take_back` and `wake`."""
 
     def __init__(
-        self, partition: int, drain_s: float, take_back: Callable[[ConsumerSession], None],
+        self,
+        partition: int,
+        drain_s: float,
+        take_back: Callable[[ConsumerSession], None],
         wake: Callable[[], None],
     ) -> None:
         self._group: Failover[ConsumerSession] = Failover(partition)
@@ -204,7 +207,9 @@ class ActiveOne:
 
 
 def choice_of(
-    mode: Mode, drain_s: float, take_back: Callable[[ConsumerSession], None],
+    mode: Mode,
+    drain_s: float,
+    take_back: Callable[[ConsumerSession], None],
     wake: Callable[[], None],
 ) -> Choice:
     match mode.kind:

@@ -26,7 +26,6 @@ SPARE_BEGUN = 64
 """`begun` is pruned when it exceeds twice the number of held entries by this much."""
 
 
-
 class ConsumerHost(Protocol):
     """What a consumer needs of its subscription."""
 
@@ -43,18 +42,29 @@ class ConsumerHost(Protocol):
     def max_deliveries(self) -> int: ...
 
     def acknowledge(
-        self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None,
+        self,
+        individual: Sequence[MessagePosition],
+        cumulative: MessagePosition | None,
         on_done: OnDone,
     ) -> None: ...
 
     def negative(
-        self, session: ConsumerSession, positions: Sequence[MessagePosition], *, delay_ms: int = 0,
-        reason: str = "", counted: bool = True,
+        self,
+        session: ConsumerSession,
+        positions: Sequence[MessagePosition],
+        *,
+        delay_ms: int = 0,
+        reason: str = "",
+        counted: bool = True,
     ) -> None: ...
 
     async def seek(
-        self, position: MessagePosition | None, initial_position: InitialPosition,
-        publish_time_ms: int, *, inclusive: bool,
+        self,
+        position: MessagePosition | None,
+        initial_position: InitialPosition,
+        publish_time_ms: int,
+        *,
+        inclusive: bool,
     ) -> int: ...
 
     async def last_message(self) -> MessagePosition | None: ...
@@ -76,15 +86,42 @@ class ConsumerSession:
     """
 
     __slots__ = (
-        "_deliver", "_ended", "_frame_bytes", "_on_event", "_outgoing", "_outgoing_bytes",
-        "_subscription", "backlog_bytes", "begun", "closed", "consumer_id", "delivered_messages",
-        "exact", "held", "lost_access", "missed_messages", "name", "parked", "permits",
-        "return_token", "skipped_messages", "tells_beginnings", "told_end", "unacknowledged",
+        "_deliver",
+        "_ended",
+        "_frame_bytes",
+        "_on_event",
+        "_outgoing",
+        "_outgoing_bytes",
+        "_subscription",
+        "backlog_bytes",
+        "begun",
+        "closed",
+        "consumer_id",
+        "delivered_messages",
+        "exact",
+        "held",
+        "lost_access",
+        "missed_messages",
+        "name",
+        "parked",
+        "permits",
+        "return_token",
+        "skipped_messages",
+        "tells_beginnings",
+        "told_end",
+        "unacknowledged",
     )
 
     def __init__(
-        self, subscription: ConsumerHost, consumer_id: int, name: str, deliver: OnDeliveries,
-        ended: OnEnded, backlog_bytes: Callable[[], int], on_event: OnEvent, frame_bytes: int,
+        self,
+        subscription: ConsumerHost,
+        consumer_id: int,
+        name: str,
+        deliver: OnDeliveries,
+        ended: OnEnded,
+        backlog_bytes: Callable[[], int],
+        on_event: OnEvent,
+        frame_bytes: int,
     ) -> None:
         self._subscription = subscription
         self.consumer_id = consumer_id
@@ -159,7 +196,9 @@ class ConsumerSession:
             self._subscription.dispatcher.offer(self)
 
     def acknowledge(
-        self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None,
+        self,
+        individual: Sequence[MessagePosition],
+        cumulative: MessagePosition | None,
         on_done: OnDone,
     ) -> None:
         """Acknowledge messages; done when the state ledger has it on Qa bookies."""
@@ -169,14 +208,19 @@ class ConsumerSession:
         self._subscription.acknowledge(individual, cumulative, on_done)
 
     def negative(
-        self, positions: Sequence[MessagePosition], delay_ms: int = 0, reason: str = "", *,
+        self,
+        positions: Sequence[MessagePosition],
+        delay_ms: int = 0,
+        reason: str = "",
+        *,
         counted: bool = True,
     ) -> None:
         """Redeliver these messages after `delay_ms`. With `counted` this is a failure with the
         given reason; otherwise they were unused and keep their place in the order."""
         if positions and not self.closed:
             self._subscription.negative(
-                self, positions, delay_ms=delay_ms, reason=reason, counted=counted)
+                self, positions, delay_ms=delay_ms, reason=reason, counted=counted
+            )
 
     def begin(self, positions: Sequence[MessagePosition]) -> None:
         """Record that the application gets these messages; they count as delivered if it
@@ -195,13 +239,17 @@ class ConsumerSession:
         self.negative(positions, counted=False)
 
     async def seek(
-        self, position: MessagePosition | None = None,
-        initial_position: InitialPosition = InitialPosition.LATEST, publish_time_ms: int = 0,
-        *, inclusive: bool = True,
+        self,
+        position: MessagePosition | None = None,
+        initial_position: InitialPosition = InitialPosition.LATEST,
+        publish_time_ms: int = 0,
+        *,
+        inclusive: bool = True,
     ) -> int:
         """Seek to (or past) a message, a time, or an end; returns the new delivery epoch."""
         return await self._subscription.seek(
-            position, initial_position, publish_time_ms, inclusive=inclusive)
+            position, initial_position, publish_time_ms, inclusive=inclusive
+        )
 
     async def last_message(self) -> MessagePosition | None:
         """The newest message of the topic; None when it has none."""

@@ -13,7 +13,12 @@ class DeadLetters(Protocol):
     """Puts messages into the dead-letter topic of their subscription, and acknowledges them."""
 
     def give(
-        self, subscription: str, entry: StoredEntry, mask: int, attempts: int, reason: str,
+        self,
+        subscription: str,
+        entry: StoredEntry,
+        mask: int,
+        attempts: int,
+        reason: str,
         done: Callable[[MagnetarError | None], None],
     ) -> None:
         """Dead-letter the messages `mask` of an entry, each delivered `attempts` times.

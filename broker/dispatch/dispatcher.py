@@ -49,8 +49,15 @@ class Dispatcher:
     """`tracked` is false for readers, which have no acknowledgements or redeliveries."""
 
     def __init__(
-        self, host: DispatchHost, log: TopicLog, limits: BrokerLimits, clock: Clock, mode: Mode,
-        topic_rate: RateQueue, *, tracked: bool,
+        self,
+        host: DispatchHost,
+        log: TopicLog,
+        limits: BrokerLimits,
+        clock: Clock,
+        mode: Mode,
+        topic_rate: RateQueue,
+        *,
+        tracked: bool,
     ) -> None:
         self._host = host
         self._log = log
@@ -58,22 +65,31 @@ class Dispatcher:
         self._clock = clock
         self.consumers: list[ConsumerSession] = []
         self.reader = FilteredLog(
-            LogReader(
-                log, limits, clock, self.schedule, lambda: host.cursor.floor, self._held_up
-            ),
-            host, self.schedule,
+            LogReader(log, limits, clock, self.schedule, lambda: host.cursor.floor, self._held_up),
+            host,
+            self.schedule,
         )
         self.in_flight = InFlightEntries(self._freed)
         self.waiting = Waiting()
         self._bodies = Bodies(
-            log, limits, clock, self.waiting, self._bodies_came, self._body_is_gone)
+            log, limits, clock, self.waiting, self._bodies_came, self._body_is_gone
+        )
         self.traffic = TrafficCounter(clock.monotonic_s())
         self.returns = Returns(
-            host, self.in_flight, self.waiting, self._bodies, clock, self.schedule)
+            host, self.in_flight, self.waiting, self._bodies, clock, self.schedule
+        )
         self.throttle = DispatchThrottle(topic_rate, host.policies, clock, self._pump)
         self.sender = Sender(
-            host, self.reader, self.in_flight, self.waiting, self._bodies, limits, self.traffic,
-            self.throttle, clock, tracked=tracked,
+            host,
+            self.reader,
+            self.in_flight,
+            self.waiting,
+            self._bodies,
+            limits,
+            self.traffic,
+            self.throttle,
+            clock,
+            tracked=tracked,
         )
         self.paused = True
         self.beginnings = 0
@@ -86,14 +102,18 @@ class Dispatcher:
     def _configure(self, mode: Mode) -> None:
         self.mode = self.sender.mode = mode
         self.sender.choice = choice_of(
-            mode, self._limits.failover_drain_s, self.returns.take_back_late, self.schedule)
+            mode, self._limits.failover_drain_s, self.returns.take_back_late, self.schedule
+        )
         self.order: Order | None = None
         if mode.ordered:
             self.order = KeyOrder(sticky=mode.sticky, hold=mode.hold)
         self.returns.order = self.order
         self._plain = PlainTurn(self.sender, self.returns)
-        self._ordered = None if self.order is None else OrderedTurn(
-            self.sender, self.returns, self.order, self._wake_in)
+        self._ordered = (
+            None
+            if self.order is None
+            else OrderedTurn(self.sender, self.returns, self.order, self._wake_in)
+        )
 
     def change_mode(self, mode: Mode) -> None:
         """Requires that no consumer is attached; call `restart` afterwards."""
@@ -138,8 +158,11 @@ class Dispatcher:
     def delivered_everything(self) -> bool:
         """Whether no stored message awaits delivery or redelivery."""
         return (
-            not self.waiting and not self.sender.again and not self.sender.spare
-            and self.reader.at_end and (self._ordered is None or self._ordered.at_rest)
+            not self.waiting
+            and not self.sender.again
+            and not self.sender.spare
+            and self.reader.at_end
+            and (self._ordered is None or self._ordered.at_rest)
         )
 
     # --- consumers

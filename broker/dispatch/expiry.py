@@ -97,8 +97,7 @@ class Expiry:
         policies = self._host.policies
         self._ttl_ms = policies.message_ttl_ms
         self._dead_letters = (
-            self._host.dead_letters
-            if policies.dead_letter_expired and self._host.durable else None
+            self._host.dead_letters if policies.dead_letter_expired and self._host.durable else None
         )
 
     def live(self, entry: StoredEntry, mask: int) -> int:
@@ -134,7 +133,8 @@ class Expiry:
         ttls_ms = [ttl_ms for ttl_ms in (self._ttl_ms,) if ttl_ms]
         if entry.expires:
             ttls_ms += [
-                ttl_ms for index, ttl_ms in enumerate(ttls_ms_of(entry))
+                ttl_ms
+                for index, ttl_ms in enumerate(ttls_ms_of(entry))
                 if ttl_ms > 0 and mask >> index & 1
             ]
         return entry.append_time_ms + min(ttls_ms) if ttls_ms else None

@@ -49,7 +49,8 @@ class Failover(Generic[C]):
     def replace(self, consumer: C, successor: C) -> None:
         """Give a reconnected member the place of its old session."""
         self._members = {
-            successor if one is consumer else one: known for one, known in self._members.items()}
+            successor if one is consumer else one: known for one, known in self._members.items()
+        }
         if self.active is consumer:
             self.active = successor
         if self.successor is consumer:

@@ -81,8 +81,13 @@ class InFlightEntries:
         return found
 
     def add(
-        self, entry: StoredEntry, mask: int, keys: Sequence[str | None] | None,
-        consumer: ConsumerSession, redelivered: int, reason: str,
+        self,
+        entry: StoredEntry,
+        mask: int,
+        keys: Sequence[str | None] | None,
+        consumer: ConsumerSession,
+        redelivered: int,
+        reason: str,
     ) -> None:
         """Record that these messages were sent to this consumer."""
         messages = mask.bit_count()
@@ -131,9 +136,7 @@ class InFlightEntries:
                 settled.append((sent, hit))
         return key not in self.entries
 
-    def take(
-        self, key: Key, consumer: ConsumerSession, mask: int
-    ) -> list[tuple[int, int, str]]:
+    def take(self, key: Key, consumer: ConsumerSession, mask: int) -> list[tuple[int, int, str]]:
         """Take these messages from a consumer; returns (mask, redelivery count, last failure
         reason) for those that it had."""
         sent = self.entries.get(key)
@@ -161,7 +164,11 @@ class InFlightEntries:
             giver.held.pop(key, None)
 
     def _cut(
-        self, key: Key, sent: InFlightEntry, mask: int, whose: ConsumerSession | None = None,
+        self,
+        key: Key,
+        sent: InFlightEntry,
+        mask: int,
+        whose: ConsumerSession | None = None,
         taken: list[tuple[int, int, str]] | None = None,
     ) -> int:
         if whose is None and len(sent.parts) == 1:

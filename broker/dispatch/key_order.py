@@ -35,7 +35,14 @@ FIRST_SENT: Final = TRANSITIONS[Phase.IDLE, Step.SENT_TO_OWNER]
 
 class KeyState(Generic[C, T]):
     __slots__ = (
-        "consumer", "failed", "failed_order", "in_flight", "key", "phase", "slot", "version",
+        "consumer",
+        "failed",
+        "failed_order",
+        "in_flight",
+        "key",
+        "phase",
+        "slot",
+        "version",
         "waiting",
     )
 
@@ -127,7 +134,10 @@ class KeyOrder(Generic[C, T]):
         left: dict[C, int] = {}
         anybody = aside = 0
         states, slots, version, draining = (
-            self._states, self._slots, self._slots.version, Phase.DRAINING
+            self._states,
+            self._slots,
+            self._slots.version,
+            Phase.DRAINING,
         )
         for index in ones(mask):
             key = keys[index]
@@ -190,7 +200,8 @@ class KeyOrder(Generic[C, T]):
     def first_of_all(self) -> KeyState[C, T] | None:
         """Like `first`, across all owners; used to take keys from idle ones."""
         firsts = [
-            state for consumer in self.owners_waited_for()
+            state
+            for consumer in self.owners_waited_for()
             if (state := self.first(consumer)) is not None
         ]
         return min(firsts, key=_rank) if firsts else None
@@ -242,9 +253,7 @@ class KeyOrder(Generic[C, T]):
                 self._one_less(state)
             self._put_back(state, first + index, token, failed=failed, now=now)
 
-    def kept(
-        self, first: int, keys: Keys, mask: int, token: T, *, failed: bool, now: bool
-    ) -> None:
+    def kept(self, first: int, keys: Keys, mask: int, token: T, *, failed: bool, now: bool) -> None:
         """Like `returned`, for messages that were not in flight."""
         for index in ones(mask):
             key = keys[index]
@@ -364,7 +373,8 @@ class KeyOrder(Generic[C, T]):
 
     def _may_go(self, state: KeyState[C, T], ordinal: int, consumer: C | None) -> bool:
         return (
-            bool(state.waiting) and state.waiting[0][0] == ordinal
+            bool(state.waiting)
+            and state.waiting[0][0] == ordinal
             and self._target(state) is consumer
         )
 

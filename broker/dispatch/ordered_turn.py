@@ -147,7 +147,8 @@ class OrderedTurn:
             self._later(left_s)
             return
         while (
-            sender.budget > 0 and sender.room(consumer) > 0
+            sender.budget > 0
+            and sender.room(consumer) > 0
             and (state := order.first_of_all()) is not None
         ):
             ordinal, fresh, entry = state.waiting[0]
@@ -240,8 +241,13 @@ class OrderedTurn:
         holder: WaitingEntry = sender.waiting.entry(key, entry.first_ordinal, entry.count, keys)
         again = history.count > 0 or history.holds
         sender.waiting.add(
-            holder, mask, history.count, history.reason, Wait.TURN if again else Wait.PATH,
-            ordered=True)
+            holder,
+            mask,
+            history.count,
+            history.reason,
+            Wait.TURN if again else Wait.PATH,
+            ordered=True,
+        )
         if history.holds:
             self._order.kept(entry.first_ordinal, keys, mask, holder, failed=True, now=True)
         else:
@@ -264,4 +270,5 @@ class OrderedTurn:
                 sender.spare.append(piece._replace(mask=found.anybody))
             if found.aside:
                 self._set_aside(
-                    entry, piece.keys, found.aside, History(piece.redelivered, reason=piece.reason))
+                    entry, piece.keys, found.aside, History(piece.redelivered, reason=piece.reason)
+                )

@@ -66,8 +66,13 @@ class Returns:
     """Calls `wake` when messages become ready for redelivery."""
 
     def __init__(
-        self, host: ReturnsHost, in_flight: InFlightEntries, waiting: Waiting, bodies: Bodies,
-        clock: Clock, wake: Callable[[], None],
+        self,
+        host: ReturnsHost,
+        in_flight: InFlightEntries,
+        waiting: Waiting,
+        bodies: Bodies,
+        clock: Clock,
+        wake: Callable[[], None],
     ) -> None:
         self._host = host
         self._in_flight = in_flight
@@ -85,9 +90,7 @@ class Returns:
 
     # --- redelivery
 
-    def take_back(
-        self, consumer: ConsumerSession, key: Key, mask: int, failure: Failure
-    ) -> bool:
+    def take_back(self, consumer: ConsumerSession, key: Key, mask: int, failure: Failure) -> bool:
         """Take messages back from a consumer; returns False if the entry is not in flight."""
         sent = self._in_flight.get(key)
         if sent is None:
@@ -96,8 +99,15 @@ class Returns:
             consumer.begun[key] &= ~mask
         for hit, redelivered, reason in self._in_flight.take(key, consumer, mask):
             self._again(
-                key, sent.first_ordinal, sent.count, sent.keys, hit, redelivered, reason,
-                failure, was_out=True,
+                key,
+                sent.first_ordinal,
+                sent.count,
+                sent.keys,
+                hit,
+                redelivered,
+                reason,
+                failure,
+                was_out=True,
             )
         return True
 
@@ -142,8 +152,15 @@ class Returns:
     def lost(self, entry: StoredEntry, mask: int, before: History, failure: Failure) -> None:
         """Like `take_back`, for delivered messages that are no longer tracked."""
         self._again(
-            (entry.ledger_id, entry.entry_id), entry.first_ordinal, entry.count, None, mask,
-            before.count, before.reason, failure, was_out=False,
+            (entry.ledger_id, entry.entry_id),
+            entry.first_ordinal,
+            entry.count,
+            None,
+            mask,
+            before.count,
+            before.reason,
+            failure,
+            was_out=False,
         )
 
     def kept_back(
@@ -155,14 +172,31 @@ class Returns:
         if not delay_s and not 0 < self._host.max_deliveries <= history.count:
             return False
         self._wait(
-            (entry.ledger_id, entry.entry_id), entry.first_ordinal, entry.count, keys, mask,
-            history.count, history.reason, delay_s, holds=history.holds, was_out=False,
+            (entry.ledger_id, entry.entry_id),
+            entry.first_ordinal,
+            entry.count,
+            keys,
+            mask,
+            history.count,
+            history.reason,
+            delay_s,
+            holds=history.holds,
+            was_out=False,
         )
         return True
 
     def _again(
-        self, key: Key, first: int, count: int, keys: Sequence[str | None] | None, mask: int,
-        redelivered: int, reason: str, failure: Failure, *, was_out: bool,
+        self,
+        key: Key,
+        first: int,
+        count: int,
+        keys: Sequence[str | None] | None,
+        mask: int,
+        redelivered: int,
+        reason: str,
+        failure: Failure,
+        *,
+        was_out: bool,
     ) -> None:
         reason = first_bytes(failure.reason, MAX_REASON_BYTES) or reason
         holds = failure.holds and (failure.counted or failure.delay_s > 0)
@@ -173,15 +207,34 @@ class Returns:
             delay_ms = round(failure.delay_s * 1000)
             due_ms = self._clock.wall_ms() + delay_ms if delay_ms else 0
             self._host.counts.set(
-                first, mask, History(redelivered, due_ms, delay_ms, reason, holds))
+                first, mask, History(redelivered, due_ms, delay_ms, reason, holds)
+            )
         self._wait(
-            key, first, count, keys, mask, redelivered, reason, failure.delay_s, holds=holds,
+            key,
+            first,
+            count,
+            keys,
+            mask,
+            redelivered,
+            reason,
+            failure.delay_s,
+            holds=holds,
             was_out=was_out,
         )
 
     def _wait(
-        self, key: Key, first: int, count: int, keys: Sequence[str | None] | None, mask: int,
-        redelivered: int, reason: str, delay_s: float, *, holds: bool, was_out: bool,
+        self,
+        key: Key,
+        first: int,
+        count: int,
+        keys: Sequence[str | None] | None,
+        mask: int,
+        redelivered: int,
+        reason: str,
+        delay_s: float,
+        *,
+        holds: bool,
+        was_out: bool,
     ) -> None:
         due_s = 0.0
         if 0 < self._host.max_deliveries <= redelivered:
@@ -199,7 +252,11 @@ class Returns:
         if keyed and self.order is not None and keys is not None:
             put_back = self.order.returned if was_out else self.order.kept
             put_back(
-                first, keys, keyed, entry, failed=holds or wait is Wait.DEAD_LETTER,
+                first,
+                keys,
+                keyed,
+                entry,
+                failed=holds or wait is Wait.DEAD_LETTER,
                 now=wait is Wait.TURN,
             )
         if wait is Wait.DEAD_LETTER:
@@ -215,8 +272,7 @@ class Returns:
         now_s = self._clock.monotonic_s() + EARLY_S
         for entry, mask, ordered in self._waiting.due(now_s):
             if ordered and self.order is not None and entry.keys is not None:
-                self.order.set_aside(
-                    entry.first_ordinal, entry.keys, mask, entry, fresh=False)
+                self.order.set_aside(entry.first_ordinal, entry.keys, mask, entry, fresh=False)
 
     def _arm(self) -> None:
         due_s = self._waiting.next_due_s()
@@ -228,7 +284,8 @@ class Returns:
         if due_s is not None and not self._closed:
             self._timer_due_s = due_s
             self._timer = asyncio.get_running_loop().call_later(
-                max(due_s - self._clock.monotonic_s(), 0.0), self._time_came)
+                max(due_s - self._clock.monotonic_s(), 0.0), self._time_came
+            )
 
     def _time_came(self) -> None:
         self._timer = None
@@ -243,9 +300,13 @@ class Returns:
         while self._exhausted and not self._closed:
             key = self._exhausted[0]
             entry = self._waiting.get(key)
-            given_up = [] if entry is None else [
-                part for part in entry.parts if part.wait is Wait.DEAD_LETTER and not part.given
-            ]
+            given_up = (
+                []
+                if entry is None
+                else [
+                    part for part in entry.parts if part.wait is Wait.DEAD_LETTER and not part.given
+                ]
+            )
             if given_up:
                 body = self._bodies.get(key)
                 if body is None:
@@ -270,8 +331,12 @@ class Returns:
                     del self._given[key]
 
         self._host.dead_letters.give(
-            self._host.name, entry, mask, redelivered,
-            reason or f"delivered {redelivered} times, never acknowledged", forwarded,
+            self._host.name,
+            entry,
+            mask,
+            redelivered,
+            reason or f"delivered {redelivered} times, never acknowledged",
+            forwarded,
         )
 
     def take_all_up_again(self) -> None:
@@ -335,8 +400,7 @@ class Returns:
         for entry, part, hit in settled:
             if part.ordered and self.order is not None and entry.keys is not None:
                 self.order.withdrawn(
-                    entry.first_ordinal, entry.keys, hit,
-                    waits=part.wait in (Wait.TURN, Wait.PATH),
+                    entry.first_ordinal, entry.keys, hit, waits=part.wait in (Wait.TURN, Wait.PATH)
                 )
             if entry.key not in self._waiting:
                 self._bodies.drop(entry.key)

@@ -82,9 +82,18 @@ class Sender:
     """Shared by both kinds of turn. Unless `tracked`, sent messages are not remembered."""
 
     def __init__(
-        self, host: SenderHost, reader: FilteredLog, in_flight: InFlightEntries, waiting: Waiting,
-        bodies: Bodies, limits: BrokerLimits, traffic: TrafficCounter, throttle: DispatchThrottle,
-        clock: Clock, *, tracked: bool,
+        self,
+        host: SenderHost,
+        reader: FilteredLog,
+        in_flight: InFlightEntries,
+        waiting: Waiting,
+        bodies: Bodies,
+        limits: BrokerLimits,
+        traffic: TrafficCounter,
+        throttle: DispatchThrottle,
+        clock: Clock,
+        *,
+        tracked: bool,
     ) -> None:
         self.host = host
         self.reader = reader
@@ -211,9 +220,7 @@ class Sender:
     def _may_lose_track(self) -> bool:
         """Whether the oldest entries in flight may be forgotten. That is safe for a single consumer
         without a limit, since dispatch restarts from the cursor when it leaves."""
-        return (
-            self._consumer_bound == NO_BOUND and self.mode.of_one and not self.mode.ordered
-        )
+        return self._consumer_bound == NO_BOUND and self.mode.of_one and not self.mode.ordered
 
     # --- messages
 
@@ -291,8 +298,13 @@ class Sender:
         return True
 
     def hand_out(
-        self, consumer: ConsumerSession, entry: StoredEntry, mask: int, redelivered: int,
-        reason: str, keys: Sequence[str | None] | None,
+        self,
+        consumer: ConsumerSession,
+        entry: StoredEntry,
+        mask: int,
+        redelivered: int,
+        reason: str,
+        keys: Sequence[str | None] | None,
     ) -> None:
         """Send these messages to this consumer, and account for them."""
         messages = mask.bit_count()
@@ -325,8 +337,10 @@ class Sender:
             entry.ledger_id, entry.entry_id, body, skip, redelivered, self.host.epoch, picked
         )
         suspects = self.host.counts.suspects
-        if suspects and consumer.tells_beginnings and (
-            found := suspects.of(entry.first_ordinal) & mask
+        if (
+            suspects
+            and consumer.tells_beginnings
+            and (found := suspects.of(entry.first_ordinal) & mask)
         ):
             delivery = delivery._replace(
                 suspects=found.to_bytes((found.bit_length() + 7) // 8, "little"),
@@ -336,8 +350,11 @@ class Sender:
 
     def _cuts(self, consumer: ConsumerSession, entry: StoredEntry, mask: int) -> bool:
         """Whether the consumer is sent only these messages, rather than the whole entry."""
-        return self.reader.filter is not None or consumer.exact or bool(self.throttle.queues) or (
-            self.mode.sharing and cutting_pays(entry, mask)
+        return (
+            self.reader.filter is not None
+            or consumer.exact
+            or bool(self.throttle.queues)
+            or (self.mode.sharing and cutting_pays(entry, mask))
         )
 
 

@@ -11,14 +11,20 @@ from tenants.policies import TopicPolicies
 
 def topic_limit(policies: TopicPolicies) -> Limit:
     return Limit(
-        "dispatch_rate", policies.dispatch_rate_messages, policies.dispatch_rate_bytes,
-        policies.dispatch_rate_period_s)
+        "dispatch_rate",
+        policies.dispatch_rate_messages,
+        policies.dispatch_rate_bytes,
+        policies.dispatch_rate_period_s,
+    )
 
 
 def _subscription_limit(policies: TopicPolicies) -> Limit:
     return Limit(
-        "subscription_dispatch_rate", policies.subscription_dispatch_rate_messages,
-        policies.subscription_dispatch_rate_bytes, policies.subscription_dispatch_rate_period_s)
+        "subscription_dispatch_rate",
+        policies.subscription_dispatch_rate_messages,
+        policies.subscription_dispatch_rate_bytes,
+        policies.subscription_dispatch_rate_period_s,
+    )
 
 
 class DispatchThrottle:

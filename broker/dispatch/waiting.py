@@ -67,7 +67,8 @@ class WaitingEntry:
     def turn_ordinal(self) -> int:
         """The ordinal of the first unordered message that is ready. Requires `has_turn`."""
         lowest = min(
-            part.mask & -part.mask for part in self.parts
+            part.mask & -part.mask
+            for part in self.parts
             if part.wait is Wait.TURN and not part.ordered
         )
         return self.first_ordinal + lowest.bit_length() - 1
@@ -116,8 +117,15 @@ class Waiting:
         return found
 
     def add(
-        self, entry: WaitingEntry, mask: int, redelivered: int, reason: str, wait: Wait,
-        due_s: float = 0.0, *, ordered: bool = False,
+        self,
+        entry: WaitingEntry,
+        mask: int,
+        redelivered: int,
+        reason: str,
+        wait: Wait,
+        due_s: float = 0.0,
+        *,
+        ordered: bool = False,
     ) -> None:
         """Add messages that are neither waiting nor in flight."""
         self.messages[wait] += mask.bit_count()
@@ -135,8 +143,11 @@ class Waiting:
         """Add a part, merging it with one of the same history if possible."""
         for one in entry.parts:
             if (
-                one.wait is part.wait and one.redelivered == part.redelivered
-                and one.reason == part.reason and one.ordered is part.ordered and not one.given
+                one.wait is part.wait
+                and one.redelivered == part.redelivered
+                and one.reason == part.reason
+                and one.ordered is part.ordered
+                and not one.given
             ):
                 one.mask |= part.mask
                 return
@@ -201,9 +212,12 @@ class Waiting:
             self.messages[Wait.TURN] += messages
             entry.parts.remove(part)
             found.append((entry, part.mask, part.ordered))
-            self._join(entry, WaitingPart(
-                part.mask, part.redelivered, part.reason, Wait.TURN, 0.0, ordered=part.ordered
-            ))
+            self._join(
+                entry,
+                WaitingPart(
+                    part.mask, part.redelivered, part.reason, Wait.TURN, 0.0, ordered=part.ordered
+                ),
+            )
         return found
 
     # --- settling
@@ -213,9 +227,7 @@ class Waiting:
         entry = self.entries.get(key)
         return [] if entry is None else self._cut(entry, mask)
 
-    def settle_range(
-        self, first: int, end: int
-    ) -> list[tuple[WaitingEntry, WaitingPart, int]]:
+    def settle_range(self, first: int, end: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
         """Like `settle`, for the ordinals first..end-1. Scans all entries."""
         settled = []
         for entry in list(self.entries.values()):
@@ -240,9 +252,7 @@ class Waiting:
             heappop(self._order)
         return settled
 
-    def _cut(
-        self, entry: WaitingEntry, mask: int
-    ) -> list[tuple[WaitingEntry, WaitingPart, int]]:
+    def _cut(self, entry: WaitingEntry, mask: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
         settled = []
         for part in entry.parts:
             hit = part.mask & mask

@@ -23,13 +23,27 @@ class Given:
     """
 
     __slots__ = (
-        "body", "count", "entry_id", "epoch", "first_ordinal", "labels", "ledger_id", "left",
-        "on_settled", "size_bytes",
+        "body",
+        "count",
+        "entry_id",
+        "epoch",
+        "first_ordinal",
+        "labels",
+        "ledger_id",
+        "left",
+        "on_settled",
+        "size_bytes",
     )
 
     def __init__(
-        self, entry: StoredEntry, mask: int, labels: Labels, on_settled: OnSettled, epoch: int,
-        *, keep: bool,
+        self,
+        entry: StoredEntry,
+        mask: int,
+        labels: Labels,
+        on_settled: OnSettled,
+        epoch: int,
+        *,
+        keep: bool,
     ) -> None:
         self.ledger_id = entry.ledger_id
         self.entry_id = entry.entry_id

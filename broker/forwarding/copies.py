@@ -70,11 +70,18 @@ def copy_of(view: EntryView, entry: StoredEntry, index: int, labels: Labels) -> 
     if len(properties) > MAX_PROPERTIES:
         raise NotSupported(
             f"its copy would have {len(properties):,} properties, more than the limit of"
-            f" {MAX_PROPERTIES:,}; skip the message")
+            f" {MAX_PROPERTIES:,}; skip the message"
+        )
     return Copy(
-        view.payload(index), view.checksum(index), view.partition_key(index),
-        view.ordering_key(index), view.tag(index), view.event_time_ms(index),
-        properties, Provenance(name, sequence_id, time_ms), view.header.codec,
+        view.payload(index),
+        view.checksum(index),
+        view.partition_key(index),
+        view.ordering_key(index),
+        view.tag(index),
+        view.event_time_ms(index),
+        properties,
+        Provenance(name, sequence_id, time_ms),
+        view.header.codec,
     )
 
 
@@ -99,8 +106,11 @@ def encode_copies(
     checksums = [copy.checksum for copy in copies]
     known = [checksum for checksum in checksums if checksum is not None]
     return encode_batch(
-        producer_name, first_sequence_id, [copy.payload for copy in copies],
-        publish_time_ms=now_ms, codec=max(copy.codec for copy in copies),
+        producer_name,
+        first_sequence_id,
+        [copy.payload for copy in copies],
+        publish_time_ms=now_ms,
+        codec=max(copy.codec for copy in copies),
         columns=Columns(
             event_times_ms=_unless_all(0, [copy.event_time_ms for copy in copies]),
             partition_keys=_unless_all(None, [copy.partition_key for copy in copies]),

@@ -75,12 +75,20 @@ class DeadLetterLabels:
             raise NotSupported(
                 "this dead letter has failed again and again, so it stays here; keep the"
                 " subscription off dead-letter topics, and skip the message or delete the"
-                " subscription")
+                " subscription"
+            )
         producer_name, sequence_id, time_ms, _ = view.origin(index)
         message_id = MessageId(self.partition, entry.ledger_id, entry.entry_id, index)
         told = DeadLetter(
-            self.topic, self.subscription, str(message_id), self.attempts, self.reason,
-            self.failed_at_ms, time_ms, producer_name, sequence_id,
+            self.topic,
+            self.subscription,
+            str(message_id),
+            self.attempts,
+            self.reason,
+            self.failed_at_ms,
+            time_ms,
+            producer_name,
+            sequence_id,
         )
         return with_dead_letter(properties, told)
 
@@ -88,13 +96,16 @@ class DeadLetterLabels:
         """A pattern can match dead-letter topics, which makes circles and ever longer names."""
         prefixes = [PREFIX + BEFORE * level for level in range(MAX_LEVELS)]
         failed_in = [
-            properties.get(f"{prefix}topic", "") for prefix in prefixes
-            if properties.get(f"{prefix}subscription") == self.subscription]
+            properties.get(f"{prefix}topic", "")
+            for prefix in prefixes
+            if properties.get(f"{prefix}subscription") == self.subscription
+        ]
         base = TopicName.parse(self.topic).base.full
         return (
             f"{prefixes[-1]}topic" in properties
             or any(_belongs(topic, base) for topic in failed_in)
-            or (self.to_default_topic and len(failed_in) >= MAX_DEFAULT_TOPICS))
+            or (self.to_default_topic and len(failed_in) >= MAX_DEFAULT_TOPICS)
+        )
 
 
 class TopicDeadLetters:
@@ -105,7 +116,12 @@ class TopicDeadLetters:
         self._lanes = lanes
 
     def give(
-        self, subscription: str, entry: StoredEntry, mask: int, attempts: int, reason: str,
+        self,
+        subscription: str,
+        entry: StoredEntry,
+        mask: int,
+        attempts: int,
+        reason: str,
         done: Callable[[MagnetarError | None], None],
     ) -> None:
         """See `DeadLetters.give`."""
@@ -125,14 +141,17 @@ class TopicDeadLetters:
             return
         topic, target = TopicName.parse(self._host.name), host.dead_letter_target
         labels = DeadLetterLabels(
-            topic.full, topic.partition, group_of(subscription), attempts, reason,
+            topic.full,
+            topic.partition,
+            group_of(subscription),
+            attempts,
+            reason,
             self._lanes.office.clock.wall_ms(),
-            to_default_topic=target == default_dead_letter_topic(
-                topic.full, group_of(subscription)),
+            to_default_topic=target
+            == default_dead_letter_topic(topic.full, group_of(subscription)),
         )
         # Messages planned for a former target go there: only it knows whether they arrived.
-        former = planned(
-            host.forward_plans, entry, mask, lambda other: not _belongs(other, target))
+        former = planned(host.forward_plans, entry, mask, lambda other: not _belongs(other, target))
         for other, part in former.items():
             self._lane_to(subscription, other).give(entry, part, labels, settled)
             mask &= ~part
@@ -155,15 +174,20 @@ class TopicDeadLetters:
 
         is_partition = TopicName.parse(target).partition >= 0
         lane = self._lanes.lane(
-            subscription, target, lambda: self._in_trouble(subscription), REDRIVE,
-            None if is_partition else pass_on)
+            subscription,
+            target,
+            lambda: self._in_trouble(subscription),
+            REDRIVE,
+            None if is_partition else pass_on,
+        )
         _renew_roles(lane, self._host.queue_hosts()[subscription])
         return lane
 
     def _former(self, subscription: str, target: str) -> list[ForwardQueue]:
         """The lanes to targets other than this one and its partitions."""
         return [
-            lane for other, lane in self._lanes.of(subscription).items()
+            lane
+            for other, lane in self._lanes.of(subscription).items()
             if not _belongs(other, target)
         ]
 

@@ -84,7 +84,9 @@ class QueueHost(Protocol):
         """Returns once the record is durable. Write errors propagate."""
 
     def acknowledge(
-        self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None,
+        self,
+        individual: Sequence[MessagePosition],
+        cumulative: MessagePosition | None,
         on_done: OnDone,
     ) -> None: ...
 
@@ -113,7 +115,7 @@ class ForwardQueue:
     """A queue to one target, with a task that runs only while there is work."""
 
     def __init__(
-        self, host: QueueHost, target: str, entries: EntrySource, office: ForwardContext,
+        self, host: QueueHost, target: str, entries: EntrySource, office: ForwardContext
     ) -> None:
         limits = office.limits
         self._host = host
@@ -169,9 +171,7 @@ class ForwardQueue:
         """The plan whose outcome is unknown, if any."""
         return self._host.forward_plans.get(self.target)
 
-    def give(
-        self, entry: StoredEntry, mask: int, labels: Labels, on_settled: OnSettled
-    ) -> None:
+    def give(self, entry: StoredEntry, mask: int, labels: Labels, on_settled: OnSettled) -> None:
         """Forward the messages `mask` of an entry, acknowledge them, and call `on_settled`.
         Failures are retried until the lane closes."""
         keep = self._kept_bytes + len(entry.body) <= self._limits.kept_bytes
@@ -205,7 +205,8 @@ class ForwardQueue:
         self._news.set()
         if not self._closed and (self._task is None or self._task.done()):
             self._task = asyncio.get_running_loop().create_task(
-                self._run(), name=f"lane from {self._host.name} to {self.target}")
+                self._run(), name=f"lane from {self._host.name} to {self.target}"
+            )
 
     def close(self) -> None:
         """Stop at once; the next owner resolves a parcel in flight from its plan."""
@@ -289,7 +290,8 @@ class ForwardQueue:
             # Only an outlet that this lane released cleanly knows the last sequence id.
             fresh = not self._released or self.plan is not None
             self._outlet = await self._office.forwarder.open(
-                self.target, producer_name(self._host.topic_name, self._host.name), fresh=fresh)
+                self.target, producer_name(self._host.topic_name, self._host.name), fresh=fresh
+            )
             if self.keep_for and self._outlet.last_sequence_id < 0:
                 await self._office.forwarder.keep(self.target, self.keep_for)
         return self._outlet
@@ -315,7 +317,11 @@ class ForwardQueue:
     def _give_plan_up(self, plan: ForwardPlanned) -> None:
         _log.warning(
             "%s, %s: %s does not tell whether it has %d messages, which may be sent again",
-            self._host.topic_name, self._host.name, self.target, plan.count)
+            self._host.topic_name,
+            self._host.name,
+            self.target,
+            plan.count,
+        )
         self._settle_plan(plan)
 
     def _settle_plan(self, plan: ForwardPlanned) -> None:
@@ -381,10 +387,14 @@ class ForwardQueue:
             self._settle(piece.given, piece.mask)
 
     def _too_large(self, size_bytes: int, outlet: ForwardProducer) -> MessageTooLarge:
-        remedy = "raise its max_message_size_bytes" if size_bytes <= MAX_MESSAGE_SIZE_BYTES else (
-            "no topic can take that much, so skip the message")
+        remedy = (
+            "raise its max_message_size_bytes"
+            if size_bytes <= MAX_MESSAGE_SIZE_BYTES
+            else ("no topic can take that much, so skip the message")
+        )
         return MessageTooLarge(
-            f"{size_bytes} bytes; {self.target} allows {outlet.max_batch_bytes}: {remedy}")
+            f"{size_bytes} bytes; {self.target} allows {outlet.max_batch_bytes}: {remedy}"
+        )
 
     async def _acknowledge(self, plan: ForwardPlanned) -> None:
         positions = [
@@ -419,10 +429,9 @@ class ForwardQueue:
         """Under a publish rate, a large parcel would hold up the target's other producers."""
         assert self._outlet is not None
         messages_per_s, bytes_per_s = self._outlet.publish_rate
-        return (
-            len(parcel.copies) >= paced_size(self._limits.max_batch_messages, messages_per_s)
-            or parcel.size_bytes >= paced_size(self._limits.max_batch_bytes, bytes_per_s)
-        )
+        return len(parcel.copies) >= paced_size(
+            self._limits.max_batch_messages, messages_per_s
+        ) or parcel.size_bytes >= paced_size(self._limits.max_batch_bytes, bytes_per_s)
 
     def _unacknowledged(self, piece: Piece) -> int:
         """The piece's messages that still need sending, after acknowledgements and seeks."""

@@ -30,16 +30,18 @@ def is_partition_of(target: str, topic: str) -> bool:
 
 
 def planned(
-    plans: Mapping[str, ForwardPlanned], entry: StoredEntry, mask: int,
+    plans: Mapping[str, ForwardPlanned],
+    entry: StoredEntry,
+    mask: int,
     wanted: Callable[[str], bool],
 ) -> dict[str, int]:
     """The messages of `mask` that have an unresolved plan, for each `wanted` target."""
     return {
         target: mask & part.mask
-        for target, plan in plans.items() if wanted(target)
+        for target, plan in plans.items()
+        if wanted(target)
         for part in plan.parts
-        if (part.ledger_id, part.entry_id) == (entry.ledger_id, entry.entry_id)
-        and mask & part.mask
+        if (part.ledger_id, part.entry_id) == (entry.ledger_id, entry.entry_id) and mask & part.mask
     }
 
 
@@ -48,8 +50,12 @@ class PartitionRoutes:
     unresolved plan goes to the partition in that plan."""
 
     def __init__(
-        self, target: str, plans: Mapping[str, ForwardPlanned], forwarder: Forwarder,
-        clock: Clock, pass_on: Callable[[str, Piece], None],
+        self,
+        target: str,
+        plans: Mapping[str, ForwardPlanned],
+        forwarder: Forwarder,
+        clock: Clock,
+        pass_on: Callable[[str, Piece], None],
     ) -> None:
         self._topic = TopicName.parse(target)
         self._plans = plans
@@ -72,8 +78,7 @@ class PartitionRoutes:
     ) -> dict[str, int]:
         """Split `mask` by partition; messages that cannot be decoded go round-robin."""
         topic = self._topic.full
-        masks = planned(
-            self._plans, entry, mask, lambda target: is_partition_of(target, topic))
+        masks = planned(self._plans, entry, mask, lambda target: is_partition_of(target, topic))
         for part in masks.values():
             mask &= ~part
         for index in indexes_of(mask):

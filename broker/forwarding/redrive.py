@@ -31,12 +31,7 @@ from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.state.cursor import full_mask
 from broker.subscriptions.subscription import Subscription
-from magnetar.dead_letter import (
-    REDRIVEN_COUNT,
-    REDRIVEN_FROM,
-    DeadLetter,
-    without_dead_letter,
-)
+from magnetar.dead_letter import REDRIVEN_COUNT, REDRIVEN_FROM, DeadLetter, without_dead_letter
 from magnetar.entry import EntryView, indexes_of
 from magnetar.errors import (
     ConnectionFailed,
@@ -79,9 +74,7 @@ class RedriveLabels:
         before = kept.get(REDRIVEN_COUNT, "")
         count = int(before) if before.isascii() and before.isdigit() and len(before) < 10 else 0
         message_id = MessageId(self.partition, entry.ledger_id, entry.entry_id, index)
-        return kept | {
-            REDRIVEN_COUNT: str(count + 1), REDRIVEN_FROM: f"{self.topic} {message_id}",
-        }
+        return kept | {REDRIVEN_COUNT: str(count + 1), REDRIVEN_FROM: f"{self.topic} {message_id}"}
 
 
 class RedriveHost(Protocol):
@@ -96,7 +89,10 @@ class RedriveHost(Protocol):
     def subscription_named(self, name: str) -> Subscription | None: ...
 
     async def open_consumer(
-        self, request: OpenConsumer, deliver: OnDeliveries, ended: OnEnded,
+        self,
+        request: OpenConsumer,
+        deliver: OnDeliveries,
+        ended: OnEnded,
         backlog_bytes: Callable[[], int] = lambda: 0,
     ) -> ConsumerSession: ...
 
@@ -109,7 +105,11 @@ class Redrive:
     """One run; `run` may be cancelled at any time."""
 
     def __init__(
-        self, host: RedriveHost, request: RedriveRequest, clock: Clock, told: OnProgress,
+        self,
+        host: RedriveHost,
+        request: RedriveRequest,
+        clock: Clock,
+        told: OnProgress,
         permit: Callable[[TopicName], Awaitable[None]] = _anywhere,
     ) -> None:
         self._host = host
@@ -138,16 +138,21 @@ class Redrive:
         request = self._request
         if not request.subscription:
             raise InvalidArgument(
-                "a redrive needs the name of a subscription, which keeps its position")
+                "a redrive needs the name of a subscription, which keeps its position"
+            )
         if request.to and TopicName.parse(request.to).base == TopicName.parse(request.topic).base:
             raise InvalidArgument(f"{request.to} is where the dead letters are; name another topic")
         # An exclusive consumer without permits locks the subscription.
         session = await self._host.open_consumer(
             OpenConsumer(
-                request.topic, request.subscription, initial_position=InitialPosition.EARLIEST,
+                request.topic,
+                request.subscription,
+                initial_position=InitialPosition.EARLIEST,
                 consumer_name="redrive",
             ),
-            lambda _deliveries: None, self._end)
+            lambda _deliveries: None,
+            self._end,
+        )
         try:
             subscription = self._host.subscription_named(request.subscription)
             assert subscription is not None, "it has just been attached to"
@@ -180,7 +185,8 @@ class Redrive:
                 if entry.first_ordinal >= end or self._chosen_all:
                     return
                 mask = full_mask(entry.count) & ~subscription.cursor.mask(
-                    entry.first_ordinal, entry.count)
+                    entry.first_ordinal, entry.count
+                )
                 if mask:
                     await self._give(entry, mask)
                 after = entry.position
@@ -242,7 +248,8 @@ class Redrive:
             topic = TopicName.parse(self._host.name)
             labels = self._labels[target] = RedriveLabels(topic.full, topic.partition, target)
         self._host.forward_queues.lane(self._request.subscription, target).give(
-            entry, mask, labels, settled)
+            entry, mask, labels, settled
+        )
 
     async def _target(self, view: EntryView, entry: StoredEntry, index: int) -> str | None:
         """The target topic or partition; empty if there is none, None if the filter rejects the

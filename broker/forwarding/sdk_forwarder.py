@@ -36,7 +36,10 @@ class SdkForwarder:
     credentials for acting on behalf of a principal."""
 
     def __init__(
-        self, broker: Address, clock: Clock, random: Random,
+        self,
+        broker: Address,
+        clock: Clock,
+        random: Random,
         limits: ForwarderLimits | None = None,
         authentication: Callable[[Principal], Authentication | None] = lambda _principal: None,
         tls: ClientTls | None = None,
@@ -69,19 +72,29 @@ class SdkForwarder:
         log = await self._log_of(topic)
         with suppress(ConsumerBusy):  # it is in use, so it exists
             consumer = await self._speaker().subscribe(
-                log, subscription, initial_position=InitialPosition.Earliest)
+                log, subscription, initial_position=InitialPosition.Earliest
+            )
             await consumer.close()
 
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:
         """See `Forwarder.redrive`. The principal's permissions apply, not the broker's."""
         async with self._new_client(principal) as client:
             done = await client.redrive(
-                request.topic, subscription=request.subscription, to=request.to or None,
+                request.topic,
+                subscription=request.subscription,
+                to=request.to or None,
                 max_messages=request.max_messages or None,
-                patience_millis=round(request.patience_s * 1000))
+                patience_millis=round(request.patience_s * 1000),
+            )
         return RedriveProgress(
-            done.moved, done.unwanted, done.without_target, done.refused, done.problem,
-            done.targets, done=True)
+            done.moved,
+            done.unwanted,
+            done.without_target,
+            done.refused,
+            done.problem,
+            done.targets,
+            done=True,
+        )
 
     async def _log_of(self, topic: str) -> str:
         """The topic itself, or partition 0 if it is partitioned."""
@@ -101,8 +114,10 @@ class SdkForwarder:
         await self._take_room()
         try:
             producer = await self._speaker().create_producer(
-                await self._log_of(topic), producer_name,
-                send_timeout_millis=round(self._limits.send_timeout_s * 1000))
+                await self._log_of(topic),
+                producer_name,
+                send_timeout_millis=round(self._limits.send_timeout_s * 1000),
+            )
         except BaseException:
             self.left()
             raise
@@ -136,11 +151,17 @@ class SdkForwarder:
     def _new_client(self, principal: Principal) -> Client:
         scheme, tls = ("magnetar+tls", self._tls) if self._tls else ("magnetar", ClientTls())
         return Client(
-            f"{scheme}://{self._broker}", clock=self._clock, random=self._random,
-            tls_trust_certs_file_path=tls.trust_certs, tls_server_name=tls.server_name,
-            tls_certificate_file_path=tls.certificate, tls_private_key_file_path=tls.key,
-            operation_timeout_seconds=self._limits.open_timeout_s, listener_name="",
-            authentication=self._authentication(principal))
+            f"{scheme}://{self._broker}",
+            clock=self._clock,
+            random=self._random,
+            tls_trust_certs_file_path=tls.trust_certs,
+            tls_server_name=tls.server_name,
+            tls_certificate_file_path=tls.certificate,
+            tls_private_key_file_path=tls.key,
+            operation_timeout_seconds=self._limits.open_timeout_s,
+            listener_name="",
+            authentication=self._authentication(principal),
+        )
 
     async def _take_room(self) -> None:
         while self.open_producers >= self._limits.max_producers and not self._closed:
@@ -167,7 +188,8 @@ class SdkForwarder:
         self._wake()
         if self._sweeping is None or self._sweeping.done():
             self._sweeping = asyncio.get_running_loop().create_task(
-                self._sweep(), name="forwarder sweep")
+                self._sweep(), name="forwarder sweep"
+            )
 
     def drop(self, producer: AnyProducer) -> None:
         """Close the producer in the background."""

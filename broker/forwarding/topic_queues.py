@@ -33,8 +33,12 @@ class TopicQueues:
         return self._office
 
     def lane(
-        self, subscription: str, target: str, in_trouble: Callable[[], None] | None = None,
-        keep_for: str = "", pass_on: Callable[[str, Piece], None] | None = None,
+        self,
+        subscription: str,
+        target: str,
+        in_trouble: Callable[[], None] | None = None,
+        keep_for: str = "",
+        pass_on: Callable[[str, Piece], None] | None = None,
     ) -> ForwardQueue:
         """Get or create a lane, and set the given callbacks. See `PartitionRoutes` for
         `pass_on`."""
@@ -49,7 +53,8 @@ class TopicQueues:
             lane.in_trouble, lane.keep_for = in_trouble, keep_for
         if pass_on is not None and lane.routes is None:
             lane.routes = PartitionRoutes(
-                target, host.forward_plans, office.forwarder, office.clock, pass_on)
+                target, host.forward_plans, office.forwarder, office.clock, pass_on
+            )
         return lane
 
     def of(self, subscription: str) -> Mapping[str, ForwardQueue]:
@@ -97,7 +102,8 @@ class TopicQueues:
     def problems(self) -> dict[str, str]:
         """Why forwarding is stuck, by subscription."""
         return {
-            name: problem for name, lanes in self._lanes.items()
+            name: problem
+            for name, lanes in self._lanes.items()
             for lane in lanes.values()
             if (problem := lane.problem or lane.problem_aside) is not None
         }

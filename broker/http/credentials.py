@@ -34,8 +34,10 @@ async def principal_of(access: AccessControl, request: web.Request) -> Principal
     """Who sent it. Raises ConnectionFailed if that cannot be found out now."""
     tls = request.get_extra_info("ssl_object")
     return await access.principal(
-        request.remote or "", request.headers.get("Authorization", ""),
-        (tls and tls.getpeercert(binary_form=True)) or b"")
+        request.remote or "",
+        request.headers.get("Authorization", ""),
+        (tls and tls.getpeercert(binary_form=True)) or b"",
+    )
 
 
 def authorize_pages(control: Callable[[], AccessControl | None]) -> Any:

@@ -11,7 +11,9 @@ from broker.subscriptions.subscription import Subscription
 from serverlib.metric_table import Value
 
 WAITS = {
-    Wait.TURN: "again", Wait.TIME: "delayed", Wait.PATH: "set_aside",
+    Wait.TURN: "again",
+    Wait.TIME: "delayed",
+    Wait.PATH: "set_aside",
     Wait.DEAD_LETTER: "dead_letter",
 }
 

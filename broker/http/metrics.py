@@ -18,94 +18,111 @@ from broker.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from serverlib.metric_table import MetricTable, Value
 
-BROKER_METRICS: Final = MetricTable("magnetar_broker_", {
-    "State": {
-        "serving": "1 while this broker is registered and serves clients.",
-        "topics": "Topics loaded on this broker.",
-        "subscriptions": "Subscriptions of the loaded topics.",
-        "producers": "Connected producers.",
-        "consumers": "Connected consumers.",
-        "streams": "Open gRPC streams from clients.",
-        "relays": "Streams passed on to another broker because the client cannot reach it.",
-        "topic_watchers": "Clients following which topics are created and deleted.",
-        "takeovers_total": "Topics taken over from brokers that stopped answering.",
-        "hand_offs_total": "Topics handed over to another broker.",
-        "failed_hand_offs_total": "Hand-offs that were refused or did not finish.",
-        "failed_topics_total": "Topics closed because their data could not be written."
-        " They open again at the next request.",
-        "admin_calls_total": "Administration calls.",
-        "admin_failed_calls_total": "Administration calls that returned an error.",
+BROKER_METRICS: Final = MetricTable(
+    "magnetar_broker_",
+    {
+        "State": {
+            "serving": "1 while this broker is registered and serves clients.",
+            "topics": "Topics loaded on this broker.",
+            "subscriptions": "Subscriptions of the loaded topics.",
+            "producers": "Connected producers.",
+            "consumers": "Connected consumers.",
+            "streams": "Open gRPC streams from clients.",
+            "relays": "Streams passed on to another broker because the client cannot reach it.",
+            "topic_watchers": "Clients following which topics are created and deleted.",
+            "takeovers_total": "Topics taken over from brokers that stopped answering.",
+            "hand_offs_total": "Topics handed over to another broker.",
+            "failed_hand_offs_total": "Hand-offs that were refused or did not finish.",
+            "failed_topics_total": "Topics closed because their data could not be written."
+            " They open again at the next request.",
+            "admin_calls_total": "Administration calls.",
+            "admin_failed_calls_total": "Administration calls that returned an error.",
+        },
+        "Publishing": {
+            "published_messages_total": "Messages published."
+            " A delayed message counts when it is accepted, not again when it is due.",
+            "published_batches_total": "Batches published.",
+            "published_bytes_total": "Bytes published.",
+            "duplicate_batches_total": "Batches received again that were already stored."
+            " They are acknowledged and not stored twice.",
+            "refused_batches_total": "Batches refused with an error to the producer.",
+            "pending_publish_bytes": "Bytes sent to bookies and not acknowledged yet.",
+            "blocked_topics": (
+                "Topics that cannot store messages because too few bookies take them."
+            ),
+            "held_topics": "Topics whose producers wait because the backlog quota is reached.",
+            "sources": "Producer names remembered to recognize duplicates.",
+            "forgotten_sources": (
+                "Generated producer names forgotten since their topics were loaded."
+            ),
+        },
+        "Storage and memory": {
+            "stored_bytes": "Bytes of the loaded topics' entries, counting one copy.",
+            "tail_cache_bytes": "Memory used to cache the newest entries for consumers.",
+            "tail_cache_entries": "Entries in that cache.",
+            "cursor_chunks": "Blocks of memory that record individual acknowledgements.",
+        },
+        "Consuming": {
+            "backlog_messages": "Messages not acknowledged yet, summed over all subscriptions.",
+            "unacknowledged_messages": "Messages delivered to consumers and not acknowledged yet.",
+            "in_flight_entries": "Entries delivered to consumers and not fully acknowledged yet.",
+            "waiting_messages{wait}": (
+                "Messages waiting to be delivered. `again`: redelivered as soon"
+                " as a consumer takes them; `delayed`: redelivered later; `set_aside`: skipped"
+                " until"
+                " their"
+                " key or consumer is free; `dead_letter`: on their way to the dead-letter topic."
+            ),
+            "waiting_entries": "Entries with such messages.",
+            "bounded_subscriptions{bound}": "Subscriptions that have reached a limit, by limit.",
+            "ordered_keys": "Keys with messages that are delivered, waiting or failed.",
+            "held_keys": (
+                "Keys whose messages wait until a failed message with the same key succeeds."
+            ),
+            "pull_sessions": "Clients that fetch messages by pulling.",
+            "pull_leased_entries": "Entries fetched by pulling and not acknowledged yet.",
+            "expired_messages": "Messages dropped because their time to live ended,"
+            " since their topics were loaded.",
+            "evicted_messages": "Messages dropped unread to keep a backlog quota,"
+            " since their topics were loaded.",
+            "dropped_messages_total": "Messages of non-persistent topics dropped"
+            " before every subscription acknowledged them.",
+        },
+        "Dead letters": {
+            "forwarded_messages_total": "Messages copied to another topic,"
+            " such as a dead-letter topic.",
+            "forward_failures_total": "Failed attempts to copy messages to another topic.",
+            "forward_waiting_messages": "Messages waiting to be copied to another topic.",
+            "forward_problems": (
+                "Subscriptions whose messages cannot be copied to another topic now."
+            ),
+            "shortened_reasons": "Failure reasons cut short to save memory,"
+            " since their topics were loaded.",
+        },
+        "Delayed messages": {
+            "scheduled_messages": "Delayed messages that are not due yet.",
+            "schedule_scheduled_messages_total": "Delayed messages accepted.",
+            "schedule_fired_messages_total": "Delayed messages that became due.",
+            "schedule_fired_entries_total": "Entries written for messages that became due.",
+            "schedule_cancelled_messages_total": "Delayed messages cancelled.",
+            "schedule_moved_messages_total": "Delayed messages moved to another time.",
+            "schedule_memory_bytes": "Memory used by delayed messages.",
+            "schedule_held_topics": "Topics whose producers wait"
+            " because delayed messages use too much memory.",
+            "blocked_schedules": "Topics whose delayed messages cannot be stored"
+            " because too few bookies take them.",
+        },
     },
-    "Publishing": {
-        "published_messages_total": "Messages published."
-        " A delayed message counts when it is accepted, not again when it is due.",
-        "published_batches_total": "Batches published.",
-        "published_bytes_total": "Bytes published.",
-        "duplicate_batches_total": "Batches received again that were already stored."
-        " They are acknowledged and not stored twice.",
-        "refused_batches_total": "Batches refused with an error to the producer.",
-        "pending_publish_bytes": "Bytes sent to bookies and not acknowledged yet.",
-        "blocked_topics": "Topics that cannot store messages because too few bookies take them.",
-        "held_topics": "Topics whose producers wait because the backlog quota is reached.",
-        "sources": "Producer names remembered to recognize duplicates.",
-        "forgotten_sources": "Generated producer names forgotten since their topics were loaded.",
-    },
-    "Storage and memory": {
-        "stored_bytes": "Bytes of the loaded topics' entries, counting one copy.",
-        "tail_cache_bytes": "Memory used to cache the newest entries for consumers.",
-        "tail_cache_entries": "Entries in that cache.",
-        "cursor_chunks": "Blocks of memory that record individual acknowledgements.",
-    },
-    "Consuming": {
-        "backlog_messages": "Messages not acknowledged yet, summed over all subscriptions.",
-        "unacknowledged_messages": "Messages delivered to consumers and not acknowledged yet.",
-        "in_flight_entries": "Entries delivered to consumers and not fully acknowledged yet.",
-        "waiting_messages{wait}": "Messages waiting to be delivered. `again`: redelivered as soon"
-        " as a consumer takes them; `delayed`: redelivered later; `set_aside`: skipped until their"
-        " key or consumer is free; `dead_letter`: on their way to the dead-letter topic.",
-        "waiting_entries": "Entries with such messages.",
-        "bounded_subscriptions{bound}": "Subscriptions that have reached a limit, by limit.",
-        "ordered_keys": "Keys with messages that are delivered, waiting or failed.",
-        "held_keys": "Keys whose messages wait until a failed message with the same key succeeds.",
-        "pull_sessions": "Clients that fetch messages by pulling.",
-        "pull_leased_entries": "Entries fetched by pulling and not acknowledged yet.",
-        "expired_messages": "Messages dropped because their time to live ended,"
-        " since their topics were loaded.",
-        "evicted_messages": "Messages dropped unread to keep a backlog quota,"
-        " since their topics were loaded.",
-        "dropped_messages_total": "Messages of non-persistent topics dropped"
-        " before every subscription acknowledged them.",
-    },
-    "Dead letters": {
-        "forwarded_messages_total": "Messages copied to another topic,"
-        " such as a dead-letter topic.",
-        "forward_failures_total": "Failed attempts to copy messages to another topic.",
-        "forward_waiting_messages": "Messages waiting to be copied to another topic.",
-        "forward_problems": "Subscriptions whose messages cannot be copied to another topic now.",
-        "shortened_reasons": "Failure reasons cut short to save memory,"
-        " since their topics were loaded.",
-    },
-    "Delayed messages": {
-        "scheduled_messages": "Delayed messages that are not due yet.",
-        "schedule_scheduled_messages_total": "Delayed messages accepted.",
-        "schedule_fired_messages_total": "Delayed messages that became due.",
-        "schedule_fired_entries_total": "Entries written for messages that became due.",
-        "schedule_cancelled_messages_total": "Delayed messages cancelled.",
-        "schedule_moved_messages_total": "Delayed messages moved to another time.",
-        "schedule_memory_bytes": "Memory used by delayed messages.",
-        "schedule_held_topics": "Topics whose producers wait"
-        " because delayed messages use too much memory.",
-        "blocked_schedules": "Topics whose delayed messages cannot be stored"
-        " because too few bookies take them.",
-    },
-})
+)
 
 
 class BrokerMetrics(Collector):
     """Reads the counters when asked, so that counting costs nothing. `others` are the collectors of
     other parts of this process."""
 
-    def __init__(self, served: Callable[[], HandlerContext | None], others: Sequence[Collector]) -> None:
+    def __init__(
+        self, served: Callable[[], HandlerContext | None], others: Sequence[Collector]
+    ) -> None:
         self._others = others
         self._served = served
 
@@ -135,7 +152,8 @@ class BrokerMetrics(Collector):
         snapshot = TopicSnapshot(topics, broker.settings.metrics.subscriptions)
         yield from BROKER_METRICS.families(values)
         yield from TOPIC_METRICS.families(
-            snapshot.values | snapshot.discarded(broker.site.discarded))
+            snapshot.values | snapshot.discarded(broker.site.discarded)
+        )
         named = replace(PULSAR_METRICS, labels={"cluster": broker.peers.own_name})
         yield from named.families(pulsar_values(snapshot, broker.clock.monotonic_s()))
         for other in self._others:

@@ -34,8 +34,10 @@ _ALIASES: Final = {
     "subscription_consumers_count": "subscription_consumers",
 }
 _RATES: Final = {
-    "rate_in": "Messages published", "throughput_in": "Bytes published",
-    "rate_out": "Messages delivered", "throughput_out": "Bytes delivered",
+    "rate_in": "Messages published",
+    "throughput_in": "Bytes published",
+    "rate_out": "Messages delivered",
+    "throughput_out": "Bytes delivered",
     "subscription_msg_rate_out": "Messages delivered",
     "subscription_msg_throughput_out": "Bytes delivered",
 }
@@ -47,9 +49,11 @@ _LATENCIES_S: Final = {
     "storage_write_latency_overflow": math.inf,
 }
 _SIZES_BYTES: Final = {
-    "entry_size_le_128": 128, "entry_size_le_512": 512,
+    "entry_size_le_128": 128,
+    "entry_size_le_512": 512,
     **{f"entry_size_le_{bound_kb}_kb": bound_kb << 10 for bound_kb in (1, 2, 4, 16, 100)},
-    "entry_size_le_1_mb": 1 << 20, "entry_size_le_overflow": math.inf,
+    "entry_size_le_1_mb": 1 << 20,
+    "entry_size_le_overflow": math.inf,
 }
 _TEXTS: Final = {
     **{name: f"The same as `magnetar_{ours}`." for name, ours in _ALIASES.items()},
@@ -58,14 +62,22 @@ _TEXTS: Final = {
     **dict.fromkeys(_SIZES_BYTES, "Batches of the last minute in this range of sizes."),
 }
 
-PULSAR_METRICS: Final = MetricTable("pulsar_", {"Pulsar's names": {
-    "version_info{version}": "Always 1; the label is Magnetar's version.",
-    "broker_publish_latency{quantile}": "Publish latency in milliseconds, over the last minute.",
-    **{
-        name + (BY_SUBSCRIPTION if name.startswith("subscription_") else BY_TOPIC): text
-        for name, text in _TEXTS.items()
+PULSAR_METRICS: Final = MetricTable(
+    "pulsar_",
+    {
+        "Pulsar's names": {
+            "version_info{version}": "Always 1; the label is Magnetar's version.",
+            "broker_publish_latency{quantile}": (
+                "Publish latency in milliseconds, over the last minute."
+            ),
+            **{
+                name + (BY_SUBSCRIPTION if name.startswith("subscription_") else BY_TOPIC): text
+                for name, text in _TEXTS.items()
+            },
+        }
     },
-}}, {"cluster": DEFAULT_CLUSTER})
+    {"cluster": DEFAULT_CLUSTER},
+)
 
 
 def pulsar_values(snapshot: TopicSnapshot, now_s: float) -> dict[str, Value]:

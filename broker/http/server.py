@@ -1,11 +1,11 @@
 """HTTP for operators: health and metrics.
 
-    GET  /healthz     200 while the process is worth keeping
-    GET  /readyz      200 while it is registered, serves, and reaches the metadata, else 503; the
-                      text says when no messages can be stored: consumers are to come all the same
-    GET  /metrics     Prometheus text
-    GET  /v1/broker   state as JSON
-    /admin/v2, /lookup/v2, /openapi.json, /docs: see `broker.http.rest`
+GET  /healthz     200 while the process is worth keeping
+GET  /readyz      200 while it is registered, serves, and reaches the metadata, else 503; the
+                  text says when no messages can be stored: consumers are to come all the same
+GET  /metrics     Prometheus text
+GET  /v1/broker   state as JSON
+/admin/v2, /lookup/v2, /openapi.json, /docs: see `broker.http.rest`
 """
 
 from __future__ import annotations
@@ -33,13 +33,17 @@ from serverlib.operator_pages import add_operator_pages
 
 
 class BrokerHttp:
-    """A `ProtocolHandler`. It answers as soon as it is open, so that operators see a broker that starts."""
+    """The HTTP protocol handler. It responds at once, so that operators can watch a start."""
 
     protocol: Final = HTTP
 
     def __init__(
-        self, listen: Address, broker_id: BrokerId, health: BrokerHealth,
-        advertised: Address | None = None, tls: Tls | None = None,
+        self,
+        listen: Address,
+        broker_id: BrokerId,
+        health: BrokerHealth,
+        advertised: Address | None = None,
+        tls: Tls | None = None,
     ) -> None:
         self._listen = listen
         self._tls = tls
@@ -50,26 +54,32 @@ class BrokerHttp:
         self.collectors: list[Collector] = []
         """More metrics to show beside the broker's."""
         application = web.Application(client_max_size=REQUEST_BYTES, middlewares=[self._identify])
-        application.add_routes([
-            web.get("/healthz", self._alive),
-            web.get("/readyz", self._readiness),
-            web.get("/status.html", self._readiness),  # where Pulsar's probes ask
-            web.get("/v1/broker", self._state),
-        ])
+        application.add_routes(
+            [
+                web.get("/healthz", self._alive),
+                web.get("/readyz", self._readiness),
+                web.get("/status.html", self._readiness),  # where Pulsar's probes ask
+                web.get("/v1/broker", self._state),
+            ]
+        )
         application.middlewares.append(
-            authorize_pages(lambda: None if self._served is None else self._served.broker.access))
+            authorize_pages(lambda: None if self._served is None else self._served.broker.access)
+        )
         application.on_response_prepare.append(add_challenges)
         self._rest = RestApi(lambda: self._served)
         self._rest.add_to(application)
         add_operator_pages(
-            application, lambda: f"broker {broker_id}",
-            BrokerMetrics(lambda: self._served, self.collectors))
+            application,
+            lambda: f"broker {broker_id}",
+            BrokerMetrics(lambda: self._served, self.collectors),
+        )
         self._runner = admin_runner(application)
 
     @property
     def counters(self) -> HandlerCounters:
         return HandlerCounters(
-            admin_calls=self._rest.calls, admin_failed_calls=self._rest.failed_calls)
+            admin_calls=self._rest.calls, admin_failed_calls=self._rest.failed_calls
+        )
 
     async def open(self) -> Address:
         return await open_admin_port(self._runner, self._listen, self._names, self._tls)
@@ -86,7 +96,8 @@ class BrokerHttp:
         if self._served is None:
             return await handler(request)
         chosen = request_id.given_or_new(
-            request.headers.get(request_id.HEADER, ""), self._served.broker.random)
+            request.headers.get(request_id.HEADER, ""), self._served.broker.random
+        )
         with request_id.using(chosen):
             response = await handler(request)
         response.headers[request_id.HEADER] = chosen
@@ -113,27 +124,32 @@ class BrokerHttp:
         """State of this broker and its topics as JSON."""
         broker = None if self._served is None else self._served.broker
         topics = [] if broker is None else broker.registry.all()
-        return web.json_response({
-            "broker_id": self._broker_id,
-            "address": "" if broker is None else str(broker.address),
-            "ready": broker is not None and broker.serving,
-            "topics": [
-                {
-                    "name": topic.name,
-                    "epoch": topic.log.managed.owner.epoch,
-                    "producers": len(topic.publishing.producers),
-                    "end_ordinal": topic.log.end_ordinal,
-                    "blocked": topic.log.managed.blocked_reason,
-                    "forward_problems": topic.forward_queues.problems,
-                    "subscriptions": [
-                        {
-                            "name": group_of(one.name), "member": one.member,
-                            "type": one.kind.name.lower(), "consumers": len(one.consumers),
-                            "backlog": one.backlog_messages, "blocked": one.dispatcher.problem,
-                        }
-                        for one in topic.subscriptions()
-                    ],
-                }
-                for topic in topics[:1_000]
-            ],
-        })
+        return web.json_response(
+            {
+                "broker_id": self._broker_id,
+                "address": "" if broker is None else str(broker.address),
+                "ready": broker is not None and broker.serving,
+                "topics": [
+                    {
+                        "name": topic.name,
+                        "epoch": topic.log.managed.owner.epoch,
+                        "producers": len(topic.publishing.producers),
+                        "end_ordinal": topic.log.end_ordinal,
+                        "blocked": topic.log.managed.blocked_reason,
+                        "forward_problems": topic.forward_queues.problems,
+                        "subscriptions": [
+                            {
+                                "name": group_of(one.name),
+                                "member": one.member,
+                                "type": one.kind.name.lower(),
+                                "consumers": len(one.consumers),
+                                "backlog": one.backlog_messages,
+                                "blocked": one.dispatcher.problem,
+                            }
+                            for one in topic.subscriptions()
+                        ],
+                    }
+                    for topic in topics[:1_000]
+                ],
+            }
+        )

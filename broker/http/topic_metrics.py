@@ -48,110 +48,147 @@ def _of_subscriptions(text: str, read: Callable[[Subscription], float]) -> _Line
 _TOPIC: Final[Mapping[str, _Line[Series]]] = {
     "topic_publish_seconds": _Line(
         "Histogram of the time from accepting a batch until it is durable. It leaves out the wait"
-        " for a rate or a quota.", lambda one: one.meters.publish_seconds),
+        " for a rate or a quota.",
+        lambda one: one.meters.publish_seconds,
+    ),
     "topic_end_to_end_seconds": _Line(
         "Histogram of the time from accepting a batch, or from a delayed message becoming due,"
         " until it is first sent to a subscription's consumer, in whole milliseconds.",
-        lambda one: one.meters.end_to_end_seconds),
+        lambda one: one.meters.end_to_end_seconds,
+    ),
     "topic_batch_bytes": _Line(
-        "Histogram of the size of published batches.", lambda one: one.meters.batch_bytes),
+        "Histogram of the size of published batches.", lambda one: one.meters.batch_bytes
+    ),
     "topic_published_messages_total": _Line(
-        "Messages published.", lambda one: one.meters.incoming.messages),
+        "Messages published.", lambda one: one.meters.incoming.messages
+    ),
     "topic_published_bytes_total": _Line("Bytes published.", lambda one: one.meters.incoming.bytes),
     "topic_delivered_messages_total": _Line(
-        "Messages sent to consumers and readers.", lambda one: one.meters.outgoing.messages),
+        "Messages sent to consumers and readers.", lambda one: one.meters.outgoing.messages
+    ),
     "topic_delivered_bytes_total": _Line(
-        "Bytes sent to consumers and readers.", lambda one: one.meters.outgoing.bytes),
+        "Bytes sent to consumers and readers.", lambda one: one.meters.outgoing.bytes
+    ),
     "topic_backlog_messages": _of_subscriptions(
         "Messages not acknowledged yet, summed over the subscriptions.",
-        lambda one: one.backlog_messages if one.name else 0),
+        lambda one: one.backlog_messages if one.name else 0,
+    ),
     "topic_backlog_bytes": _of_topics(
         "Size of the backlog, as the backlog quota counts it.",
-        lambda one: one.quota.status().size_bytes),
+        lambda one: one.quota.status().size_bytes,
+    ),
     "topic_stored_bytes": _of_topics(
-        "Bytes stored, counting one copy.", lambda one: one.log.managed.size_bytes),
+        "Bytes stored, counting one copy.", lambda one: one.log.managed.size_bytes
+    ),
     "topic_scheduled_messages": _of_topics(
-        "Delayed messages that are not due yet.", lambda one: one.schedule.count),
+        "Delayed messages that are not due yet.", lambda one: one.schedule.count
+    ),
     "topic_loaded": _Line("Loaded topics and partitions.", lambda one: len(one.topics)),
     "topic_subscriptions": _of_topics("Subscriptions.", lambda one: len(one.state.subscriptions)),
     "topic_producers": _of_topics(
-        "Connected producers.", lambda one: len(one.publishing.producers)),
+        "Connected producers.", lambda one: len(one.publishing.producers)
+    ),
     "topic_consumers": _of_subscriptions(
-        "Connected consumers and readers.", lambda one: len(one.consumers)),
+        "Connected consumers and readers.", lambda one: len(one.consumers)
+    ),
     "topic_throttled_producers": _of_topics(
         "Producers that the publish rate slows down.",
-        lambda one: len(one.publishing.throttle.throttled)),
+        lambda one: len(one.publishing.throttle.throttled),
+    ),
     "topic_throttled_subscriptions": _of_subscriptions(
         "Subscriptions and readers that a dispatch rate slows down.",
-        lambda one: one.dispatcher.throttled_by is not None),
+        lambda one: one.dispatcher.throttled_by is not None,
+    ),
     "replication_sent_messages_total": _Line(
-        "Messages that other clusters have confirmed.", lambda one: one.meters.replicated.messages),
+        "Messages that other clusters have confirmed.", lambda one: one.meters.replicated.messages
+    ),
     "replication_sent_bytes_total": _Line(
-        "Bytes that other clusters have confirmed.", lambda one: one.meters.replicated.bytes),
+        "Bytes that other clusters have confirmed.", lambda one: one.meters.replicated.bytes
+    ),
     "replication_received_messages_total": _Line(
-        "Messages accepted from other clusters.", lambda one: one.meters.copied.messages),
+        "Messages accepted from other clusters.", lambda one: one.meters.copied.messages
+    ),
     "replication_received_bytes_total": _Line(
-        "Bytes accepted from other clusters.", lambda one: one.meters.copied.bytes),
+        "Bytes accepted from other clusters.", lambda one: one.meters.copied.bytes
+    ),
 }
 _SUBSCRIPTION: Final[Mapping[str, _Line[Subscription]]] = {
     "subscription_backlog_messages": _Line(
-        "Messages not acknowledged yet.", lambda one: one.backlog_messages),
+        "Messages not acknowledged yet.", lambda one: one.backlog_messages
+    ),
     "subscription_unacknowledged_messages": _Line(
         "Messages delivered and not acknowledged yet.",
-        lambda one: one.dispatcher.in_flight.messages),
+        lambda one: one.dispatcher.in_flight.messages,
+    ),
     "subscription_delivered_messages_total": _Line(
-        "Messages sent to consumers.", lambda one: one.dispatcher.traffic.messages),
+        "Messages sent to consumers.", lambda one: one.dispatcher.traffic.messages
+    ),
     "subscription_consumers": _Line("Connected consumers.", lambda one: len(one.consumers)),
 }
 _PEER: Final[Mapping[str, _Line[list[ReplicationStats]]]] = {
     "replication_backlog_messages": _Line(
         "Messages that the peer has not confirmed.",
-        lambda links: sum(one.backlog_messages for one in links)),
+        lambda links: sum(one.backlog_messages for one in links),
+    ),
     "replication_backlog_bytes": _Line(
         "Size of those messages, without delayed ones.",
-        lambda links: sum(one.backlog_bytes for one in links)),
+        lambda links: sum(one.backlog_bytes for one in links),
+    ),
     "replication_backlog_seconds": _Line(
         "Age of the oldest of those messages.",
-        lambda links: max(one.backlog_seconds for one in links)),
+        lambda links: max(one.backlog_seconds for one in links),
+    ),
     "replication_pending_acknowledgements": _Line(
         "Acknowledgements of replicated subscriptions that the peer has not confirmed.",
-        lambda links: sum(one.pending_acknowledgements for one in links)),
+        lambda links: sum(one.pending_acknowledgements for one in links),
+    ),
     "replication_disconnected_topics": _Line(
         "Topics and partitions without a link to the peer.",
-        lambda links: sum(not one.connected for one in links)),
+        lambda links: sum(not one.connected for one in links),
+    ),
     "replication_dropped_messages": _Line(
         "Messages that a quota or a truncation removed before the peer confirmed them.",
-        lambda links: sum(one.dropped_messages for one in links)),
+        lambda links: sum(one.dropped_messages for one in links),
+    ),
 }
 _DISCARDED: Final = "replication_discarded_messages_total"
 _ORIGIN: Final[Mapping[str, _Line[list[int]]]] = {
     "replication_complete_until_seconds": _Line(
         "Unix time, by the peer's clock, up to which its messages have arrived here; 0 if unknown.",
-        lambda times_ms: min(times_ms) / 1000),
+        lambda times_ms: min(times_ms) / 1000,
+    )
 }
 _LAG: Final[Mapping[str, _Line[SubscriptionLag]]] = {
     "subscription_replication_pending_acknowledgements": _Line(
         "Acknowledgements of the subscription that the peer has not confirmed.",
-        lambda lag: lag.pending_acknowledgements),
+        lambda lag: lag.pending_acknowledgements,
+    ),
     "subscription_replication_pending_bytes": _Line(
         "Estimated size of the messages whose acknowledgements the peer has not confirmed.",
-        lambda lag: lag.pending_bytes),
+        lambda lag: lag.pending_bytes,
+    ),
     "subscription_replication_pending_seconds": _Line(
         "Age of the subscription's oldest acknowledgement that the peer has not confirmed.",
-        lambda lag: lag.pending_seconds),
+        lambda lag: lag.pending_seconds,
+    ),
 }
 
-TOPIC_METRICS: Final = MetricTable("magnetar_", {
-    "By namespace and topic": {name + BY_TOPIC: one.text for name, one in _TOPIC.items()},
-    "By subscription": {name + BY_SUBSCRIPTION: one.text for name, one in _SUBSCRIPTION.items()},
-    "By peer": {
-        **{name + BY_PEER: one.text for name, one in _PEER.items()},
-        _DISCARDED + "{namespace,peer}": "Messages that this broker has dropped before the peer"
-        " confirmed them. Unlike the gauge above, it does not change when a topic moves.",
-        **{name + BY_PEER: one.text for name, one in _ORIGIN.items()},
-        **{name + BY_SUBSCRIPTION_AND_PEER: one.text for name, one in _LAG.items()},
+TOPIC_METRICS: Final = MetricTable(
+    "magnetar_",
+    {
+        "By namespace and topic": {name + BY_TOPIC: one.text for name, one in _TOPIC.items()},
+        "By subscription": {
+            name + BY_SUBSCRIPTION: one.text for name, one in _SUBSCRIPTION.items()
+        },
+        "By peer": {
+            **{name + BY_PEER: one.text for name, one in _PEER.items()},
+            _DISCARDED + "{namespace,peer}": "Messages that this broker has dropped before the peer"
+            " confirmed them. Unlike the gauge above, it does not change when a topic moves.",
+            **{name + BY_PEER: one.text for name, one in _ORIGIN.items()},
+            **{name + BY_SUBSCRIPTION_AND_PEER: one.text for name, one in _LAG.items()},
+        },
     },
-})
+)
 
 
 class TopicSnapshot:
@@ -167,8 +204,11 @@ class TopicSnapshot:
             if meters.topic:
                 named += topic.state.subscriptions.values()
         self.subscriptions: dict[Labels, Subscription] = {
-            (one.meters.namespace, one.topic_name,
-             f"{one.group} ({one.member})" if one.member else one.name): one
+            (
+                one.meters.namespace,
+                one.topic_name,
+                f"{one.group} ({one.member})" if one.member else one.name,
+            ): one
             for one in heapq.nlargest(most_subscriptions, named, lambda one: one.backlog_messages)
         }
         self.values = _read(_TOPIC, self.series) | _read(_SUBSCRIPTION, self.subscriptions)
@@ -194,7 +234,9 @@ class TopicSnapshot:
                     links.setdefault((*labels, link.cluster), []).append(link)
                     lags |= {
                         (*shown[topic.name, lag.name], link.cluster): lag
-                        for lag in link.subscriptions if (topic.name, lag.name) in shown}
+                        for lag in link.subscriptions
+                        if (topic.name, lag.name) in shown
+                    }
         self._linked = [(namespace, peer) for namespace, _, peer in links]
         return _read(_PEER, links) | _read(_ORIGIN, origins) | _read(_LAG, lags)
 

@@ -68,7 +68,7 @@ def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) 
         _log.warning("%s cannot be cut: %s", entry.position, error)
         return whole_entry(entry, mask)
     _, batch = parse_prefix(entry.body)
-    prefix = entry.body[:len(entry.body) - len(batch)]
+    prefix = entry.body[: len(entry.body) - len(batch)]
     return Cut(prefix + part, b"", bitmap(mask, entry.count))
 
 

@@ -138,4 +138,5 @@ def _texts_cost(view: EntryView, wanted: MessageFilter) -> int:
     texts_bytes = header.properties_bytes + header.columns_bytes
     return (
         header.properties_bytes // PROPERTY_BYTES_A_STEP
-        + texts_bytes * wanted.wildcards // COMPARISONS_A_STEP)
+        + texts_bytes * wanted.wildcards // COMPARISONS_A_STEP
+    )

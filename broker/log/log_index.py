@@ -58,7 +58,11 @@ class LogIndex:
         self.end_ordinal = 0
 
     def stored(
-        self, ledger_id: LedgerId, entry_id: int, first_ordinal: int, end_ordinal: int,
+        self,
+        ledger_id: LedgerId,
+        entry_id: int,
+        first_ordinal: int,
+        end_ordinal: int,
         size_bytes: int,
     ) -> None:
         """Record the next entry of the log; duplicates are not sampled."""
@@ -80,7 +84,11 @@ class LogIndex:
         self._log.note_first_ordinal(ledger_id, first_ordinal)
 
     def goes_on(
-        self, ledger_id: LedgerId, entries: int, first_ordinal: int, end_ordinal: int,
+        self,
+        ledger_id: LedgerId,
+        entries: int,
+        first_ordinal: int,
+        end_ordinal: int,
         size_bytes: int,
     ) -> None:
         """Record the first entries of the newest ledger by their totals, without replaying them."""
@@ -181,7 +189,8 @@ class LogIndex:
         if at == len(ordinals) - 1:
             return bytes_before[-1]
         return bytes_before[at] + _share(
-            ordinal - ordinals[at], ordinals[at + 1] - ordinals[at],
+            ordinal - ordinals[at],
+            ordinals[at + 1] - ordinals[at],
             bytes_before[at + 1] - bytes_before[at],
         )
 
@@ -199,15 +208,14 @@ class LogIndex:
         missing = bytes_before[at] - size_bytes
         return ordinals[at] - _share(missing, bytes_before[at] - bytes_before[at - 1], span)
 
-    def _curve(
-        self, info: LedgerInfo, first: int, end: int
-    ) -> tuple[Sequence[int], Sequence[int]]:
+    def _curve(self, info: LedgerInfo, first: int, end: int) -> tuple[Sequence[int], Sequence[int]]:
         """Increasing ordinals and their byte offsets, up to the end of the ledger."""
         samples = self._samples.get(info.ledger_id)
         if samples is None or not samples.ordinals:
             return (first, end), (0, self._log.bytes_of(info))
         return (
-            [*samples.ordinals, samples.end_ordinal], [*samples.bytes_before, samples.end_bytes]
+            [*samples.ordinals, samples.end_ordinal],
+            [*samples.bytes_before, samples.end_bytes],
         )
 
 

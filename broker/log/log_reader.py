@@ -24,7 +24,11 @@ class LogReader:
     is called afterwards. One read runs at a time, of up to `read_ahead_bytes`."""
 
     def __init__(
-        self, log: TopicLog, limits: BrokerLimits, clock: Clock, wake: Callable[[], None],
+        self,
+        log: TopicLog,
+        limits: BrokerLimits,
+        clock: Clock,
+        wake: Callable[[], None],
         given_up_below: Callable[[], int] = lambda: 0,
         on_held_up: Callable[[str], None] = lambda _reason: None,
     ) -> None:
@@ -55,7 +59,9 @@ class LogReader:
         """Whether all stored entries have been returned."""
         last = self._log.last_position
         return not self._buffer and (self._ledger_id, self._entry_id) >= (
-            last.ledger_id, last.entry_id)
+            last.ledger_id,
+            last.entry_id,
+        )
 
     def close(self) -> None:
         """Stop reading and drop what was read ahead."""

@@ -19,13 +19,7 @@ from ledger.log_positions import UNKNOWN_ENTRIES, LogPositions
 from ledger.managed_log import LogPolicy, ManagedLog
 from ledger.position import BEFORE_FIRST, Position
 from ledger.schedule_runs import Covered
-from magnetar.errors import (
-    LedgerClosed,
-    LedgerError,
-    LedgerFenced,
-    LedgerNotFound,
-    NotSupported,
-)
+from magnetar.errors import LedgerClosed, LedgerError, LedgerFenced, LedgerNotFound, NotSupported
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.topics import LedgerInfo, Owner, ScheduleRun, TopicRecord
@@ -113,9 +107,7 @@ class MemorySchedule:
     def oldest_behind(self, last_unneeded: Position) -> int:
         return last_unneeded.ledger_id + 1
 
-    async def read_after(
-        self, after: Position, max_entries: int, max_bytes: int
-    ) -> list[LogEntry]:
+    async def read_after(self, after: Position, max_entries: int, max_bytes: int) -> list[LogEntry]:
         return []
 
     async def entry_at(self, position: Position) -> bytes | None:
@@ -132,8 +124,14 @@ class MemoryLog(LogPositions):
     blocked_reason: str | None = None
 
     def __init__(
-        self, name: str, owner: Owner, first_ledger_id: LedgerId, segment_bytes: int,
-        clock: Clock, policy: LogPolicy, on_segment: Callable[[], None],
+        self,
+        name: str,
+        owner: Owner,
+        first_ledger_id: LedgerId,
+        segment_bytes: int,
+        clock: Clock,
+        policy: LogPolicy,
+        on_segment: Callable[[], None],
         added: Callable[[int], None],
     ) -> None:
         self.owner = owner
@@ -197,7 +195,8 @@ class MemoryLog(LogPositions):
         self._next_ledger_id = LedgerId(segment.ledger_id + 1)
         self._segments[segment.ledger_id] = segment
         self._record = replace(
-            self._record, ledgers=(*self._record.ledgers, LedgerInfo(segment.ledger_id)),
+            self._record,
+            ledgers=(*self._record.ledgers, LedgerInfo(segment.ledger_id)),
             last_ledger_id=segment.ledger_id,
         )
         self._on_segment()
@@ -208,8 +207,11 @@ class MemoryLog(LogPositions):
         if segment is None:
             return
         ended = LedgerInfo(
-            segment.ledger_id, len(segment.entries), segment.size_bytes,
-            closed_ms=self._clock.wall_ms(), last_append_ms=self.last_append_ms,
+            segment.ledger_id,
+            len(segment.entries),
+            segment.size_bytes,
+            closed_ms=self._clock.wall_ms(),
+            last_append_ms=self.last_append_ms,
         )
         self._record = replace(self._record, ledgers=(*self._record.ledgers[:-1], ended))
 
@@ -242,7 +244,8 @@ class MemoryLog(LogPositions):
         if not gone:
             return
         self._record = replace(
-            self._record, ledgers=self._record.ledgers[count:],
+            self._record,
+            ledgers=self._record.ledgers[count:],
             trimmed_ledgers=self._record.trimmed_ledgers + count,
         )
         freed_bytes = sum(self._segments.pop(info.ledger_id).held_bytes for info in gone)

@@ -19,9 +19,7 @@ class RunSink(Protocol):
     async def write(self, body: bytes) -> None:
         """Append an entry, waiting for room."""
 
-    async def complete(
-        self, replaced: Sequence[LedgerId], covered: Covered | None
-    ) -> ScheduleRun:
+    async def complete(self, replaced: Sequence[LedgerId], covered: Covered | None) -> ScheduleRun:
         """Commit the run, which atomically replaces the given runs."""
 
     def abandon(self, reason: str) -> None:

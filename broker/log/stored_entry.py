@@ -14,8 +14,13 @@ class StoredEntry:
     __slots__ = ("append_time_ms", "body", "count", "entry_id", "first_ordinal", "ledger_id")
 
     def __init__(
-        self, ledger_id: int, entry_id: int, first_ordinal: int, count: int,
-        append_time_ms: int, body: bytes,
+        self,
+        ledger_id: int,
+        entry_id: int,
+        first_ordinal: int,
+        count: int,
+        append_time_ms: int,
+        body: bytes,
     ) -> None:
         self.ledger_id = ledger_id
         self.entry_id = entry_id
@@ -47,6 +52,10 @@ def parse_stored(position: Position, body: bytes) -> StoredEntry:
     except InvalidFrame as error:
         raise CorruptRecord(f"entry {position} cannot be decoded: {error}") from error
     return StoredEntry(
-        position.ledger_id, position.entry_id, prefix.first_ordinal, header.count,
-        prefix.append_time_ms, body,
+        position.ledger_id,
+        position.entry_id,
+        prefix.first_ordinal,
+        header.count,
+        prefix.append_time_ms,
+        body,
     )

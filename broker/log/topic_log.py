@@ -99,8 +99,13 @@ class TopicLog:
                 self.managed.learn_bytes(info.ledger_id, known[1])
 
     def append(
-        self, batch: Buffer, count: int, on_stored: OnStored, mark: ScheduleMark | None = None,
-        copied: Copied | None = None, origin_time_ms: int = 0,
+        self,
+        batch: Buffer,
+        count: int,
+        on_stored: OnStored,
+        mark: ScheduleMark | None = None,
+        copied: Copied | None = None,
+        origin_time_ms: int = 0,
     ) -> None:
         """Append one batch; `on_stored` is called in append order. Batches fired by the schedule
         have a `mark`; those of other clusters are `copied`, and keep the append time of their
@@ -120,9 +125,7 @@ class TopicLog:
         self.pending_bytes += len(body)
         self.appended_bytes += len(body)
         self.managed.last_append_ms = max(self.append_time_ms, now_ms)
-        self._pending.append(
-            _Appended(first, count, self.append_time_ms, body, on_stored, mark)
-        )
+        self._pending.append(_Appended(first, count, self.append_time_ms, body, on_stored, mark))
         self.managed.append(body, self._appended)
 
     def _appended(self, result: Position | LedgerError) -> None:
@@ -131,14 +134,10 @@ class TopicLog:
         if isinstance(result, MagnetarError):
             on_stored(result)
             return
-        entry = StoredEntry(
-            result.ledger_id, result.entry_id, first, count, append_time_ms, body
-        )
+        entry = StoredEntry(result.ledger_id, result.entry_id, first, count, append_time_ms, body)
         assert first == self.end_ordinal, "receipts follow the order of the log"
         self.end_ordinal = first + count
-        self.index.stored(
-            result.ledger_id, result.entry_id, first, self.end_ordinal, len(body)
-        )
+        self.index.stored(result.ledger_id, result.entry_id, first, self.end_ordinal, len(body))
         if mark is not None:
             self.fired = mark
         self._cache.put(entry)
@@ -308,8 +307,12 @@ class TopicLog:
         return parse_stored(wanted, found[0].body)
 
     async def locate(
-        self, position: MessagePosition | None, initial: InitialPosition, publish_time_ms: int,
-        *, inclusive: bool = True,
+        self,
+        position: MessagePosition | None,
+        initial: InitialPosition,
+        publish_time_ms: int,
+        *,
+        inclusive: bool = True,
     ) -> tuple[Position, int]:
         """Resolve a start or seek target to the position to read after, and the first ordinal. A
         trimmed message means the oldest remaining one; another topic's raises InvalidArgument."""
@@ -319,9 +322,7 @@ class TopicLog:
             lowest = (mask & -mask).bit_length() - 1
             ordinal = entry.first_ordinal + (lowest if inclusive else mask.bit_length())
             return await self.before_ordinal(ordinal), ordinal
-        if position is not None or (
-            publish_time_ms <= 0 and initial is InitialPosition.EARLIEST
-        ):
+        if position is not None or (publish_time_ms <= 0 and initial is InitialPosition.EARLIEST):
             after = await self.before_ordinal(0)
         elif publish_time_ms > 0:
             after = await self.before_time(publish_time_ms)

@@ -26,8 +26,11 @@ RELEASED_AT_ONCE: Final = 64
 
 class Claims:
     def __init__(
-        self, me: Callable[[], BrokerRegistration], topics: TopicRepository,
-        registry: TopicRegistry, on_abandoned: Callable[[str], None],
+        self,
+        me: Callable[[], BrokerRegistration],
+        topics: TopicRepository,
+        registry: TopicRegistry,
+        on_abandoned: Callable[[str], None],
     ) -> None:
         self._me = me
         self._topics = topics
@@ -55,7 +58,7 @@ class Claims:
 
         names = sorted(filter(self._is_unused, self.names))
         for start in range(0, len(names), RELEASED_AT_ONCE):
-            await all_done(map(release, names[start:start + RELEASED_AT_ONCE]))
+            await all_done(map(release, names[start : start + RELEASED_AT_ONCE]))
 
     async def release_before_load(self, name: str) -> bool:
         """Return whether an earlier load had left the record naming this broker. Clients that retry

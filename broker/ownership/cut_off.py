@@ -28,8 +28,13 @@ class CutOffWatch:
     broker has not. By then its session has ended, even if a returning quorum extended it."""
 
     def __init__(
-        self, store: MetadataStore, brokers: Callable[[], Sequence[BrokerRegistration]],
-        probe: Probe, clock: Clock, random: Random, give_up: Callable[[], None],
+        self,
+        store: MetadataStore,
+        brokers: Callable[[], Sequence[BrokerRegistration]],
+        probe: Probe,
+        clock: Clock,
+        random: Random,
+        give_up: Callable[[], None],
     ) -> None:
         self._store = store
         self._brokers = brokers
@@ -53,7 +58,8 @@ class CutOffWatch:
         if self._checks_alone == CHECKS_PER_TIMEOUT + 1:
             _log.error(
                 "other brokers reach the metadata store and this one does not, so it leaves its"
-                " topics to them; check its network")
+                " topics to them; check its network"
+            )
             self._give_up()
 
     async def _is_alone(self) -> bool:

@@ -36,8 +36,14 @@ class Membership:
     another broker has taken its id."""
 
     def __init__(
-        self, store: MetadataStore, probe: Probe, clock: Clock, random: Random,
-        settings: BrokerSettings, address: Address, more_addresses: Mapping[str, Address],
+        self,
+        store: MetadataStore,
+        probe: Probe,
+        clock: Clock,
+        random: Random,
+        settings: BrokerSettings,
+        address: Address,
+        more_addresses: Mapping[str, Address],
         on_replaced: Callable[[ResourceInUse], None],
     ) -> None:
         self._store = store
@@ -67,9 +73,14 @@ class Membership:
     async def join(self) -> None:
         """Register. Raises ResourceInUse if another live broker has the id."""
         registration = BrokerRegistration(
-            self._settings.broker_id, f"{self._random.getrandbits(64):016x}", self._address,
-            self._admin_address, machine=self._settings.machine, draining=self.draining,
-            more_addresses=self._more_addresses, listeners=self._settings.listeners,
+            self._settings.broker_id,
+            f"{self._random.getrandbits(64):016x}",
+            self._address,
+            self._admin_address,
+            machine=self._settings.machine,
+            draining=self.draining,
+            more_addresses=self._more_addresses,
+            listeners=self._settings.listeners,
             unreachable_bookies=self._unreachable_bookies,
         )
         await self._take_name(registration)
@@ -122,9 +133,12 @@ class Membership:
             current = await self.brokers.get(self._settings.broker_id)
             mine = self.registration
             if mine is not None and current.incarnation != mine.incarnation:
-                self._on_replaced(ResourceInUse(
-                    f"the broker at {current.address} took over the id {current.broker_id};"
-                    " unless it replaces this broker, start one of them with another --id"))
+                self._on_replaced(
+                    ResourceInUse(
+                        f"the broker at {current.address} took over the id {current.broker_id};"
+                        " unless it replaces this broker, start one of them with another --id"
+                    )
+                )
 
     async def _take_name(self, mine: BrokerRegistration) -> None:
         """Wait until the id is free; a dead broker may hold it until its session ends."""
@@ -135,11 +149,15 @@ class Membership:
             if self._clock.monotonic_s() >= give_up_s:
                 raise ResourceInUse(
                     f"the broker at {holder.address} already uses the id {mine.broker_id}; start"
-                    " this one with another --id")
+                    " this one with another --id"
+                )
             if not told:
                 _log.warning(
                     "a broker at %s has the id %s; waiting up to %g s for its session to end",
-                    holder.address, mine.broker_id, patience_s)
+                    holder.address,
+                    mine.broker_id,
+                    patience_s,
+                )
                 told = True
             await self._clock.sleep(LOOK_S)
 

@@ -51,8 +51,13 @@ class MemoryOwnership:
     """Decides where topics are served; does not load them."""
 
     def __init__(
-        self, me: Callable[[], BrokerRegistration], brokers: Brokers, placement: Placement,
-        probe: Probe, clock: Clock, limits: BrokerLimits,
+        self,
+        me: Callable[[], BrokerRegistration],
+        brokers: Brokers,
+        placement: Placement,
+        probe: Probe,
+        clock: Clock,
+        limits: BrokerLimits,
     ) -> None:
         self._me = me
         self._brokers = brokers
@@ -69,10 +74,14 @@ class MemoryOwnership:
         me = self._me()
         # The directory's copy says whether this broker is draining.
         me = next((one for one in self._brokers.all() if one.incarnation == me.incarnation), me)
-        candidates = (me, *(
-            one for one in self._brokers.all()
-            if one.broker_id != me.broker_id and not self._presumed_dead(one)
-        ))
+        candidates = (
+            me,
+            *(
+                one
+                for one in self._brokers.all()
+                if one.broker_id != me.broker_id and not self._presumed_dead(one)
+            ),
+        )
         level = common_level((me, *self._brokers.all()))
         found = preferred(topic, self._placement.narrow(topic, candidates), level)
         return None if found is None or found is me else found

@@ -45,9 +45,16 @@ class MemoryTopics:
     """`make` builds a `Topic` on a log."""
 
     def __init__(
-        self, me: Callable[[], BrokerRegistration], ownership: MemoryOwnership,
-        registry: TopicRegistry, resolver: PolicyResolver, clock: Clock, random: Random,
-        limits: BrokerLimits, counters: TopicCounters, make: MakeTopic,
+        self,
+        me: Callable[[], BrokerRegistration],
+        ownership: MemoryOwnership,
+        registry: TopicRegistry,
+        resolver: PolicyResolver,
+        clock: Clock,
+        random: Random,
+        limits: BrokerLimits,
+        counters: TopicCounters,
+        make: MakeTopic,
     ) -> None:
         self._me = me
         self._ownership = ownership
@@ -90,7 +97,8 @@ class MemoryTopics:
             return found
         if not create:
             raise TopicNotFound(
-                f"{name.full} does not exist now; a non-persistent topic exists while it is used")
+                f"{name.full} does not exist now; a non-persistent topic exists while it is used"
+            )
         return await self._registry.obtain(name.full)
 
     async def load(
@@ -110,10 +118,14 @@ class MemoryTopics:
         keeper = MemoryKeeper(self.budget, self._counters, self._limits.memory_topic_bytes)
         keeper.namespace_created_ms = created_ms
         memory = MemoryLog(
-            name.full, Owner(me.broker_id, me.incarnation, now_ms),
+            name.full,
+            Owner(me.broker_id, me.incarnation, now_ms),
             LedgerId((now_ms << ID_SHIFT) + self._random.getrandbits(ID_SHIFT - 1)),
             min(self._limits.memory_segment_bytes, self._limits.memory_topic_bytes // 4),
-            self._clock, log_policy(policies), keeper.segment_began, self.budget.added,
+            self._clock,
+            log_policy(policies),
+            keeper.segment_began,
+            self.budget.added,
         )
         log = TopicLog(memory, self._cache, self._clock)
         topic = self._make(name.full, log, policies)

@@ -114,8 +114,13 @@ class Ownership:
     """Decides where topics are served; does not touch their records."""
 
     def __init__(
-        self, me: Callable[[], BrokerRegistration], brokers: BrokerRepository,
-        directory: BrokerDirectory, placement: Placement, probe: Probe, clock: Clock,
+        self,
+        me: Callable[[], BrokerRegistration],
+        brokers: BrokerRepository,
+        directory: BrokerDirectory,
+        placement: Placement,
+        probe: Probe,
+        clock: Clock,
         limits: BrokerLimits,
     ) -> None:
         self._me = me

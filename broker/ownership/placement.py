@@ -54,9 +54,11 @@ def _matching(patterns: str, brokers: Brokers) -> Brokers:
     unwanted = [part[1:] for part in parts if part.startswith("!")]
     wanted = [part for part in parts if not part.startswith("!")] or (["*"] if unwanted else [])
     return tuple(
-        one for one in brokers
+        one
+        for one in brokers
         if any(fnmatchcase(one.broker_id, pattern) for pattern in wanted)
-        and not any(fnmatchcase(one.broker_id, pattern) for pattern in unwanted))
+        and not any(fnmatchcase(one.broker_id, pattern) for pattern in unwanted)
+    )
 
 
 def _share(namespace: str, group: Sequence[str], brokers: Brokers) -> Brokers:
@@ -80,7 +82,10 @@ class Placement:
     """Reads the rules. Topics are given by their full names."""
 
     def __init__(
-        self, store: MetadataStore, resolver: PolicyResolver, directory: BrokerDirectory,
+        self,
+        store: MetadataStore,
+        resolver: PolicyResolver,
+        directory: BrokerDirectory,
         clock: Clock,
     ) -> None:
         self._namespaces = NamespaceRepository(store)
@@ -112,7 +117,8 @@ class Placement:
             if namespace not in by_namespace:
                 await self.refresh(topic)
                 by_namespace[namespace] = frozenset(
-                    one.broker_id for one in self.narrow(topic, brokers))
+                    one.broker_id for one in self.narrow(topic, brokers)
+                )
             found[topic] = by_namespace[namespace]
         return found
 
@@ -123,8 +129,10 @@ class Placement:
         try:
             stored = await self._resolver.stored_for_namespace(tenant, local)
             rule = Rule(
-                str(stored.get("primary_brokers", "")), str(stored.get("secondary_brokers", "")),
-                await self._members(tenant, str(stored.get("anti_affinity_group", ""))))
+                str(stored.get("primary_brokers", "")),
+                str(stored.get("secondary_brokers", "")),
+                await self._members(tenant, str(stored.get("anti_affinity_group", ""))),
+            )
         except MagnetarError as error:
             _log.debug("the placement of %s could not be read: %s", namespace, error)
             return

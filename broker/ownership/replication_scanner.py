@@ -28,9 +28,13 @@ class ReplicationScanner:
     a topic is in this broker's share and not loaded here."""
 
     def __init__(
-        self, store: MetadataStore, resolver: PolicyResolver, site: Site,
+        self,
+        store: MetadataStore,
+        resolver: PolicyResolver,
+        site: Site,
         list_topics: Callable[[str, str], Awaitable[dict[str, int]]],
-        is_candidate: Callable[[str], bool], open_topic: Visit,
+        is_candidate: Callable[[str], bool],
+        open_topic: Visit,
     ) -> None:
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
@@ -87,5 +91,8 @@ class ReplicationScanner:
             return
         except Exception as error:
             _log.info(
-                "%s was not loaded for replication; trying again in the next round: %s", name,
-                error, exc_info=not isinstance(error, MagnetarError))
+                "%s was not loaded for replication; trying again in the next round: %s",
+                name,
+                error,
+                exc_info=not isinstance(error, MagnetarError),
+            )

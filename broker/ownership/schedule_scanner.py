@@ -28,9 +28,16 @@ _log = logging.getLogger(__name__)
 
 class ScheduleScanner:
     def __init__(
-        self, store: MetadataStore, registry: TopicRegistry, ownership: Ownership,
-        directory: BrokerDirectory, broker_id: str, is_serving: Callable[[], bool],
-        open_topic: Visit, clock: Clock, limits: BrokerLimits,
+        self,
+        store: MetadataStore,
+        registry: TopicRegistry,
+        ownership: Ownership,
+        directory: BrokerDirectory,
+        broker_id: str,
+        is_serving: Callable[[], bool],
+        open_topic: Visit,
+        clock: Clock,
+        limits: BrokerLimits,
     ) -> None:
         self._topics = TopicRepository(store)
         self._registry = registry
@@ -131,8 +138,10 @@ class ScheduleScanner:
             await self._look(name, marks)
         except MagnetarError as error:
             _log.info(
-                "%s was not loaded for its delayed messages; trying again in the"
-                " next round: %s", name, error)
+                "%s was not loaded for its delayed messages; trying again in the next round: %s",
+                name,
+                error,
+            )
 
     async def _look(self, name: str, marks: list[LedgerId]) -> None:
         here = self._registry.get(name)

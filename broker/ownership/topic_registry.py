@@ -47,7 +47,8 @@ class TopicRegistry:
         """Raises ConnectionFailed if no further topic may be loaded."""
         if len(self._topics) + len(self._loading) >= self._limits.topics:
             raise ConnectionFailed(
-                f"topic limit reached ({self._limits.topics:,} per broker; setting topics)")
+                f"topic limit reached ({self._limits.topics:,} per broker; setting topics)"
+            )
 
     async def obtain(self, name: str, decision: Decision = HERE) -> Topic:
         """The open topic, loaded if necessary. Raises what loading raises."""
@@ -124,9 +125,7 @@ class TopicRegistry:
         if not task.cancelled():
             task.exception()  # mark it as retrieved, since all waiters may be gone
 
-    def end(
-        self, topic: Topic, work: Coroutine[Any, Any, None]
-    ) -> asyncio.Task[None] | None:
+    def end(self, topic: Topic, work: Coroutine[Any, Any, None]) -> asyncio.Task[None] | None:
         """Run `work`, which closes the topic, in its own task; loading the topic again waits for
         it. Returns None if the topic is already closing."""
         if topic.closing:

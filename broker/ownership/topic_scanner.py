@@ -38,10 +38,18 @@ Visit = Callable[[str], Awaitable[object]]
 
 class TopicScanner:
     def __init__(
-        self, store: MetadataStore, resolver: PolicyResolver,
-        registry: TopicRegistry, ownership: Ownership, directory: BrokerDirectory,
-        broker_id: str, open_topic: Visit, finish_deletion: Visit, clock: Clock,
-        limits: BrokerLimits, claims: Claims,
+        self,
+        store: MetadataStore,
+        resolver: PolicyResolver,
+        registry: TopicRegistry,
+        ownership: Ownership,
+        directory: BrokerDirectory,
+        broker_id: str,
+        open_topic: Visit,
+        finish_deletion: Visit,
+        clock: Clock,
+        limits: BrokerLimits,
+        claims: Claims,
     ) -> None:
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)

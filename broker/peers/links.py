@@ -68,9 +68,11 @@ class PeerLinks:
             return self._directory.record.peers.get(name, peer).token
 
         settings = ConnectionSettings(
-            CALL_S, tls=ClientTls(peer.tls_trust_certs or own.trust_certs, *pair),
+            CALL_S,
+            tls=ClientTls(peer.tls_trust_certs or own.trust_certs, *pair),
             authentication=AuthenticationToken(token) if peer.token else None,
-            only_listed=True)
+            only_listed=True,
+        )
         return Connections(ServiceUrl.parse(peer.service_url), settings, self._clock, self._random)
 
     def _close_outdated(self) -> None:

@@ -40,8 +40,11 @@ class Sharing:
     """`transport` reaches a peer by its name."""
 
     def __init__(
-        self, store: MetadataStore, directory: PeerDirectory,
-        transport: Callable[[str], Transport], clock: Clock,
+        self,
+        store: MetadataStore,
+        directory: PeerDirectory,
+        transport: Callable[[str], Transport],
+        clock: Clock,
     ) -> None:
         self.settings = SharedSettings(store, clock)
         self._tenants = TenantRepository(store)
@@ -74,7 +77,8 @@ class Sharing:
         if request.to_cluster != own_name:
             raise Unauthorized(
                 f"the cluster at this address is called {own_name}, not {request.to_cluster};"
-                " check the address, rename that cluster, or register it under its name")
+                " check the address, rename that cluster, or register it under its name"
+            )
         peer_of(self._directory.record, request.from_cluster)
         name, theirs = request.name, _read(request.settings)
         if "://" in name and not theirs:
@@ -98,7 +102,8 @@ class Sharing:
             if allowed and peer not in allowed and STAMPS not in record.unknown_fields:
                 raise InvalidArgument(
                     f"{self._directory.own_name} has a tenant {tenant} of its own; if it is the"
-                    f" same one, add {peer} to its allowed clusters there")
+                    f" same one, add {peer} to its allowed clusters there"
+                )
 
     async def _merge_for_single_topics(self, name: str, theirs: list[Stamped]) -> list[Stamped]:
         """The namespace is not replicated as a whole. Its policies also govern topics that are
@@ -135,13 +140,19 @@ class Sharing:
         topics = await self._policies.topics(tenant, namespace)
         if peer not in cluster_names(record.policies.get(_CLUSTERS, "")):
             topics = [
-                topic for topic in topics if peer in cluster_names(
-                    (await self._policies.get_topic(topic))[0].policies.get(_CLUSTERS, ""))]
+                topic
+                for topic in topics
+                if peer
+                in cluster_names(
+                    (await self._policies.get_topic(topic))[0].policies.get(_CLUSTERS, "")
+                )
+            ]
             if not topics:
                 return {}
         return {
             name: await self.settings.merge(self._directory.own_name, name)
-            for name in (tenant, f"{tenant}/{namespace}", *topics)}
+            for name in (tenant, f"{tenant}/{namespace}", *topics)
+        }
 
     async def _exchange(self, peer: str, offers: Offers) -> None:
         """A record that one side cannot take does not keep the others from crossing, except that a
@@ -152,14 +163,17 @@ class Sharing:
             if name.split("://", 1)[-1].partition("/")[0] in refused:
                 continue
             request = pb.ShareSettingsRequest(
-                from_cluster=own_name, to_cluster=peer, name=name, settings=_written(ours))
+                from_cluster=own_name, to_cluster=peer, name=name, settings=_written(ours)
+            )
             try:
                 reply = await ask(
-                    self._transport(peer), "ShareSettings", request, pb.ShareSettingsReply)
+                    self._transport(peer), "ShareSettings", request, pb.ShareSettingsReply
+                )
                 if news := set(_read(reply.settings)).difference(ours):
                     is_whole = "/" in name and not _is_for_single_topics(name, ours, peer)
                     await self.settings.merge(
-                        own_name, name, sorted(news), sender=peer if is_whole else "")
+                        own_name, name, sorted(news), sender=peer if is_whole else ""
+                    )
             except (InvalidArgument, InvalidFrame, Unauthorized) as error:
                 refused[name] = error
         if refused:

@@ -36,7 +36,10 @@ class Intake:
     count, its size, and the time at which the write began."""
 
     def __init__(
-        self, schedule: Schedule, positions: SchedulePositions, clock: Clock,
+        self,
+        schedule: Schedule,
+        positions: SchedulePositions,
+        clock: Clock,
         on_stored: Callable[[int, int, float], None],
     ) -> None:
         self._schedule = schedule
@@ -65,8 +68,13 @@ class Intake:
         return -1 if source is None else source.last_stored
 
     def take(
-        self, session: ProducerSession, receipt: Receipt, batch: Buffer, header: EntryHeader,
-        deduplicated: bool, refuses: Callable[[], bool],
+        self,
+        session: ProducerSession,
+        receipt: Receipt,
+        batch: Buffer,
+        header: EntryHeader,
+        deduplicated: bool,
+        refuses: Callable[[], bool],
     ) -> Verdict:
         """Schedule a batch unless it is a duplicate or `refuses` returns True. Raises
         InvalidArgument or NotSupported if it cannot be scheduled."""
@@ -95,7 +103,11 @@ class Intake:
         return Verdict.NEW
 
     def _stored(
-        self, session: ProducerSession, receipt: Receipt, source: Source, flying: BatchInFlight,
+        self,
+        session: ProducerSession,
+        receipt: Receipt,
+        source: Source,
+        flying: BatchInFlight,
         place: Position,
     ) -> None:
         self._positions.sources.stored(source, flying, place.ledger_id, place.entry_id)
@@ -110,9 +122,6 @@ def delivery_times(batch: Buffer) -> Sequence[int]:
     view = EntryView(batch, verify=False)
     times_ms = view.delivery_times_ms()
     if 0 in times_ms:
-        raise InvalidArgument(
-            "a batch cannot mix delayed messages with others; send two batches"
-        )
+        raise InvalidArgument("a batch cannot mix delayed messages with others; send two batches")
     view.verify_messages()
     return times_ms
-

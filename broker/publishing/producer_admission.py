@@ -20,7 +20,9 @@ class ProducerAdmission:
     """`put_out` ends the sessions of fenced producers."""
 
     def __init__(
-        self, access: ProducerAccess, write: Callable[[StateRecord, OnDone], None],
+        self,
+        access: ProducerAccess,
+        write: Callable[[StateRecord, OnDone], None],
         put_out: Callable[[tuple[Admission, ...]], None],
     ) -> None:
         self._access = access
@@ -64,7 +66,8 @@ class ProducerAdmission:
                 raise
             raise ConnectionFailed(
                 f"{error}; a producer has a moment to reconnect with new credentials (setting"
-                " exclusive_return_s); try again") from None
+                " exclusive_return_s); try again"
+            ) from None
         try:
             if entered.fenced:
                 self._put_out(entered.fenced)
@@ -83,7 +86,7 @@ class ProducerAdmission:
         return admission
 
     def leave(self, admission: Admission, *, permanently: bool) -> None:
-        """Remove a producer that closed (`permanently`) or lost its connection, and admit the next."""
+        """Remove a producer that closed (`permanently`) or disconnected, and admit the next."""
         if self._shut is not None:
             return  # the next owner must wait for it to reconnect
         promoted = self._access.leave(admission, permanently=permanently)
@@ -96,8 +99,10 @@ class ProducerAdmission:
         has passed."""
         if self._shut is None:
             self._release(admission.name)
-            self._reserved[admission.name] = admission, asyncio.get_running_loop().call_later(
-                grace_s, self._release, admission.name)
+            self._reserved[admission.name] = (
+                admission,
+                asyncio.get_running_loop().call_later(grace_s, self._release, admission.name),
+            )
 
     def _release(self, name: str) -> None:
         if (reserved := self._reserved.pop(name, None)) is not None:

@@ -50,14 +50,32 @@ class ProducerSession:
     """Receipts of one turn of the event loop go out together."""
 
     __slots__ = (
-        "_ended", "_flush_scheduled", "_held_up", "_host", "_outstanding", "_reply", "admission",
-        "barred", "closed", "held", "last_sequence_id", "max_message_size_bytes", "on_held_up",
-        "on_pace", "producer_epoch", "source",
+        "_ended",
+        "_flush_scheduled",
+        "_held_up",
+        "_host",
+        "_outstanding",
+        "_reply",
+        "admission",
+        "barred",
+        "closed",
+        "held",
+        "last_sequence_id",
+        "max_message_size_bytes",
+        "on_held_up",
+        "on_pace",
+        "producer_epoch",
+        "source",
     )
 
     def __init__(
-        self, host: PublishHost, source: Source, admission: Admission, reply: OnReceipts,
-        ended: OnEnded, max_message_size_bytes: int,
+        self,
+        host: PublishHost,
+        source: Source,
+        admission: Admission,
+        reply: OnReceipts,
+        ended: OnEnded,
+        max_message_size_bytes: int,
     ) -> None:
         self._host = host
         self.source = source
@@ -127,7 +145,10 @@ class ProducerSession:
         self._outstanding.append(receipt)
 
     def settle(
-        self, receipt: Receipt, ledger_id: int = 0, entry_id: int = -1,
+        self,
+        receipt: Receipt,
+        ledger_id: int = 0,
+        entry_id: int = -1,
         error: MagnetarError | None = None,
     ) -> None:
         """Record a batch's outcome. Receipts are still sent in the order of the batches."""
@@ -137,9 +158,13 @@ class ProducerSession:
         receipt.settled = True
         if receipt.request_id:
             _log.debug(
-                "%s: %d messages of %r: %s", self.topic, receipt.count, self.producer_name,
+                "%s: %d messages of %r: %s",
+                self.topic,
+                receipt.count,
+                self.producer_name,
                 error or f"stored in entry {ledger_id}:{entry_id}",
-                extra={"request_id": receipt.request_id})
+                extra={"request_id": receipt.request_id},
+            )
         if not self._flush_scheduled and self._outstanding[0] is receipt:
             self._flush_scheduled = True
             asyncio.get_running_loop().call_soon(self.flush)
@@ -175,5 +200,6 @@ class ProducerSession:
             self.flush()
             self.closed = True
             self._host.producer_closed(
-                self, permanently=False, expected=isinstance(error, CredentialsEnded))
+                self, permanently=False, expected=isinstance(error, CredentialsEnded)
+            )
             self._ended(error)

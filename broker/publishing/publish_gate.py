@@ -83,7 +83,8 @@ class PublishGate:
         self._refusing = True
 
     async def terminate(
-        self, drained: Callable[[], Coroutine[Any, Any, None]],
+        self,
+        drained: Callable[[], Coroutine[Any, Any, None]],
         in_the_way: Callable[[], ResourceInUse | None],
     ) -> MessagePosition | None:
         """Permanently reject new messages, and return the last one, if any.
@@ -100,7 +101,8 @@ class PublishGate:
         return await asyncio.shield(self._terminating)
 
     async def _terminate(
-        self, drained: Callable[[], Coroutine[Any, Any, None]],
+        self,
+        drained: Callable[[], Coroutine[Any, Any, None]],
         in_the_way: Callable[[], ResourceInUse | None],
     ) -> MessagePosition | None:
         if not self.terminated:

@@ -121,8 +121,14 @@ class Publishing:
     """The producers of one topic on its owner, and what is on its way into the log."""
 
     def __init__(
-        self, host: PublishingHost, log: TopicLog, state: PublishingState, schedule: Schedule,
-        limits: BrokerLimits, clock: Clock, counters: TopicCounters,
+        self,
+        host: PublishingHost,
+        log: TopicLog,
+        state: PublishingState,
+        schedule: Schedule,
+        limits: BrokerLimits,
+        clock: Clock,
+        counters: TopicCounters,
     ) -> None:
         self._host = host
         self._log = log
@@ -142,7 +148,8 @@ class Publishing:
         self._for_room_or_end = Waiters()
         self._storage = StorageWatch(log, lambda: self.pending_bytes, self._hold_up)
         self.throttle = PublishThrottle(
-            host.policies, clock, self._admit_throttled, self.release_waiters)
+            host.policies, clock, self._admit_throttled, self.release_waiters
+        )
 
     @property
     def name(self) -> str:
@@ -154,7 +161,8 @@ class Publishing:
         """Whether all producers must wait: too many bytes are pending, or the gate or the schedule
         holds them back."""
         return (
-            self.pending_bytes > self._limits.pending_publish_bytes or self._host.publish_gate.holds
+            self.pending_bytes > self._limits.pending_publish_bytes
+            or self._host.publish_gate.holds
             or self.delayed.congested
         )
 
@@ -170,7 +178,8 @@ class Publishing:
     def pace_of(self, session: ProducerSession) -> Pace:
         limit = self.throttle.limit
         return Pace(
-            max(limit.messages, 0), max(limit.size_bytes, 0), session in self.throttle.throttled)
+            max(limit.messages, 0), max(limit.size_bytes, 0), session in self.throttle.throttled
+        )
 
     def policies_changed(self) -> None:
         if self.throttle.follow(self._host.policies):
@@ -182,7 +191,11 @@ class Publishing:
         self.door.loaded(self._limits.exclusive_return_s)
 
     async def open_producer(
-        self, name: str, epoch: int, reply: OnReceipts, ended: OnEnded,
+        self,
+        name: str,
+        epoch: int,
+        reply: OnReceipts,
+        ended: OnEnded,
         access: Access = SHARED_ACCESS,
     ) -> ProducerSession:
         """Open a producer; if `name` is empty, one is generated.
@@ -209,7 +222,8 @@ class Publishing:
         if len(self.producers) >= self._limits.producers_per_topic and name not in self.producers:
             raise InvalidArgument(
                 f"producer limit of {self.name} reached ({self._limits.producers_per_topic:,} per"
-                " topic; setting producers_per_topic)")
+                " topic; setting producers_per_topic)"
+            )
         self.opening += 1
         try:
             admission = await self.door.enter(name, access)
@@ -222,11 +236,16 @@ class Publishing:
                 # A producer is told its epoch only once that is durable.
                 new_epoch = begins or known is None or known.epoch != epoch
                 source = self._state.sources.open(
-                    name, epoch, new_name=new_name, now_ms=self._clock.wall_ms())
+                    name, epoch, new_name=new_name, now_ms=self._clock.wall_ms()
+                )
                 if known is None and not source.automatic:
                     source.partitions = access.partitions
                 session = ProducerSession(
-                    self, source, admission, reply, ended,
+                    self,
+                    source,
+                    admission,
+                    reply,
+                    ended,
                     self._host.policies.max_message_size_bytes,
                 )
             except BaseException:
@@ -242,7 +261,8 @@ class Publishing:
         if 0 < most <= len(self.producers) and name not in self.producers:
             raise ProducerBusy(
                 f"producer limit of {self.name} reached ({most:,}; policy"
-                " max_producers_per_topic); close a producer or raise the limit")
+                " max_producers_per_topic); close a producer or raise the limit"
+            )
 
     async def _take_name(
         self, session: ProducerSession, *, new_epoch: bool, permanently: bool
@@ -265,7 +285,8 @@ class Publishing:
             self._host.refuse_if_closing()
             if session.closed:
                 raise session.admission.fenced or _taken_over(
-                    name, session.producer_epoch == source.epoch)
+                    name, session.producer_epoch == source.epoch
+                )
         except BaseException:
             session.close(permanently=permanently)
             raise
@@ -317,10 +338,14 @@ class Publishing:
         session.expect(receipt, batch)
         max_bytes = self._host.policies.max_message_size_bytes
         if len(batch) > max_bytes:
-            self._refuse(session, receipt, MessageTooLarge(
-                f"the batch has {len(batch)} bytes; this topic accepts"
-                f" {max_bytes} (policy max_message_size_bytes)"
-            ))
+            self._refuse(
+                session,
+                receipt,
+                MessageTooLarge(
+                    f"the batch has {len(batch)} bytes; this topic accepts"
+                    f" {max_bytes} (policy max_message_size_bytes)"
+                ),
+            )
             return
         try:
             check(batch, header)
@@ -328,25 +353,38 @@ class Publishing:
             if crc32c(memoryview(batch)[4:]) != int.from_bytes(batch[:4], "little"):
                 raise ChecksumMismatch("a batch was damaged on its way; send it again") from None
             raise
-        if header.uncompressed_bytes > max_bytes and (
-            largest := max_payload_bytes(batch, header)
-        ) > max_bytes:
-            self._refuse(session, receipt, MessageTooLarge(
-                f"a message has {largest} bytes before compression; this topic accepts"
-                f" {max_bytes} (policy max_message_size_bytes)"
-            ))
+        if (
+            header.uncompressed_bytes > max_bytes
+            and (largest := max_payload_bytes(batch, header)) > max_bytes
+        ):
+            self._refuse(
+                session,
+                receipt,
+                MessageTooLarge(
+                    f"a message has {largest} bytes before compression; this topic accepts"
+                    f" {max_bytes} (policy max_message_size_bytes)"
+                ),
+            )
             return
         if header.producer_name != session.producer_name:
-            self._refuse(session, receipt, InvalidArgument(
-                f"the batch names producer {header.producer_name!r}, the stream"
-                f" {session.producer_name!r}"
-            ))
+            self._refuse(
+                session,
+                receipt,
+                InvalidArgument(
+                    f"the batch names producer {header.producer_name!r}, the stream"
+                    f" {session.producer_name!r}"
+                ),
+            )
             return
         if header.delayed and not self._log.managed.persistent:
-            self._refuse(session, receipt, NotSupported(
-                f"{self.name} is not persistent, so it cannot delay messages; use a persistent"
-                " topic, or send without deliver_at"
-            ))
+            self._refuse(
+                session,
+                receipt,
+                NotSupported(
+                    f"{self.name} is not persistent, so it cannot delay messages; use a persistent"
+                    " topic, or send without deliver_at"
+                ),
+            )
             return
         arrived = Arrived(receipt, batch, header)
         if self.throttle.on:
@@ -378,9 +416,7 @@ class Publishing:
         other.waiting.append(lambda _place: self._go_on(session))
         return True
 
-    def _newest_in_flight(
-        self, session: ProducerSession, *, delayed: bool
-    ) -> BatchInFlight | None:
+    def _newest_in_flight(self, session: ProducerSession, *, delayed: bool) -> BatchInFlight | None:
         if delayed:
             return self.delayed.in_flight(session.producer_name)
         return session.source.in_flight[-1] if session.source.in_flight else None
@@ -430,7 +466,11 @@ class Publishing:
     ) -> None:
         try:
             verdict = self.delayed.take(
-                session, receipt, batch, header, self._host.policies.deduplication,
+                session,
+                receipt,
+                batch,
+                header,
+                self._host.policies.deduplication,
                 partial(self._host.publish_gate.refuses, partial(self._refuse, session, receipt)),
             )
         except (InvalidArgument, NotSupported) as error:
@@ -445,8 +485,12 @@ class Publishing:
         session.settle(receipt, error=error)
 
     def _batch_stored(
-        self, session: ProducerSession, receipt: Receipt, flying: BatchInFlight,
-        result: StoredEntry | MagnetarError, began_s: float,
+        self,
+        session: ProducerSession,
+        receipt: Receipt,
+        flying: BatchInFlight,
+        result: StoredEntry | MagnetarError,
+        began_s: float,
     ) -> None:
         if isinstance(result, MagnetarError):
             self._host.fail(result)

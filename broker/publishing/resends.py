@@ -31,7 +31,8 @@ def settle_if_known(
         if source.in_flight:
             # Answer only when the overlap is durable, since the producer then drops that part.
             source.in_flight[-1].waiting.append(
-                lambda _place: _settle(session, receipt, source, header, overlap))
+                lambda _place: _settle(session, receipt, source, header, overlap)
+            )
         else:
             _settle(session, receipt, source, header, overlap)
         return True
@@ -45,7 +46,10 @@ def settle_if_known(
 
 
 def _settle(
-    session: ProducerSession, receipt: Receipt, source: Source, header: EntryHeader,
+    session: ProducerSession,
+    receipt: Receipt,
+    source: Source,
+    header: EntryHeader,
     overlap: SequenceOverlap | None = None,
 ) -> None:
     """Clients number a receipt's messages from 0, so it names an entry only if that is right."""
@@ -54,8 +58,10 @@ def _settle(
         session.settle(receipt, stored[0].ledger_id, stored[0].entry_id)
         return
     receipt.parts = tuple(
-        (one.first_sequence_id, one.count, one.ledger_id, one.entry_id) for one in stored
-        if one.count == one.last_sequence_id - one.first_sequence_id + 1)
+        (one.first_sequence_id, one.count, one.ledger_id, one.entry_id)
+        for one in stored
+        if one.count == one.last_sequence_id - one.first_sequence_id + 1
+    )
     session.settle(receipt, error=overlap)
 
 
@@ -65,4 +71,5 @@ def _same_indexes(stored: StoredBatch, header: EntryHeader) -> bool:
     if first != stored.first_sequence_id or last > stored.last_sequence_id:
         return False
     return last - first + 1 == header.count or (
-        last == stored.last_sequence_id and stored.count in (0, header.count))
+        last == stored.last_sequence_id and stored.count in (0, header.count)
+    )

@@ -26,8 +26,11 @@ class PublishThrottle:
     """`admit` takes a batch whose turn has come; `release` wakes the streams that wait."""
 
     def __init__(
-        self, policies: TopicPolicies, clock: Clock,
-        admit: Callable[[ProducerSession, Arrived], None], release: Callable[[], None],
+        self,
+        policies: TopicPolicies,
+        clock: Clock,
+        admit: Callable[[ProducerSession, Arrived], None],
+        release: Callable[[], None],
     ) -> None:
         self._clock = clock
         self._admit = admit
@@ -102,13 +105,15 @@ class PublishThrottle:
             self._timer = None
         if self.waiting:
             self._timer = asyncio.get_running_loop().call_later(
-                max(wait_s, LEAST_PAUSE_S), self._serve)
+                max(wait_s, LEAST_PAUSE_S), self._serve
+            )
 
     def _check_calm(self, session: ProducerSession) -> None:
         if session in self._waited or session in self.waiting:
             self._waited.discard(session)
             self.throttled[session] = asyncio.get_running_loop().call_later(
-                CALM_S, self._check_calm, session)
+                CALM_S, self._check_calm, session
+            )
         else:
             del self.throttled[session]
             session.on_pace()

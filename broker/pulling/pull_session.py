@@ -169,8 +169,9 @@ class PullSession:
         kept, not_with_these = keep_alone(kept, consumer.max_deliveries)
         consumer.give_back([*rest, *not_with_these])
         for delivery in kept:
-            self._hold((delivery.ledger_id, delivery.entry_id), meant_mask(delivery),
-                       request.lease_s)
+            self._hold(
+                (delivery.ledger_id, delivery.entry_id), meant_mask(delivery), request.lease_s
+            )
         return kept
 
     def _take(self) -> list[Delivery]:

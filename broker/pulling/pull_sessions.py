@@ -13,14 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
-from broker.api import (
-    Delivery,
-    OnDeliveries,
-    OnEnded,
-    OpenConsumer,
-    PullRequest,
-    Settlement,
-)
+from broker.api import Delivery, OnDeliveries, OnEnded, OpenConsumer, PullRequest, Settlement
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.on_done import done
 from broker.pulling.pull_session import Key, PullSession
@@ -64,7 +57,10 @@ class PullHost(Protocol):
         """Raises NotOwner."""
 
     async def open_consumer(
-        self, request: OpenConsumer, deliver: OnDeliveries, ended: OnEnded,
+        self,
+        request: OpenConsumer,
+        deliver: OnDeliveries,
+        ended: OnEnded,
         backlog_bytes: Callable[[], int] = lambda: 0,
     ) -> ConsumerSession: ...
 
@@ -110,27 +106,30 @@ class PullSessions:
         if self.calls >= self.limits.calls:
             raise ConsumerBusy(
                 f"limit of waiting pull calls of {self._host.name} reached"
-                f" ({self.limits.calls:,} per topic; setting pull.calls)")
+                f" ({self.limits.calls:,} per topic; setting pull.calls)"
+            )
         self.calls += 1
         try:
             session = await self._session(opening)
             limits = self.limits
-            deliveries = await session.receive(PullRequest(
-                min(asked.max_messages, limits.messages),
-                min(asked.max_bytes or limits.response_bytes, limits.response_bytes),
-                0.0 if self._at_end(opening) else min(asked.wait_s, limits.wait_s),
-                asked.lease_s or limits.lease_s,
-            ))
+            deliveries = await session.receive(
+                PullRequest(
+                    min(asked.max_messages, limits.messages),
+                    min(asked.max_bytes or limits.response_bytes, limits.response_bytes),
+                    0.0 if self._at_end(opening) else min(asked.wait_s, limits.wait_s),
+                    asked.lease_s or limits.lease_s,
+                )
+            )
         finally:
             self.calls -= 1
         return Answer(session, deliveries, not deliveries and self._at_end(opening))
 
     def _at_end(self, opening: OpenConsumer) -> bool:
         """Whether the topic is terminated and all its messages are acknowledged."""
-        subscription = self._host.subscription_named(
-            opening.subscription, opening.consumer_name)
+        subscription = self._host.subscription_named(opening.subscription, opening.consumer_name)
         return self._host.terminated and (
-            subscription is not None and not subscription.backlog_messages)
+            subscription is not None and not subscription.backlog_messages
+        )
 
     async def settle(self, told: Settlement) -> None:
         """Acknowledge, fail or extend; returns once the acknowledgements are durable. These need no
@@ -139,11 +138,13 @@ class PullSessions:
         subscription = self._host.subscription_named(told.subscription, told.consumer_name)
         if subscription is None:
             raise SubscriptionNotFound(
-                f"{self._host.name} has no subscription {told.subscription!r}")
+                f"{self._host.name} has no subscription {told.subscription!r}"
+            )
         if told.lease_s > self.limits.longest_lease_s:
             raise InvalidArgument(
                 f"a lease can last at most {self.limits.longest_lease_s:g} s (setting"
-                " pull.longest_lease_s)")
+                " pull.longest_lease_s)"
+            )
         found = self._sessions.get((told.subscription, told.consumer_name))
         session = None if found is None or found[1].closed else found[1]
         if told.extend:
@@ -177,14 +178,14 @@ class PullSessions:
         if not opening.subscription:
             raise InvalidArgument("a pull needs a subscription; to read without one use a reader")
         if not opening.consumer_name or len(opening.consumer_name.encode()) > MAX_NAME_BYTES:
-            raise InvalidArgument(
-                f"the consumer name must have 1 to {MAX_NAME_BYTES:,} bytes")
+            raise InvalidArgument(f"the consumer name must have 1 to {MAX_NAME_BYTES:,} bytes")
         if asked.max_messages < 1 and not asked.subscribe_only:
             raise InvalidArgument("a pull must ask for at least one message")
         if asked.lease_s > self.limits.longest_lease_s:
             raise InvalidArgument(
                 f"a lease can last at most {self.limits.longest_lease_s:g} s (setting"
-                " pull.longest_lease_s)")
+                " pull.longest_lease_s)"
+            )
 
     async def _session(self, opening: OpenConsumer) -> PullSession:
         name = (opening.subscription, opening.consumer_name)
@@ -201,20 +202,24 @@ class PullSessions:
             if len(self._sessions) + len(self._opening) >= self.limits.sessions:
                 raise ConsumerBusy(
                     f"limit of pull consumers of {self._host.name} reached"
-                    f" ({self.limits.sessions:,} per topic; setting pull.sessions)")
-            task = self._opening[name] = asyncio.get_running_loop().create_task(
-                self._open(opening))
+                    f" ({self.limits.sessions:,} per topic; setting pull.sessions)"
+                )
+            task = self._opening[name] = asyncio.get_running_loop().create_task(self._open(opening))
             task.add_done_callback(lambda done: self._opened(name, done))
         return await asyncio.shield(task)
 
     async def _open(self, opening: OpenConsumer) -> PullSession:
         session = PullSession(self._clock, self._leased)
-        session.attached(await self._host.open_consumer(
-            opening, session.deliver, session.ended, session.backlog_bytes))
+        session.attached(
+            await self._host.open_consumer(
+                opening, session.deliver, session.ended, session.backlog_bytes
+            )
+        )
         self._sessions[opening.subscription, opening.consumer_name] = (opening, session)
         if self._sweeper is None or self._sweeper.done():
             self._sweeper = asyncio.get_running_loop().create_task(
-                self._sweep(), name=f"leases of {self._host.name}")
+                self._sweep(), name=f"leases of {self._host.name}"
+            )
         return session
 
     def _opened(self, name: Name, task: asyncio.Task[PullSession]) -> None:

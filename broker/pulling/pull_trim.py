@@ -20,8 +20,7 @@ def meant_mask(delivery: Delivery) -> int:
 
 def meant_position(delivery: Delivery) -> MessagePosition:
     """`meant_mask` as a message position."""
-    return MessagePosition(
-        delivery.ledger_id, delivery.entry_id, batch_mask=meant_mask(delivery))
+    return MessagePosition(delivery.ledger_id, delivery.entry_id, batch_mask=meant_mask(delivery))
 
 
 def keep_bytes(
@@ -32,7 +31,7 @@ def keep_bytes(
     for number, delivery in enumerate(deliveries):
         if len(delivery.entry) > left:
             kept, rest = _split(delivery, left, at_least_one=number == 0)
-            later = map(meant_position, deliveries[number + 1:])
+            later = map(meant_position, deliveries[number + 1 :])
             return [*deliveries[:number], *kept], [*rest, *later]
         left -= len(delivery.entry)
     return list(deliveries), []
@@ -45,7 +44,7 @@ def keep_alone(
     attempt goes alone. If it crashes the worker, no other message is dead-lettered with it."""
     for number, delivery in enumerate(deliveries):
         if delivery.redelivery_count > 0 and 0 < max_deliveries <= delivery.redelivery_count + 1:
-            later = [*map(meant_position, deliveries[number + 1:])]
+            later = [*map(meant_position, deliveries[number + 1 :])]
             if number:
                 return list(deliveries[:number]), [meant_position(delivery), *later]
             kept, rest = _split(delivery, 0, at_least_one=True)
@@ -81,12 +80,12 @@ def _split(
     except (InvalidFrame, NotSupported):
         # Send an undecodable entry whole, so that the client sees the error.
         return ([delivery], []) if at_least_one else ([], [meant_position(delivery)])
-    prefix = bytes(prefix_view[:len(delivery.entry) - len(batch)])
+    prefix = bytes(prefix_view[: len(delivery.entry) - len(batch)])
     kept_mask = mask & ((2 << indexes[fitting - 1]) - 1)
     kept = delivery._replace(
-        entry=prefix + part, skip=b"", picked=bitmap(kept_mask, mask.bit_length()))
+        entry=prefix + part, skip=b"", picked=bitmap(kept_mask, mask.bit_length())
+    )
     rest_mask = mask & ~kept_mask
     if not rest_mask:
         return [kept], []
-    return [kept], [MessagePosition(
-        delivery.ledger_id, delivery.entry_id, batch_mask=rest_mask)]
+    return [kept], [MessagePosition(delivery.ledger_id, delivery.entry_id, batch_mask=rest_mask)]

@@ -69,7 +69,8 @@ class RateQueue:
     def _serve_later(self) -> None:
         if self._waiting and self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(
-                max(self._wait_s(), LEAST_PAUSE_S), self._serve)
+                max(self._wait_s(), LEAST_PAUSE_S), self._serve
+            )
 
     def _serve(self) -> None:
         self._timer = None

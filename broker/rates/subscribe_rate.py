@@ -47,7 +47,8 @@ class SubscribeRate:
         if wait_s := bucket.wait_s(1, now_s):
             self._held_until_s[who] = now_s + wait_s
             raise ConnectionFailed(
-                f"{who} is limited to {self} on {request.topic}; try again in {wait_s:.1f} s")
+                f"{who} is limited to {self} on {request.topic}; try again in {wait_s:.1f} s"
+            )
         bucket.tokens -= 1
 
     def held(self, now_s: float) -> list[str]:

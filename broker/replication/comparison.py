@@ -40,7 +40,8 @@ class Comparison:
             missed = ((0, key_after(before.confirmed.record)),)
             ordinal = first_kept if self._from_earliest else before.confirmed.ordinal
             cursor = replace(
-                cursor, confirmed=before.confirmed._replace(ordinal=ordinal), missed=missed)
+                cursor, confirmed=before.confirmed._replace(ordinal=ordinal), missed=missed
+            )
         if not (self._replica.state.verifies and reply.HasField("holdings")):
             return cursor
         check, ended_ms = before.check, reply.holdings.deleted_created_ms
@@ -49,16 +50,22 @@ class Comparison:
             skips = before.dropped_messages or not self._from_earliest
             # Earlier releases left no mark when they deleted a topic.
             check = PeerCheck(
-                cursor.confirmed.ordinal if skips else 0, max(before.topic_created_ms - 1, 0))
+                cursor.confirmed.ordinal if skips else 0, max(before.topic_created_ms - 1, 0)
+            )
         if before.check is None or is_another:
             check = replace(check, counted_below=first_kept)
         ended_ms = max(ended_ms, check.ended_ms)
-        check = replace(check, ended_ms=ended_ms, origins=tuple(
-            origin for origin in check.origins if self._passes_on(origin, ended_ms)))
+        check = replace(
+            check,
+            ended_ms=ended_ms,
+            origins=tuple(origin for origin in check.origins if self._passes_on(origin, ended_ms)),
+        )
         held = Holdings(self._replica, reply.holdings)
         if before.check is None:
-            check = replace(check, sent=tuple(
-                one for one in held.watermarks if self._route.carries(one[0].origin)))
+            check = replace(
+                check,
+                sent=tuple(one for one in held.watermarks if self._route.carries(one[0].origin)),
+            )
         return self._refilled(cursor, check, held, first_kept, is_first=before.check is None)
 
     def ids_went_back(self, reply: pb.ReplicateReply) -> bool:
@@ -71,8 +78,11 @@ class Comparison:
         own |= {state.own_ledger(one, scheduled=True) for one in record.schedule_ledgers}
         last = state.offsets[-1]
         own.add(state.own_ledger(max(record.last_ledger_id + 1, last.first_log_ledger)))
-        own.add(state.own_ledger(
-            max(self._end.record.ledger_id + 1, last.first_schedule_ledger), scheduled=True))
+        own.add(
+            state.own_ledger(
+                max(self._end.record.ledger_id + 1, last.first_schedule_ledger), scheduled=True
+            )
+        )
         return Holdings(self._replica, reply.holdings).is_ahead_of(own)
 
     @property
@@ -87,10 +97,16 @@ class Comparison:
         if cluster == self._route.peer:
             return created_ms_of(origin) > ended_ms
         return cluster == replica.site.peers.own_name or not (
-            cluster in replica.topic.policies.clusters or cluster in self._senders)
+            cluster in replica.topic.policies.clusters or cluster in self._senders
+        )
 
     def _refilled(
-        self, cursor: PeerCursor, check: PeerCheck, held: Holdings, first_kept: int, *,
+        self,
+        cursor: PeerCursor,
+        check: PeerCheck,
+        held: Holdings,
+        first_kept: int,
+        *,
         is_first: bool,
     ) -> PeerCursor:
         state, peer = self._replica.state, self._route.peer
@@ -115,30 +131,57 @@ class Comparison:
 
         logged = lacking(state.log, check.start, cursor.confirmed.ordinal, self._end.ordinal)
         delayed = lacking(
-            state.schedule, 0, key_after(cursor.confirmed.record), key_after(self._end.record))
+            state.schedule, 0, key_after(cursor.confirmed.record), key_after(self._end.record)
+        )
         kept = [run.within(first_kept, run.end) for run in logged if run.end > first_kept]
-        gone = 0 if is_first else sum(
-            self._once_held(run.within(check.counted_below, first_kept), check) for run in logged)
+        gone = (
+            0
+            if is_first
+            else sum(
+                self._once_held(run.within(check.counted_below, first_kept), check)
+                for run in logged
+            )
+        )
         if lost or gone:
             _log.warning(
                 "%s: %s has lost messages, perhaps by a restore; %d are sent again, %d are no"
-                " longer stored here", self._replica.topic.name, peer,
-                sum(run.length for run in kept), gone)
+                " longer stored here",
+                self._replica.topic.name,
+                peer,
+                sum(run.length for run in kept),
+                gone,
+            )
         check = replace(
-            check, counted_below=first_kept if gone else check.counted_below,
+            check,
+            counted_below=first_kept if gone else check.counted_below,
             sent=tuple(
-                one for ledger, end in check.sent
-                for one in (held.newest(ledger) if ledger in lost else [(ledger, end)])),
-            origins=tuple(sorted({*check.origins, *(
-                run.ledger.origin for run in (*kept, *delayed)
-                if not self._route.carries(run.ledger.origin))})))
+                one
+                for ledger, end in check.sent
+                for one in (held.newest(ledger) if ledger in lost else [(ledger, end)])
+            ),
+            origins=tuple(
+                sorted(
+                    {
+                        *check.origins,
+                        *(
+                            run.ledger.origin
+                            for run in (*kept, *delayed)
+                            if not self._route.carries(run.ledger.origin)
+                        ),
+                    }
+                )
+            ),
+        )
         if kept:
             check = replace(check, refill_below=self._replica.end.ordinal)
         ordinal = min([cursor.confirmed.ordinal, *(run.first for run in kept)])
         return replace(
-            cursor, confirmed=Progress(ordinal, *cursor.confirmed[1:]), check=check,
+            cursor,
+            confirmed=Progress(ordinal, *cursor.confirmed[1:]),
+            check=check,
             missed=_joined([*cursor.missed, *((run.first, run.end) for run in delayed)]),
-            dropped_messages=cursor.dropped_messages + gone)
+            dropped_messages=cursor.dropped_messages + gone,
+        )
 
     def _once_held(self, run: Run, check: PeerCheck) -> int:
         """Return how many of these messages the peer has published or confirmed."""

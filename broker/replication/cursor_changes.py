@@ -71,7 +71,8 @@ class CursorChanges:
         """Call for each new link."""
         self._told = {
             name: _Told(told.generation, confirmed=told.confirmed, known=told.known)
-            for name, told in self._told.items()}
+            for name, told in self._told.items()
+        }
 
     def _all(self) -> Iterator[tuple[SubscriptionShared, Subscription | None, _Told]]:
         everyone = self._replica.state.shared if self._replica.is_listed else {}
@@ -86,7 +87,9 @@ class CursorChanges:
     def any_acknowledged(self, first: int, end: int) -> bool:
         return any(
             one.cursor.floor > first or one.cursor.mask(first, end - first)
-            for _, one, _ in self._all() if one is not None)
+            for _, one, _ in self._all()
+            if one is not None
+        )
 
     def confirmed_floors(self) -> list[int]:
         return [told.confirmed.floor for _, one, told in self._all() if one is not None]
@@ -96,11 +99,16 @@ class CursorChanges:
         """Why some acknowledgements cannot cross; empty if all can."""
         if self.ignored and any(self._all()):
             return "subscriptions do not cross, because the peer's replication_clusters differ"
-        return next((
-            f"the backlog of subscription {one.name!r} is beyond the limit of origin runs"
-            f" ({self._replica.limits.origin_runs:,}; setting replication.origin_runs), so its"
-            " oldest messages must be acknowledged in each cluster"
-            for _, one, _ in self._all() if one and one.cursor.floor < self._origins.first), "")
+        return next(
+            (
+                f"the backlog of subscription {one.name!r} is beyond the limit of origin runs"
+                f" ({self._replica.limits.origin_runs:,}; setting replication.origin_runs), so its"
+                " oldest messages must be acknowledged in each cluster"
+                for _, one, _ in self._all()
+                if one and one.cursor.floor < self._origins.first
+            ),
+            "",
+        )
 
     def lags(self) -> tuple[SubscriptionLag, ...]:
         """A creation or a seek that has not crossed counts as one acknowledgement."""
@@ -111,9 +119,12 @@ class CursorChanges:
         size, confirmed = _size(subscription.cursor), _size(told.confirmed)
         pending = max(size - confirmed, 0 if told.known else 1)
         return SubscriptionLag(
-            subscription.name, pending, confirmed,
+            subscription.name,
+            pending,
+            confirmed,
             pending and log.index.bytes_from(floor) * pending // max(log.end_ordinal - floor, 1),
-            told.age_s(size, self._replica.clock.monotonic_s()))
+            told.age_s(size, self._replica.clock.monotonic_s()),
+        )
 
     def take(self, below: int) -> Iterator[tuple[pb.SubscriptionUpdate, OnConfirmed]]:
         """The changes to messages below this ordinal. Each one yielded counts as sent."""
@@ -123,7 +134,8 @@ class CursorChanges:
             if subscription is None and not shared.generation:
                 continue  # deleted only here; the peer may bring it back with this generation
             update = pb.SubscriptionUpdate(
-                name=shared.name, generation=shared.generation, deleted=subscription is None)
+                name=shared.name, generation=shared.generation, deleted=subscription is None
+            )
             is_new = told.sent is None
             sent = told.sent = told.sent or Cursor()
             if subscription is None:
@@ -136,7 +148,8 @@ class CursorChanges:
                 update.rewound.extend(self._range(cursor.floor, self._origins.end))
                 update.seek_scope.extend(
                     self._replica.span_of(Run(0, end, ledger, 0))
-                    for ledger, end in shared.seek_scope)
+                    for ledger, end in shared.seek_scope
+                )
             before, floor = sent.floor, min(cursor.floor, below)
             update.before_start.extend(self._range(before, min(shared.start, floor)))
             skipped = Watermarks(shared.skipped)
@@ -181,13 +194,20 @@ class CursorChanges:
         every = counts.snapshot()
         if all(one.first_ordinal < below for one in every):
             told.failures_version = counts.version
-        before, told.failures = told.failures, {
-            (one.first_ordinal, one.mask, min(one.count, most - 1) if most else one.count)
-            for one in every if one.first_ordinal < below}
+        before, told.failures = (
+            told.failures,
+            {
+                (one.first_ordinal, one.mask, min(one.count, most - 1) if most else one.count)
+                for one in every
+                if one.first_ordinal < below
+            },
+        )
         return [
             pb.Failed(messages=self._replica.span_of(run, bits), redelivery_count=count)
-            for first, mask, count in sorted(told.failures - before) if count
-            for run, bits in self._masked(first, mask)]
+            for first, mask, count in sorted(told.failures - before)
+            if count
+            for run, bits in self._masked(first, mask)
+        ]
 
 
 def _new_chunks(cursor: Cursor, sent: Cursor, below: int) -> Iterator[tuple[int, int]]:

@@ -27,7 +27,8 @@ def describe(replica: Replica, deleted_created_ms: int) -> pb.Holdings:
     return pb.Holdings(
         ledgers=[replica.span_of(Run(0, end, ledger, 0)) for ledger, end in ends.items()],
         forgotten=[replica.span_of(Run(0, end, ledger, 0)) for ledger, end in forgotten],
-        deleted_created_ms=deleted_created_ms)
+        deleted_created_ms=deleted_created_ms,
+    )
 
 
 class Holdings:
@@ -36,13 +37,15 @@ class Holdings:
     def __init__(self, replica: Replica, told: pb.Holdings) -> None:
         self._ends = {replica.ledger_of(span): span.length for span in told.ledgers}
         self._forgotten = Watermarks(
-            (replica.ledger_of(span), span.length) for span in told.forgotten)
+            (replica.ledger_of(span), span.length) for span in told.forgotten
+        )
 
     def lacking(self, run: Run) -> Run:
         """Return the part that the peer lacks; its length is not positive if there is none."""
         held = max(
             self._ends.get(run.ledger, 0) - run.number,
-            self._forgotten.passed(run.ledger, run.number, run.length))
+            self._forgotten.passed(run.ledger, run.number, run.length),
+        )
         return run.within(run.first + held, run.end)
 
     def reaches(self, ledger: OriginLedger, end: int) -> bool:
@@ -52,10 +55,13 @@ class Holdings:
         """Whether the peer's watermark is above one of these ledgers of the sender, in a ledger
         that the sender does not have."""
         return any(
-            ledger not in own and any(
+            ledger not in own
+            and any(
                 one < ledger and (one.origin, one.scheduled) == (ledger.origin, ledger.scheduled)
-                for one in own)
-            for ledger, _ in self.watermarks)
+                for one in own
+            )
+            for ledger, _ in self.watermarks
+        )
 
     @property
     def watermarks(self) -> Watermarks:
@@ -64,5 +70,7 @@ class Holdings:
     def newest(self, like: OriginLedger) -> list[tuple[OriginLedger, int]]:
         """Return the peer's watermark for this ledger's origin, if it has one."""
         return [
-            (ledger, end) for ledger, end in self.watermarks
-            if (ledger.origin, ledger.scheduled) == (like.origin, like.scheduled)]
+            (ledger, end)
+            for ledger, end in self.watermarks
+            if (ledger.origin, ledger.scheduled) == (like.origin, like.scheduled)
+        ]

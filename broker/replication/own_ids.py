@@ -30,10 +30,13 @@ async def begin_offset(replica: Replica) -> None:
     if replica.state.verifies:
         await _remove_lost_runs(replica)
         last = replica.state.offsets[-1]
-        await replica.record_durably(LedgerOffset(
-            max(replica.log.last_position.ledger_id + 1, last.first_log_ledger),
-            max(replica.end.record.ledger_id + 1, last.first_schedule_ledger),
-            next_offset(replica)))
+        await replica.record_durably(
+            LedgerOffset(
+                max(replica.log.last_position.ledger_id + 1, last.first_log_ledger),
+                max(replica.end.record.ledger_id + 1, last.first_schedule_ledger),
+                next_offset(replica),
+            )
+        )
 
 
 async def _remove_lost_runs(replica: Replica) -> None:
@@ -56,7 +59,16 @@ def verify_from_now(replica: Replica) -> None:
         return
     log, last = replica.log, replica.end.record
     newest_ledger = max(log.managed.record.last_ledger_id, 0)
-    replica.record(OriginsForgotten((
-        *replica.state.watermarks, (OriginLedger(HERE, newest_ledger), log.end_ordinal),
-        (OriginLedger(HERE, max(last.ledger_id, 0), True), schedule_number(last.entry_id + 1)))))
+    replica.record(
+        OriginsForgotten(
+            (
+                *replica.state.watermarks,
+                (OriginLedger(HERE, newest_ledger), log.end_ordinal),
+                (
+                    OriginLedger(HERE, max(last.ledger_id, 0), True),
+                    schedule_number(last.entry_id + 1),
+                ),
+            )
+        )
+    )
     replica.record(LedgerOffset(0, 0, 0))

@@ -88,12 +88,15 @@ class Receiver:
         reply = pb.ReplicateReply(
             topic_created_ms=max(self._topic.log.managed.record.created_ms, 1),
             holdings=describe(replica, deleted.created_ms) if replica.state.verifies else None,
-            ignores_subscriptions=not inbound.is_listed)
+            ignores_subscriptions=not inbound.is_listed,
+        )
         try:
             await link.write(reply.SerializeToString())
             await until_first_ends(
-                self._read(sender, inbound, link, taken), self._confirm(link, taken),
-                self._end(inbound.ended))
+                self._read(sender, inbound, link, taken),
+                self._confirm(link, taken),
+                self._end(inbound.ended),
+            )
         finally:
             if self.links.get(sender) is inbound:
                 del self.links[sender]
@@ -130,7 +133,8 @@ class Receiver:
         pending_bytes = self._topic.log.pending_bytes + schedule.pending_bytes
         return (
             pending_bytes <= self._replica.site.limits.pending_publish_bytes
-            and not schedule.congested)
+            and not schedule.congested
+        )
 
     async def _read(
         self, sender: str, inbound: _Inbound, link: Link, taken: asyncio.Queue[_Taken]
@@ -166,8 +170,10 @@ class Receiver:
         cluster, replica = cluster_of(copy.origin), self._replica
         is_refill = cluster == replica.site.peers.own_name or copy.entry_id == DUE
         if (
-            cluster == HERE or (is_refill and (delayed or not replica.state.verifies))
-            or len(copy.origin.encode()) > MAX_ORIGIN_BYTES or copy.number > MAX_NUMBER
+            cluster == HERE
+            or (is_refill and (delayed or not replica.state.verifies))
+            or len(copy.origin.encode()) > MAX_ORIGIN_BYTES
+            or copy.number > MAX_NUMBER
         ):
             raise InvalidFrame(f"a copy cannot have the origin id {copy.origin!r}, {copy.number}")
         return Copied(Origin(copy.origin, copy.ledger_id, copy.entry_id), copy.number + skipped)
@@ -205,7 +211,8 @@ class Receiver:
             if policies.message_ttl_ms > 0 or policies.backlog_quota_age_ms != UNLIMITED:
                 time_ms = 0  # an outage or a wrong clock must not make copies expire on arrival
             self._topic.log.append(
-                batch, header.count, self._entry_stored, copied=copied, origin_time_ms=time_ms)
+                batch, header.count, self._entry_stored, copied=copied, origin_time_ms=time_ms
+            )
             self._entries += 1
         self.traffic.count(header.count, len(batch))
         self._topic.meters.copied.count(header.count, len(batch))
@@ -235,8 +242,10 @@ class Receiver:
         await self._until_stored(0, self._records)
         replica = self._replica
         return [
-            place_of(run.first) for span in spans
-            for run in replica.state.schedule.find(replica.ledger_of(span), span.number, 1)]
+            place_of(run.first)
+            for span in spans
+            for run in replica.state.schedule.find(replica.ledger_of(span), span.number, 1)
+        ]
 
     async def _until_stored(self, entries: int, records: int) -> None:
         await self._until(lambda: self._has_stored(entries, records))

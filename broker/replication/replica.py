@@ -153,9 +153,13 @@ class Replica:
         """The messages `mask` of a run, or all, as peers name them."""
         origin, ledger_id, scheduled = run.ledger
         return pb.Span(
-            origin=origin or self.origin, ledger_id=ledger_id, scheduled=scheduled,
-            number=run.number, length=run.length,
-            mask=mask.to_bytes((mask.bit_length() + 7) // 8, "little"))
+            origin=origin or self.origin,
+            ledger_id=ledger_id,
+            scheduled=scheduled,
+            number=run.number,
+            length=run.length,
+            mask=mask.to_bytes((mask.bit_length() + 7) // 8, "little"),
+        )
 
     def ledger_of(self, span: pb.Span) -> OriginLedger:
         origin = HERE if span.origin == self.origin else span.origin

@@ -61,7 +61,8 @@ class Replicator:
         """The peer has the delayed messages up to this mark; None: all."""
         self._has_missed = False
         self._task = asyncio.get_running_loop().create_task(
-            self._run(), name=f"replication to {route.peer}")
+            self._run(), name=f"replication to {route.peer}"
+        )
 
     @property
     def cursor(self) -> PeerCursor:
@@ -88,8 +89,12 @@ class Replicator:
                 return  # the peer's topic may only be moving; the next attempt tells
             if not self._problem:
                 _log.warning(
-                    "%s: replication to %s waits: %s", self._replica.topic.name, self._peer, error,
-                    exc_info=not isinstance(error, MagnetarError))
+                    "%s: replication to %s waits: %s",
+                    self._replica.topic.name,
+                    self._peer,
+                    error,
+                    exc_info=not isinstance(error, MagnetarError),
+                )
             self._problem = f"cannot send to {self._peer}: {error}"
 
     async def _connect_and_send(self) -> None:
@@ -106,7 +111,8 @@ class Replicator:
             self._selection.ids_went_back = comparison.ids_went_back(reply)
             self.changes.ignored = reply.ignores_subscriptions
             self.sender = Sender(
-                replica, self._route, self._selection, self.changes, self._confirmed)
+                replica, self._route, self._selection, self.changes, self._confirmed
+            )
             await self.sender.run(link)
         finally:
             self.sender = None
@@ -117,7 +123,8 @@ class Replicator:
         has lost, at once."""
         site, name = self._replica.site, self._replica.topic.name
         opening = pb.OpenReplication(
-            topic=name, sender=site.peers.own_name, receiver=self._peer, ring=self._route.ring)
+            topic=name, sender=site.peers.own_name, receiver=self._peer, ring=self._route.ring
+        )
         if self.cursor.topic_created_ms and not self.backlog_messages:
             try:
                 return await site.dialer.open(opening)
@@ -174,9 +181,13 @@ class Replicator:
         self._advance(Progress(ordinal))
         if dropped:
             cursor, check = self.cursor, self.cursor.check
-            self._replica.record(replace(
-                cursor, dropped_messages=cursor.dropped_messages + dropped,
-                check=check and replace(check, start=max(check.start, ordinal))))
+            self._replica.record(
+                replace(
+                    cursor,
+                    dropped_messages=cursor.dropped_messages + dropped,
+                    check=check and replace(check, start=max(check.start, ordinal)),
+                )
+            )
             self._count_discarded(dropped)
 
     def _count_discarded(self, messages: int) -> None:
@@ -229,7 +240,8 @@ class Replicator:
         """Find out whether a delayed message waits that the peer's schedule does not have."""
         while self.cursor.missed and self._scanned is not None:
             page = await self._replica.topic.schedule.waiting(
-                self._scanned, SCANNED_AT_ONCE, lambda _mark, due: key_of(due.name))
+                self._scanned, SCANNED_AT_ONCE, lambda _mark, due: key_of(due.name)
+            )
             self._has_missed = any(self._selection.was_missed(key) for _, key in page)
             if self._has_missed:
                 return
@@ -244,12 +256,17 @@ class Replicator:
         if self._has_missed and not waiting:
             waiting = (
                 f"delayed messages from before {self._peer} was added or restored are sent only"
-                " when due")
+                " when due"
+            )
         return ReplicationStats(
-            self._peer, connected=sender is not None, backlog_messages=messages,
+            self._peer,
+            connected=sender is not None,
+            backlog_messages=messages,
             backlog_bytes=log.index.bytes_from(first) * logged // max(log.end_ordinal - first, 1),
             backlog_seconds=max(age_ms, 0) / 1000,
             pending_acknowledgements=sum(one.pending_acknowledgements for one in lags),
-            subscriptions=lags, waiting=waiting or self.changes.problem,
+            subscriptions=lags,
+            waiting=waiting or self.changes.problem,
             outgoing=self.traffic.read(clock.monotonic_s()),
-            dropped_messages=self.cursor.dropped_messages)
+            dropped_messages=self.cursor.dropped_messages,
+        )

@@ -36,20 +36,24 @@ class SdkDialer:
             except (ResourceNotFound, TopicNotFound) as error:
                 raise TopicNotFound(
                     "the namespace has not arrived there; if this lasts, check that `magnetar"
-                    " admin clusters list` shows both names at both sites") from error
+                    " admin clusters list` shows both names at both sites"
+                ) from error
             found = await topics.get(shape.name)
         if bool(found.partitions) != bool(shape.partitions):
             raise InvalidArgument(
                 f"{shape.name} has {shape.partitions or 'no'} partitions here and"
-                f" {found.partitions or 'none'} in {peer}; delete one of the two topics")
+                f" {found.partitions or 'none'} in {peer}; delete one of the two topics"
+            )
         if found.partitions < shape.partitions:
             await topics.grow(shape.name, shape.partitions)
 
     async def has_deleted(self, peer: str, topic: str, created_ms: int) -> bool:
         request = admin_pb2.ShareSettingsRequest(
-            from_cluster=self._links.own_name, to_cluster=peer, name=topic)
+            from_cluster=self._links.own_name, to_cluster=peer, name=topic
+        )
         reply = await ask(
-            self._links.transport(peer), "ShareSettings", request, admin_pb2.ShareSettingsReply)
+            self._links.transport(peer), "ShareSettings", request, admin_pb2.ShareSettingsReply
+        )
         return not reply.HasField("deleted_created_ms") or reply.deleted_created_ms >= created_ms
 
     async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
@@ -68,6 +72,11 @@ class SdkDialer:
 
         connections = self._links.connections(opening.receiver)
         link = await connections.open_stream(
-            opening.topic, REPLICATE, first_frame, opened,
-            connections.clock.monotonic_s() + OPEN_S, must_exist=True)
+            opening.topic,
+            REPLICATE,
+            first_frame,
+            opened,
+            connections.clock.monotonic_s() + OPEN_S,
+            must_exist=True,
+        )
         return link, reply

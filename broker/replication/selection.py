@@ -133,7 +133,8 @@ class Selection:
     def add_record(self, frame: pb.ReplicateRequest, at: Position, record: ScheduleRecord) -> int:
         own = self._state.own_ledger(at.ledger_id, scheduled=True)
         copied = record.head.copied or Copied(
-            Origin(HERE, own.ledger_id, at.entry_id), schedule_number(at.entry_id))
+            Origin(HERE, own.ledger_id, at.entry_id), schedule_number(at.entry_id)
+        )
         if not self._route.carries(copied.origin.cluster_id):
             return 0
         match record:
@@ -184,14 +185,18 @@ class Selection:
             pieces = [(0, bytes(batch))] if whole else [*cut(batch, mask)]
         except InvalidFrame as error:  # as its producer made it: no consumer can read it either
             _log.error(
-                "%s: a malformed batch of %r is not replicated: %s", self._replica.topic.name,
-                header.producer_name, error)
+                "%s: a malformed batch of %r is not replicated: %s",
+                self._replica.topic.name,
+                header.producer_name,
+                error,
+            )
             return 0
         for index, piece in pieces:
             self._add_copy(frame, copied, index).batch = piece
         origin, number = copied
         ledger = OriginLedger(
-            origin.cluster_id, origin.ledger_id, header.delayed or origin.entry_id == DUE)
+            origin.cluster_id, origin.ledger_id, header.delayed or origin.entry_id == DUE
+        )
         self._sent.advance(ledger, number + mask.bit_length())
         return mask.bit_count()
 
@@ -199,8 +204,11 @@ class Selection:
         origin, number = copied
         frame.ids_went_back = self.ids_went_back
         return frame.copies.add(
-            origin=origin.cluster_id or self._replica.origin, ledger_id=origin.ledger_id,
-            entry_id=origin.entry_id, number=number + index)
+            origin=origin.cluster_id or self._replica.origin,
+            ledger_id=origin.ledger_id,
+            entry_id=origin.entry_id,
+            number=number + index,
+        )
 
 
 def _withheld(batch: Buffer, header: EntryHeader, peer: str) -> int:
@@ -209,7 +217,7 @@ def _withheld(batch: Buffer, header: EntryHeader, peer: str) -> int:
         return 0
     start = header.columns_start + header.columns_bytes
     by_broker = header.flags & Flag.PROVENANCE
-    if not by_broker and _CHOICE not in bytes(batch[start:start + header.properties_bytes]):
+    if not by_broker and _CHOICE not in bytes(batch[start : start + header.properties_bytes]):
         return 0
     view, mask = EntryView(batch, verify=False), 0
     for index in range(header.count):

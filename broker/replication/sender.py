@@ -65,7 +65,11 @@ class Sender:
     """Calls `confirmed` for each frame that the peer has stored, in order."""
 
     def __init__(
-        self, replica: Replica, route: Route, selection: Selection, changes: CursorChanges,
+        self,
+        replica: Replica,
+        route: Route,
+        selection: Selection,
+        changes: CursorChanges,
         confirmed: Callable[[Flight], None],
     ) -> None:
         self._replica = replica
@@ -78,8 +82,8 @@ class Sender:
         self._work = asyncio.Event()
         self.wake = self._work.set
         self._reader = LogReader(
-            replica.log, replica.site.limits, replica.clock, self.wake,
-            lambda: self._cursor.ordinal)
+            replica.log, replica.site.limits, replica.clock, self.wake, lambda: self._cursor.ordinal
+        )
         self._records: deque[LogEntry] = deque()
         self._sent = self._cursor._replace(ordinal=-1)
         self._rate = Rate(self._limit(), self._clock.monotonic_s())
@@ -123,7 +127,8 @@ class Sender:
             except TimeoutError:
                 raise OperationTimeout(
                     f"nothing was confirmed for {self._limits.timeout_s:g} s (setting"
-                    " replication.timeout_s)") from None
+                    " replication.timeout_s)"
+                ) from None
             if reply.HasField("error"):
                 raise to_exception(reply.error)
             while confirmed < reply.confirmed_frames:
@@ -136,9 +141,14 @@ class Sender:
         replica, state = self._replica, self._replica.state
         while True:
             times = {**state.complete_until_ms, HERE: self._clock.wall_ms() - 1}
-            claim = _Claim(replica.end, {
-                cluster or replica.site.peers.own_name: time_ms
-                for cluster, time_ms in times.items() if self._route.carries(cluster)})
+            claim = _Claim(
+                replica.end,
+                {
+                    cluster or replica.site.peers.own_name: time_ms
+                    for cluster, time_ms in times.items()
+                    if self._route.carries(cluster)
+                },
+            )
             # The write also proves that no other broker had taken the topic by that time (G7).
             await replica.record_durably(state.cursors[self._route.peer])
             if len(self._claims) == WAITING_CLAIMS:
@@ -166,7 +176,8 @@ class Sender:
 
     def _has_room(self) -> bool:
         return len(self.flights) < FRAMES_IN_FLIGHT and (
-            sum(flight.size_bytes for flight in self.flights) < self._limits.window_bytes)
+            sum(flight.size_bytes for flight in self.flights) < self._limits.window_bytes
+        )
 
     def _has_sent(self, end: Progress) -> bool:
         return self._sent.ordinal >= end.ordinal and self._sent.record >= end.record
@@ -206,8 +217,11 @@ class Sender:
     async def _add_records(self, frame: pb.ReplicateRequest, flight: Flight) -> None:
         end = self._replica.end
         if not self._records and self._sent.record < end.record:
-            self._records.extend(await self._replica.log.managed.schedule.read_after(
-                self._sent.record, FRAME_ENTRIES, self._limits.frame_bytes))
+            self._records.extend(
+                await self._replica.log.managed.schedule.read_after(
+                    self._sent.record, FRAME_ENTRIES, self._limits.frame_bytes
+                )
+            )
             if not self._records:  # confirmed to an earlier owner, which deleted them
                 self._sent = end._replace(ordinal=self._sent.ordinal)
         while self._records and not self._throttled_s():
@@ -217,7 +231,8 @@ class Sender:
             self._count(flight, added, len(entry.body), record.head.append_time_ms)
             numbered = 0 if isinstance(record, Cancelled) else parse_header(record.batch).count
             self._sent = Progress(
-                self._sent.ordinal, entry.position, record.head.first_sequence + numbered)
+                self._sent.ordinal, entry.position, record.head.first_sequence + numbered
+            )
 
     def _add_entries(self, frame: pb.ReplicateRequest, flight: Flight) -> None:
         ordinal, room_bytes = self._sent.ordinal, self._limits.frame_bytes
@@ -249,7 +264,8 @@ class Sender:
     def _limit(self) -> Limit:
         policies = self._replica.topic.policies
         return Limit(
-            "replication_rate", policies.replication_rate_messages, policies.replication_rate_bytes)
+            "replication_rate", policies.replication_rate_messages, policies.replication_rate_bytes
+        )
 
     def _throttled_s(self) -> float:
         return self._rate.wait_s(1, self._clock.monotonic_s()) if self._rate.limit else 0.0

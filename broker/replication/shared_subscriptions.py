@@ -51,15 +51,21 @@ class SharedSubscriptions:
     def seeking(self, name: str, floor: int) -> None:
         if name in self:
             shared = self._next_generation(name)
-            self._replica.record(replace(
-                shared, start=min(shared.start, floor), skipped=(), seek_scope=self._own_scope()))
+            self._replica.record(
+                replace(
+                    shared, start=min(shared.start, floor), skipped=(), seek_scope=self._own_scope()
+                )
+            )
 
     def _own_scope(self) -> tuple[tuple[OriginLedger, int], ...]:
         """The watermarks of the messages that the log has or had; not empty for an empty log."""
         if not self._state.verifies:
             return ()
-        return tuple(Watermarks([
-            (OriginLedger(HERE, 0), 0), *self._state.forgotten, *self._state.log.ledger_ends()]))
+        return tuple(
+            Watermarks(
+                [(OriginLedger(HERE, 0), 0), *self._state.forgotten, *self._state.log.ledger_ends()]
+            )
+        )
 
     def dropping(self, name: str, below: int) -> None:
         if name in self and below > self._state.dropped_below.get(name, 0):
@@ -106,9 +112,11 @@ class SharedSubscriptions:
             subscription = self._subscriptions.get(update.name)
             if subscription is None:
                 subscription = self._replica.topic.add_subscription(
-                    update.name, SubscriptionKind(update.type), oldest)
+                    update.name, SubscriptionKind(update.type), oldest
+                )
                 self._replica.record(
-                    SubscriptionShared(update.name, update.generation, oldest, adopted=True))
+                    SubscriptionShared(update.name, update.generation, oldest, adopted=True)
+                )
             self.share(subscription)
             if update.name in self:
                 await self._follow_seek(subscription, update)
@@ -120,9 +128,18 @@ class SharedSubscriptions:
         shared = self._state.shared[update.name]
         if not shared.adopted:
             return ()
-        skipped = tuple(Watermarks([*shared.skipped, *(
-            (self._replica.ledger_of(span), span.number + span.length)
-            for span in update.before_start if not span.scheduled)]))
+        skipped = tuple(
+            Watermarks(
+                [
+                    *shared.skipped,
+                    *(
+                        (self._replica.ledger_of(span), span.number + span.length)
+                        for span in update.before_start
+                        if not span.scheduled
+                    ),
+                ]
+            )
+        )
         if skipped != shared.skipped:
             self._replica.record(replace(shared, skipped=skipped))
         return update.before_start
@@ -156,7 +173,8 @@ class SharedSubscriptions:
         elif subscription.consumers or self._is_successor(subscription, update):
             # It stays, and returns to the peer.
             self._replica.record(
-                replace(self._state.shared[name], generation=update.generation + 1, seek_scope=()))
+                replace(self._state.shared[name], generation=update.generation + 1, seek_scope=())
+            )
         else:
             self._replica.record(deleted)
             await self._replica.topic.delete_subscription(name)
@@ -173,11 +191,18 @@ class SharedSubscriptions:
         highest = subscription.cursor.highest
         ends = tuple(
             (self._replica.ledger_of(span), span.number + span.length)
-            for span in update.seek_scope if self._state.verifies)
+            for span in update.seek_scope
+            if self._state.verifies
+        )
         scope = Watermarks(ends)
-        wanted = min((
-            run.first for run, _ in self._find(update.rewound)
-            if not ends or scope.passed(run.ledger, run.number, 1)), default=highest)
+        wanted = min(
+            (
+                run.first
+                for run, _ in self._find(update.rewound)
+                if not ends or scope.passed(run.ledger, run.number, 1)
+            ),
+            default=highest,
+        )
         if wanted < highest:
             wanted = max(wanted, await self._replica.first_ordinal())
             kept = [*self._consumed_beyond(subscription, scope)] if ends else []
@@ -185,9 +210,15 @@ class SharedSubscriptions:
             if self._state.shared.get(update.name) is shared:  # or a seek here came between
                 subscription.acknowledge_ordinals(kept)
         if self._state.shared.get(update.name) is shared:
-            self._replica.record(replace(
-                shared, generation=update.generation, start=min(shared.start, wanted), skipped=(),
-                seek_scope=ends))
+            self._replica.record(
+                replace(
+                    shared,
+                    generation=update.generation,
+                    start=min(shared.start, wanted),
+                    skipped=(),
+                    seek_scope=ends,
+                )
+            )
 
     def _consumed_beyond(
         self, subscription: Subscription, scope: Watermarks
@@ -197,13 +228,18 @@ class SharedSubscriptions:
         shared, cursor = self._state.shared[subscription.name], subscription.cursor
         skipped = Watermarks(shared.skipped)
         start = max(shared.start, self._state.dropped_below.get(shared.name, 0))
-        ranges = [(0, cursor.floor, -1), *(
-            (chunk << CHUNK_BITS, (chunk + 1) << CHUNK_BITS, bits)
-            for chunk, bits in cursor.chunks())]
+        ranges = [
+            (0, cursor.floor, -1),
+            *(
+                (chunk << CHUNK_BITS, (chunk + 1) << CHUNK_BITS, bits)
+                for chunk, bits in cursor.chunks()
+            ),
+        ]
         for first, end, mask in ranges:
             for run in self._state.log.between(max(first, start), end):
                 at = run.first + max(
-                    one.passed(run.ledger, run.number, run.length) for one in (scope, skipped))
+                    one.passed(run.ledger, run.number, run.length) for one in (scope, skipped)
+                )
                 if at < run.end:
                     bits = mask >> (at - first) & full_mask(run.end - at) if mask >= 0 else -1
                     yield at, run.end, bits
@@ -218,14 +254,16 @@ class SharedSubscriptions:
 
     def _acknowledge(self, subscription: Subscription, spans: Sequence[pb.Span]) -> None:
         subscription.acknowledge_ordinals(
-            (run.first, run.end, mask) for run, mask in self._find(spans))
+            (run.first, run.end, mask) for run, mask in self._find(spans)
+        )
         self._hold(subscription.name, spans)
 
     # --- acknowledgements that arrive before their messages
 
     def _hold(self, name: str, spans: Iterable[pb.Span]) -> None:
         room = self._replica.limits.held_chunks - sum(
-            len(bits.chunks) for bits in self._state.held.values())
+            len(bits.chunks) for bits in self._state.held.values()
+        )
         early: dict[OriginLedger, OrdinalBitmap] = {}
         for span in spans:
             ledger = self._replica.ledger_of(span)
@@ -262,15 +300,19 @@ class SharedSubscriptions:
             if (subscription := self._subscriptions.get(name)) is not None:
                 subscription.acknowledge_ordinals(
                     (run.first, run.end, held[name, run.ledger].take(run.number, run.length))
-                    for run in self._state.log.between(first, end) if (name, run.ledger) in held)
+                    for run in self._state.log.between(first, end)
+                    if (name, run.ledger) in held
+                )
 
     def tidy(self) -> None:
         """Forget old deletions, and acknowledgements whose messages will not come."""
         state = self._state
         for (name, ledger), held in list(state.held.items()):
             held.chunks = {
-                chunk: bits for chunk, bits in held.chunks.items()
-                if self._may_come(ledger, chunk * CHUNK_ORDINALS, bits.bit_length())}
+                chunk: bits
+                for chunk, bits in held.chunks.items()
+                if self._may_come(ledger, chunk * CHUNK_ORDINALS, bits.bit_length())
+            }
             if not held.chunks:
                 del state.held[name, ledger]
         deleted = sorted((one.generation, one.name) for one in state.shared.values() if one.deleted)
@@ -286,7 +328,9 @@ class SharedSubscriptions:
             return
         failures = sorted(
             (run.first, mask & full_mask(run.length), failed.redelivery_count)
-            for failed in update.failed for run, mask in self._find([failed.messages]))
+            for failed in update.failed
+            for run, mask in self._find([failed.messages])
+        )
         entries: list[StoredEntry] = []
         for first, failed_mask, count in failures:
             mask = failed_mask & ~subscription.cursor.mask(first, failed_mask.bit_length())

@@ -99,15 +99,18 @@ class TopicReplication:
         if site.level() < REPLICATION:
             raise NotSupported(
                 f"a broker of {site.peers.own_name} runs a release without replication;"
-                " replication begins ten minutes after the last one was upgraded")
+                " replication begins ten minutes after the last one was upgraded"
+            )
         for info in log.managed.record.ledgers:
             await log.first_ordinal_of(info.ledger_id)
         self._topic.refuse_if_closing()
         if site.level() >= VERIFIED_REPLICATION and not state.tracking:
             self._replica.record(LedgerOffset(0, 0, next_offset(self._replica)))
         starts = [
-            (first, info.ledger_id) for info in log.managed.record.ledgers
-            if (first := log.index.first_ordinal_of(info.ledger_id)) is not None]
+            (first, info.ledger_id)
+            for info in log.managed.record.ledgers
+            if (first := log.index.first_ordinal_of(info.ledger_id)) is not None
+        ]
         ends = [*(first for first, _ in starts), log.end_ordinal][1:]
         for (first, ledger_id), end in zip(starts, ends, strict=True):
             state.log.add(Run(first, end - first, state.own_ledger(ledger_id), first))
@@ -143,8 +146,10 @@ class TopicReplication:
         missed = key_after(before.confirmed.record), key_after(end.record)
         earliest = self._topic.policies.replication_start is ReplicationStart.EARLIEST
         return PeerCursor(
-            peer, end._replace(ordinal=0) if earliest else end,
-            missed=(*before.missed, missed) if missed[0] < missed[1] else before.missed)
+            peer,
+            end._replace(ordinal=0) if earliest else end,
+            missed=(*before.missed, missed) if missed[0] < missed[1] else before.missed,
+        )
 
     async def receive(self, opening: pb.OpenReplication, link: Link) -> None:
         """Serve a peer's link; raises what ends it."""
@@ -153,7 +158,8 @@ class TopicReplication:
         if opening.ring and not any(route.ring for route in self._replicators):
             raise InvalidArgument(
                 f"{opening.receiver} would not pass the messages on; give {self._topic.name} the"
-                " same replication_clusters and replication_topology there")
+                " same replication_clusters and replication_topology there"
+            )
         await self._replica.record_durably(Received((), ((opening.sender, 0),)))
         await self.receiver.serve(opening.sender, link)
 
@@ -187,7 +193,8 @@ class TopicReplication:
     def acknowledged(self, subscription: Subscription) -> None:
         if self._replicators and not self._collecting and subscription.name in self.subscriptions:
             self._collecting = asyncio.get_running_loop().call_later(
-                self._replica.limits.acknowledgement_delay_s, self._send_acknowledgements)
+                self._replica.limits.acknowledgement_delay_s, self._send_acknowledgements
+            )
 
     def _send_acknowledgements(self) -> None:
         self._collecting = None
@@ -217,14 +224,23 @@ class TopicReplication:
 
     def _forget_origins(self, first_kept: int) -> None:
         state, schedule = self._state, self._topic.schedule
-        needed = min([first_kept, *(
-            floor for one in self._replicators.values()
-            for floor in one.changes.confirmed_floors())])
+        needed = min(
+            [
+                first_kept,
+                *(
+                    floor
+                    for one in self._replicators.values()
+                    for floor in one.changes.confirmed_floors()
+                ),
+            ]
+        )
         state.forget_oldest(state.log, state.log.runs_below(needed) - TRIMMED_RUNS)
         # Until a peer has seen the map, it may have delayed messages that a restore took from here.
         was_compared = self.receiver.links or not self._replica.is_listed
-        if was_compared and not (schedule.count or schedule.in_flight) and all(
-            record >= self._replica.end.record for record in state.unsent_records_after
+        if (
+            was_compared
+            and not (schedule.count or schedule.in_flight)
+            and all(record >= self._replica.end.record for record in state.unsent_records_after)
         ):
             state.forget_oldest(state.schedule, len(state.schedule.runs))
         most = self._replica.limits.origin_runs
@@ -233,7 +249,9 @@ class TopicReplication:
             _log.warning(
                 "%s: limit of origin runs reached (%d; setting replication.origin_runs), so"
                 " cancellations and moves of its oldest delayed messages stay in this cluster",
-                self._topic.name, most)
+                self._topic.name,
+                most,
+            )
         for origins in (state.log, state.schedule):
             state.forget_oldest(origins, len(origins.runs) - most)
         record = self._replica.log.managed.record
@@ -244,10 +262,16 @@ class TopicReplication:
     def peers(self) -> tuple[ReplicationStats, ...]:
         log = self._replica.log
         return tuple(
-            self._replicators[route].stats() if route in self._replicators else ReplicationStats(
-                route.peer, backlog_messages=log.end_ordinal,
-                backlog_bytes=log.managed.size_bytes, waiting=self._problem)
-            for route in self.routes)
+            self._replicators[route].stats()
+            if route in self._replicators
+            else ReplicationStats(
+                route.peer,
+                backlog_messages=log.end_ordinal,
+                backlog_bytes=log.managed.size_bytes,
+                waiting=self._problem,
+            )
+            for route in self.routes
+        )
 
     def origins(self) -> tuple[OriginStats, ...]:
         return tuple(OriginStats(*one) for one in sorted(self._state.complete_until_ms.items()))

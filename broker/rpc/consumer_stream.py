@@ -4,12 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
-from broker.api import (
-    Delivery,
-    InitialPosition,
-    Notification,
-    Principal,
-)
+from broker.api import Delivery, InitialPosition, Notification, Principal
 from broker.broker import Broker
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.rpc.stream_codec import (
@@ -53,20 +48,29 @@ class ConsumerStream:
 
     async def _serve(self, opening: pb.OpenConsumer, frames: AsyncIterator[bytes]) -> None:
         keep_alive_ms = self._writer.keep_alive(
-            self._broker.clock, opening.keep_alive_ms,
-            lambda: None if self._session is None else b"")
+            self._broker.clock,
+            opening.keep_alive_ms,
+            lambda: None if self._session is None else b"",
+        )
         try:
             self._session = session = await self._broker.open_consumer(
-                self._principal, open_consumer_of(opening), self._deliver, self._end,
-                lambda: self._writer.pending_bytes, self._event,
+                self._principal,
+                open_consumer_of(opening),
+                self._deliver,
+                self._end,
+                lambda: self._writer.pending_bytes,
+                self._event,
             )
             request_id.end()
             opened = pb.ConsumerOpened(
-                consumer_id=session.consumer_id, topic=session.topic, consumer_name=session.name,
+                consumer_id=session.consumer_id,
+                topic=session.topic,
+                consumer_name=session.name,
                 keep_alive_ms=keep_alive_ms,
                 return_token=session.return_token if session.tells_beginnings else "",
                 acknowledgements_may_wait=session.acknowledgements_may_wait,
-                skipped_messages=session.skipped_messages, missed_messages=session.missed_messages,
+                skipped_messages=session.skipped_messages,
+                missed_messages=session.missed_messages,
             )
             self._writer.put(pb.ConsumeReply(opened=opened).SerializeToString())
             for event in self._early:
@@ -93,7 +97,9 @@ class ConsumerStream:
             session.redeliver(positions_of(request.redeliver))
         for negative in request.negative:
             session.negative(
-                positions_of(negative.positions), negative.delay_ms, negative.reason,
+                positions_of(negative.positions),
+                negative.delay_ms,
+                negative.reason,
                 counted=not negative.uncounted,
             )
             if negative.request_id:
@@ -128,7 +134,8 @@ class ConsumerStream:
         try:
             epoch = await session.seek(
                 position_of(seek.position) if seek.HasField("position") else None,
-                InitialPosition(min(seek.initial_position, 1)), seek.publish_time_ms,
+                InitialPosition(min(seek.initial_position, 1)),
+                seek.publish_time_ms,
                 inclusive=not seek.exclusive,
             )
         except MagnetarError as error:

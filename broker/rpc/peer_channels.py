@@ -30,7 +30,8 @@ def tls_channels(tls: Tls, brokers: Callable[[], Iterable[BrokerRegistration]]) 
             return plain_channel(address)
         loaded = tls.current()
         credentials = grpc.ssl_channel_credentials(
-            loaded.trust_certs or trusted_roots(None), *loaded.client_key_and_chain)
+            loaded.trust_certs or trusted_roots(None), *loaded.client_key_and_chain
+        )
         return grpc.aio.secure_channel(str(encrypted or address), credentials, CLIENT_OPTIONS)
 
     return open_channel

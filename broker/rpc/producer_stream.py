@@ -9,12 +9,7 @@ from broker.api import Principal, Receipt
 from broker.broker import Broker
 from broker.publishing.producer_session import ProducerSession
 from broker.request_limits import check_producer_properties
-from broker.rpc.stream_codec import (
-    access_of,
-    error_of,
-    produce_request,
-    receipts_frame,
-)
+from broker.rpc.stream_codec import access_of, error_of, produce_request, receipts_frame
 from broker.rpc.stream_writer import Context, StreamWriter
 from magnetar import request_id
 from magnetar.errors import InvalidFrame, MagnetarError, TopicMoved
@@ -48,21 +43,31 @@ class ProducerStream:
 
     async def _serve(self, opening: pb.OpenProducer, frames: AsyncIterator[bytes]) -> None:
         keep_alive_ms = self._writer.keep_alive(
-            self._broker.clock, opening.keep_alive_ms, self._still_here)
+            self._broker.clock, opening.keep_alive_ms, self._still_here
+        )
         try:
             check_producer_properties(opening.properties)
             self._session = session = await self._broker.open_producer(
-                self._principal, opening.topic, opening.producer_name, opening.producer_epoch,
-                self._reply, self._end, access_of(opening, self._waiting),
+                self._principal,
+                opening.topic,
+                opening.producer_name,
+                opening.producer_epoch,
+                self._reply,
+                self._end,
+                access_of(opening, self._waiting),
             )
             session.on_held_up = self._held_up
             session.on_pace = lambda: self._tell_pace(session)
             request_id.end()
             opened = pb.ProducerOpened(
-                producer_name=session.producer_name, producer_epoch=session.producer_epoch,
+                producer_name=session.producer_name,
+                producer_epoch=session.producer_epoch,
                 last_sequence_id=session.last_sequence_id,
-                max_message_size_bytes=session.max_message_size_bytes, topic=session.topic,
-                topic_epoch=session.topic_epoch, keep_alive_ms=keep_alive_ms, counts_delays=True,
+                max_message_size_bytes=session.max_message_size_bytes,
+                topic=session.topic,
+                topic_epoch=session.topic_epoch,
+                keep_alive_ms=keep_alive_ms,
+                counts_delays=True,
                 first_partitions=session.source.partitions,
             )
             self._tell_pace(session, opened)

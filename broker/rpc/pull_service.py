@@ -11,12 +11,7 @@ from broker.api import Delivery, Failed, MessagePosition, PullRequest, Settlemen
 from broker.broker import Broker
 from broker.rpc.credentials import principal_of
 from broker.rpc.relay import Relay
-from broker.rpc.stream_codec import (
-    error_of,
-    open_consumer_of,
-    position_of,
-    positions_of,
-)
+from broker.rpc.stream_codec import error_of, open_consumer_of, position_of, positions_of
 from broker.rpc.stream_writer import Context
 from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
@@ -43,12 +38,17 @@ class PullService:
             opening = request.consumer
             if opening.relay:
                 owner = await self._broker.owner_address(
-                    await principal_of(self._broker.access, context), opening.topic)
+                    await principal_of(self._broker.access, context), opening.topic
+                )
                 opening.relay = False
                 if owner is not None:
                     return await self._relay.call(
-                        owner, "Receive", request.SerializeToString(),
-                        request.wait_ms / 1000 + RELAY_SLACK_S, context)
+                        owner,
+                        "Receive",
+                        request.SerializeToString(),
+                        request.wait_ms / 1000 + RELAY_SLACK_S,
+                        context,
+                    )
             return await self._receive(request, context)
         except Exception as error:
             _note(error)
@@ -57,15 +57,21 @@ class PullService:
     async def _receive(self, request: pb.ReceiveRequest, context: Context) -> bytes:
         opening = open_consumer_of(request.consumer)
         asked = PullRequest(
-            1 if request.wait_only else request.max_messages, request.max_bytes,
-            request.wait_ms / 1000, request.lease_ms / 1000, request.subscribe_only)
+            1 if request.wait_only else request.max_messages,
+            request.max_bytes,
+            request.wait_ms / 1000,
+            request.lease_ms / 1000,
+            request.subscribe_only,
+        )
         answer = await self._broker.receive(
-            await principal_of(self._broker.access, context), opening, asked)
+            await principal_of(self._broker.access, context), opening, asked
+        )
         if context.cancelled() or request.wait_only:
             answer.unanswered()
         return pb.ReceiveReply(
             deliveries=() if request.wait_only else map(_delivery, answer.deliveries),
-            consumer_name=opening.consumer_name, end_of_topic=answer.end_of_topic,
+            consumer_name=opening.consumer_name,
+            end_of_topic=answer.end_of_topic,
             available=request.wait_only and bool(answer.deliveries),
         ).SerializeToString()
 
@@ -75,14 +81,18 @@ class PullService:
             request = _parsed(pb.SettleRequest, frame)
             if request.relay:
                 owner = await self._broker.owner_address(
-                    await principal_of(self._broker.access, context), request.topic)
+                    await principal_of(self._broker.access, context), request.topic
+                )
                 request.relay = False
                 if owner is not None:
                     return await self._relay.call(
-                        owner, "Settle", request.SerializeToString(), RELAY_SLACK_S, context)
+                        owner, "Settle", request.SerializeToString(), RELAY_SLACK_S, context
+                    )
             await self._broker.settle(
-                await principal_of(self._broker.access, context), request.topic,
-                _settlement(request))
+                await principal_of(self._broker.access, context),
+                request.topic,
+                _settlement(request),
+            )
         except Exception as error:
             _note(error)
             return pb.SettleReply(error=error_of(error)).SerializeToString()
@@ -96,19 +106,28 @@ def _settlement(request: pb.SettleRequest) -> Settlement:
         if given.uncounted:
             unused += positions_of(given.positions)
         else:
-            negative.append(Failed(
-                positions_of(given.positions), given.delay_ms, given.reason))
+            negative.append(Failed(positions_of(given.positions), given.delay_ms, given.reason))
     return Settlement(
-        request.subscription, request.consumer_name, positions_of(request.individual),
+        request.subscription,
+        request.consumer_name,
+        positions_of(request.individual),
         position_of(request.cumulative) if request.HasField("cumulative") else None,
-        negative, unused, positions_of(request.extend), request.lease_ms / 1000, request.close,
+        negative,
+        unused,
+        positions_of(request.extend),
+        request.lease_ms / 1000,
+        request.close,
     )
 
 
 def _delivery(delivery: Delivery) -> pb.Delivery:
     return pb.Delivery(
-        ledger_id=delivery.ledger_id, entry_id=delivery.entry_id, entry=delivery.entry,
-        skip=delivery.skip, redelivery_count=delivery.redelivery_count, epoch=delivery.epoch,
+        ledger_id=delivery.ledger_id,
+        entry_id=delivery.entry_id,
+        entry=delivery.entry,
+        skip=delivery.skip,
+        redelivery_count=delivery.redelivery_count,
+        epoch=delivery.epoch,
         picked=delivery.picked,
     )
 

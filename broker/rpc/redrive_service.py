@@ -41,8 +41,12 @@ class RedriveService:
                     owner = await self._broker.owner_address(principal, request.topic)
                     request.relay = False
                 if owner is not None:
-                    await self._broker.while_authenticated(principal, self._relay.stream(
-                        owner, "Redrive", request.SerializeToString(), principal, context))
+                    await self._broker.while_authenticated(
+                        principal,
+                        self._relay.stream(
+                            owner, "Redrive", request.SerializeToString(), principal, context
+                        ),
+                    )
                 else:
                     await self._run(request, principal, context)
         except Exception as error:
@@ -62,10 +66,10 @@ class RedriveService:
             news.set()
 
         working = asyncio.get_running_loop().create_task(
-            self._broker.redrive(principal, _request_of(request), told), name="redrive")
+            self._broker.redrive(principal, _request_of(request), told), name="redrive"
+        )
         working.add_done_callback(lambda _task: news.set())
-        keeping_alive = asyncio.ensure_future(
-            repeat(self._broker.clock, TOLD_AGAIN_MS, news.set))
+        keeping_alive = asyncio.ensure_future(repeat(self._broker.clock, TOLD_AGAIN_MS, news.set))
         try:
             while not working.done():
                 await news.wait()
@@ -83,17 +87,24 @@ class RedriveService:
 
 def _request_of(request: pb.RedriveRequest) -> RedriveRequest:
     return RedriveRequest(
-        request.topic, request.subscription or REDRIVE, request.to,
-        parse_filter(request.tags, request.filter), request.max_messages,
+        request.topic,
+        request.subscription or REDRIVE,
+        request.to,
+        parse_filter(request.tags, request.filter),
+        request.max_messages,
         request.patience_ms / 1000 or REDRIVE_PATIENCE_S,
     )
 
 
 def _reply(progress: RedriveProgress) -> bytes:
     return pb.RedriveReply(
-        moved=progress.moved, unwanted=progress.unwanted,
-        without_target=progress.without_target, refused=progress.refused,
-        problem=progress.problem, targets=progress.targets, done=progress.done,
+        moved=progress.moved,
+        unwanted=progress.unwanted,
+        without_target=progress.without_target,
+        refused=progress.refused,
+        problem=progress.problem,
+        targets=progress.targets,
+        done=progress.done,
     ).SerializeToString()
 
 

@@ -38,8 +38,13 @@ class Relay:
         self.streams = 0
 
     async def run(
-        self, owner: Address, method: str, first: bytes, frames: AsyncIterator[bytes],
-        principal: Principal, context: Context,
+        self,
+        owner: Address,
+        method: str,
+        first: bytes,
+        frames: AsyncIterator[bytes],
+        principal: Principal,
+        context: Context,
     ) -> None:
         """Pass `first`, then all frames both ways, until either side ends.
 
@@ -47,7 +52,8 @@ class Relay:
         login = principal.login or Login(principal)
         async with self._channel(owner) as channel:
             call: Any = channel.stream_stream(f"/{SERVICE}/{method}")(
-                metadata=passed_on(self._access, principal.current))
+                metadata=passed_on(self._access, principal.current)
+            )
             await call.write(first)
             forth = asyncio.ensure_future(_forth(call, frames, login))
             try:
@@ -90,8 +96,11 @@ class Relay:
             try:
                 if login.ended and stream_id:
                     with suppress(MagnetarError):
-                        await renew_at(channel, pb.RenewCredentialsRequest(
-                            stream_ids=[stream_id], ended=True), self._access)
+                        await renew_at(
+                            channel,
+                            pb.RenewCredentialsRequest(stream_ids=[stream_id], ended=True),
+                            self._access,
+                        )
             finally:
                 replies.cancel()
                 call.cancel()
@@ -102,7 +111,8 @@ class Relay:
         if self.streams >= self._limit:
             raise ConnectionFailed(
                 f"limit of relayed streams reached ({self._limit:,} per broker; setting relays);"
-                " try another broker")
+                " try another broker"
+            )
         self.streams += 1
         try:
             async with self._open_channel(str(owner)) as channel:
@@ -125,20 +135,27 @@ class Relay:
         async with self._channel(owner) as channel:
             call: Any = channel.unary_unary(f"/{SERVICE}/{method}")
             reply: bytes = await call(
-                request, timeout=timeout_s, metadata=await self._metadata(context))
+                request, timeout=timeout_s, metadata=await self._metadata(context)
+            )
             return reply
 
 
 async def renew_at(
-    channel: grpc.aio.Channel, request: pb.RenewCredentialsRequest, access: AccessControl,
+    channel: grpc.aio.Channel,
+    request: pb.RenewCredentialsRequest,
+    access: AccessControl,
     principal: Principal = SYSTEM,
 ) -> dict[str, str]:
     """Call RenewCredentials at another broker, and return its refusals by stream id."""
     try:
         call: Any = channel.unary_unary(RENEW_CREDENTIALS)
-        reply = pb.RenewCredentialsReply.FromString(await call(
-            request.SerializeToString(), timeout=RENEWAL_TIMEOUT_S,
-            metadata=passed_on(access, principal)))
+        reply = pb.RenewCredentialsReply.FromString(
+            await call(
+                request.SerializeToString(),
+                timeout=RENEWAL_TIMEOUT_S,
+                metadata=passed_on(access, principal),
+            )
+        )
     except (grpc.aio.AioRpcError, grpc.aio.UsageError) as error:
         raise ConnectionFailed("the stream's broker cannot be reached; try again") from error
     except asyncio.CancelledError:

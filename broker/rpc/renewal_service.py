@@ -98,23 +98,31 @@ class RenewalService:
                 relayed[stream_id] = login
         await asyncio.gather(
             *(_pass_on(stream_id, one, reply) for stream_id, one in relayed.items() if one.pass_on),
-            *(self._forward(broker, ids, None if forwarded else context, reply)
-              for broker, ids in elsewhere.items()))
+            *(
+                self._forward(broker, ids, None if forwarded else context, reply)
+                for broker, ids in elsewhere.items()
+            ),
+        )
         return reply
 
     async def _forward(
-        self, prefix: str, stream_ids: Sequence[str], context: Context | None,
+        self,
+        prefix: str,
+        stream_ids: Sequence[str],
+        context: Context | None,
         reply: pb.RenewCredentialsReply,
     ) -> None:
         """The broker of a stream needs the credentials themselves, to check them again later."""
         other = next(
-            (one for one in self._broker.directory.all() if _prefix(one.broker_id) == prefix), None)
+            (one for one in self._broker.directory.all() if _prefix(one.broker_id) == prefix), None
+        )
         if context is None or other is None or other.broker_id == self._broker.settings.broker_id:
             reply.refused.update(dict.fromkeys(stream_ids, _ENDED))
             return
         authorization, certificate = presented(context)
         request = pb.RenewCredentialsRequest(
-            stream_ids=stream_ids, authorization=authorization, certificate=certificate)
+            stream_ids=stream_ids, authorization=authorization, certificate=certificate
+        )
         try:
             async with self._open_channel(str(other.address)) as channel:
                 reply.refused.update(await renew_at(channel, request, self._broker.access))
@@ -139,7 +147,8 @@ def _refusal(login: Login, caller: Principal) -> str:
     if (caller.role, {*caller.groups}, caller.via) != (before.role, {*before.groups}, before.via):
         return (
             "the new credentials have other roles than the stream; it reconnects with them when"
-            " its own end")
+            " its own end"
+        )
     return ""
 
 
@@ -159,5 +168,6 @@ def _parsed(frame: bytes) -> pb.RenewCredentialsRequest:
     if len(request.stream_ids) > MAX_STREAMS_PER_RENEWAL:
         raise InvalidFrame(
             f"the request names {len(request.stream_ids):,} streams; send at most"
-            f" {MAX_STREAMS_PER_RENEWAL:,} per call")
+            f" {MAX_STREAMS_PER_RENEWAL:,} per call"
+        )
     return request

@@ -22,8 +22,8 @@ from metadata.brokers import GRPC
 
 
 class GrpcHandler:
-    """A `ProtocolHandler`. gRPC cannot serve TLS and plain connections on one port, so in permissive mode it
-    has two."""
+    """The gRPC protocol handler. In permissive mode it has two ports, because gRPC cannot serve
+    TLS and plaintext on one."""
 
     protocol: Final = GRPC
 
@@ -43,7 +43,9 @@ class GrpcHandler:
         service, admin = self._service, self._admin
         if service is None or admin is None:
             return HandlerCounters()
-        return HandlerCounters(service.streams, service.relay.streams, admin.calls, admin.failed_calls)
+        return HandlerCounters(
+            service.streams, service.relay.streams, admin.calls, admin.failed_calls
+        )
 
     async def open(self) -> Address:
         """Take the port; it answers once there is something to serve."""
@@ -52,8 +54,10 @@ class GrpcHandler:
         self._server = grpc.aio.server(options=SERVER_OPTIONS, interceptors=interceptors)
         if tls is not None:
             self.tls_address = (
-                self._add_port(listen, "--port", tls) if tls_port is None
-                else self._add_port(Address(listen.host, tls_port), "--tls-port", tls))
+                self._add_port(listen, "--port", tls)
+                if tls_port is None
+                else self._add_port(Address(listen.host, tls_port), "--tls-port", tls)
+            )
             if tls.required:
                 return self.tls_address
         return self._add_port(listen, "--port", None)
@@ -62,8 +66,10 @@ class GrpcHandler:
         assert self._server is not None
         try:
             port = (
-                self._server.add_insecure_port(str(address)) if tls is None
-                else self._server.add_secure_port(str(address), _credentials(tls)))
+                self._server.add_insecure_port(str(address))
+                if tls is None
+                else self._server.add_secure_port(str(address), _credentials(tls))
+            )
         except RuntimeError as error:
             raise cannot_listen(address, option) from error
         return Address(address.host, port)
@@ -71,13 +77,17 @@ class GrpcHandler:
     async def serve(self, served: HandlerContext) -> None:
         assert self._server is not None, "not open"
         self._service = BrokerService(
-            served.broker, served.cluster_id, self._settings.limits.relays, self._open_channel)
+            served.broker, served.cluster_id, self._settings.limits.relays, self._open_channel
+        )
         self._admin = AdminService(
-            served.administration, served.broker, served.broker.settings.limits.administration)
-        self._server.add_generic_rpc_handlers([
-            WithRequestIds(handlers, served.broker.random)
-            for handlers in (self._service.handlers(), self._admin.handlers())
-        ])
+            served.administration, served.broker, served.broker.settings.limits.administration
+        )
+        self._server.add_generic_rpc_handlers(
+            [
+                WithRequestIds(handlers, served.broker.random)
+                for handlers in (self._service.handlers(), self._admin.handlers())
+            ]
+        )
         add_standard_services(self._server, served.broker)
         await self._server.start()
 
@@ -99,4 +109,5 @@ def _credentials(tls: Tls) -> grpc.ServerCredentials:
         return None if used is previous else configuration()
 
     return grpc.dynamic_ssl_server_credentials(
-        configuration(), renewed, require_client_authentication=used.client_ca is not None)
+        configuration(), renewed, require_client_authentication=used.client_ca is not None
+    )

@@ -36,7 +36,13 @@ from magnetar.wire.listener_name import LISTENER_VARIABLE
 
 PROTOCOL_VERSION = 1
 FEATURES = (
-    "relay", "batch-indexes", "filters", "partitions", "watch-topics", "pull", "redrive",
+    "relay",
+    "batch-indexes",
+    "filters",
+    "partitions",
+    "watch-topics",
+    "pull",
+    "redrive",
     "renew-credentials",
 )
 
@@ -54,12 +60,8 @@ class _Conversation:
     reply: Callable[..., Any]
 
 
-_PRODUCE = _Conversation(
-    "Produce", "producer", produce_request, ProducerStream, pb.ProduceReply
-)
-_CONSUME = _Conversation(
-    "Consume", "consumer", consume_request, ConsumerStream, pb.ConsumeReply
-)
+_PRODUCE = _Conversation("Produce", "producer", produce_request, ProducerStream, pb.ProduceReply)
+_CONSUME = _Conversation("Consume", "consumer", consume_request, ConsumerStream, pb.ConsumeReply)
 _REPLICATE = _Conversation(
     "Replicate", "replication link", replicate_request, ReplicationStream, pb.ReplicateReply
 )
@@ -69,7 +71,10 @@ class BrokerService:
     """Handlers over one Broker."""
 
     def __init__(
-        self, broker: Broker, cluster_id: str, relays: int,
+        self,
+        broker: Broker,
+        cluster_id: str,
+        relays: int,
         open_channel: OpenChannel = plain_channel,
     ) -> None:
         self._broker = broker
@@ -98,8 +103,11 @@ class BrokerService:
 
     async def _hello(self, frame: bytes, _context: Context) -> bytes:
         return pb.HelloReply(
-            protocol_version=PROTOCOL_VERSION, server_version=__version__, features=FEATURES,
-            broker_id=self._broker.settings.broker_id, cluster_id=self._cluster_id,
+            protocol_version=PROTOCOL_VERSION,
+            server_version=__version__,
+            features=FEATURES,
+            broker_id=self._broker.settings.broker_id,
+            cluster_id=self._cluster_id,
             ready=self._broker.ready,
         ).SerializeToString()
 
@@ -113,7 +121,9 @@ class BrokerService:
             principal = await principal_of(self._broker.access, context)
             self._check_listener(addresses.listener)
             found = await self._broker.lookup(
-                principal, request.topic, addresses.inward(request.unreachable_address),
+                principal,
+                request.topic,
+                addresses.inward(request.unreachable_address),
                 must_exist=request.must_exist,
             )
             standby = await self._broker.standby(found.topic)
@@ -128,9 +138,13 @@ class BrokerService:
         addresses = ClientAddresses.of(self._broker.directory.all(), context)  # may have changed
         address = addresses.outward(found.owner_address)
         return pb.LookupReply(
-            owner_address=address or found.owner_address, topic=found.topic,
-            relay=found.relay or address is None, partitions=found.partitions, here=found.here,
-            cluster_id=self._cluster_id, standby=standby,
+            owner_address=address or found.owner_address,
+            topic=found.topic,
+            relay=found.relay or address is None,
+            partitions=found.partitions,
+            here=found.here,
+            cluster_id=self._cluster_id,
+            standby=standby,
         ).SerializeToString()
 
     def _check_listener(self, name: str) -> None:
@@ -141,7 +155,8 @@ class BrokerService:
         if known and name not in known:
             raise InvalidArgument(
                 f"no broker has the listener {name!r}; set listener_name or {LISTENER_VARIABLE} to"
-                f" one of: {', '.join(sorted(known))}")
+                f" one of: {', '.join(sorted(known))}"
+            )
 
     async def _produce(self, frames: AsyncIterator[bytes], context: Context) -> None:
         await self._converse(_PRODUCE, frames, context)
@@ -168,8 +183,10 @@ class BrokerService:
                     opening.relay = False
                 if owner is not None:
                     first = request.SerializeToString()
-                    await self._broker.while_authenticated(principal, self.relay.run(
-                        owner, kind.method, first, frames, principal, context))
+                    await self._broker.while_authenticated(
+                        principal,
+                        self.relay.run(owner, kind.method, first, frames, principal, context),
+                    )
                 else:
                     await kind.stream(self._broker, principal, context).run(opening, frames)
         except TopicMoved as moved:

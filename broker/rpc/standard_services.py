@@ -19,7 +19,8 @@ WATCH_PAUSE_S: Final = 0.25
 MAX_WATCHES: Final = 1_000
 MAX_SERVICE_CHARACTERS: Final = 1_024
 SERVICES: Final = tuple(
-    service.full_name for module in (broker_pb2, admin_pb2, health_pb2)
+    service.full_name
+    for module in (broker_pb2, admin_pb2, health_pb2)
     for service in module.DESCRIPTOR.services_by_name.values()
 )
 
@@ -46,22 +47,26 @@ class _Health(health_pb2_grpc.HealthServicer):  # type: ignore[misc]
         status = _status(request.service, self._broker.ready)
         if status == _Response.SERVICE_UNKNOWN:
             await context.abort(
-                grpc.StatusCode.NOT_FOUND, f"unknown service; there are {', '.join(SERVICES)}")
+                grpc.StatusCode.NOT_FOUND, f"unknown service; there are {', '.join(SERVICES)}"
+            )
         return _Response(status=status)
 
     async def Watch(self, request: Any, context: Context) -> None:
         if len(request.service) > MAX_SERVICE_CHARACTERS:
             await context.abort(
                 grpc.StatusCode.INVALID_ARGUMENT,
-                f"the name of a service has at most {MAX_SERVICE_CHARACTERS:,} characters")
+                f"the name of a service has at most {MAX_SERVICE_CHARACTERS:,} characters",
+            )
         if self._watches >= MAX_WATCHES:
             await context.abort(
                 grpc.StatusCode.RESOURCE_EXHAUSTED,
-                f"limit of health watches reached ({MAX_WATCHES:,} per broker); use Check")
+                f"limit of health watches reached ({MAX_WATCHES:,} per broker); use Check",
+            )
         self._watches += 1
         self._refresh()
         polling = self._polling = self._polling or asyncio.create_task(
-            self._poll(), name="health watches")
+            self._poll(), name="health watches"
+        )
         try:
             told = None
             while True:

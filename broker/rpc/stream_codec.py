@@ -77,9 +77,12 @@ def position_of(position: pb.Position) -> MessagePosition:
     if len(indexes) > MAX_INDEX_BITMAP_BYTES:
         raise InvalidFrame(
             f"the bitmap of an entry has {len(indexes):,} bytes, more than the limit of"
-            f" {MAX_INDEX_BITMAP_BYTES:,}")
+            f" {MAX_INDEX_BITMAP_BYTES:,}"
+        )
     return MessagePosition(
-        position.ledger_id, position.entry_id, position.batch_index,
+        position.ledger_id,
+        position.entry_id,
+        position.batch_index,
         int.from_bytes(indexes, "little") if indexes else 0,
         position.epoch if position.HasField("epoch") else None,
     )
@@ -102,14 +105,25 @@ def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
         ) from error
     start = position_of(request.start) if request.HasField("start") else None
     return OpenConsumer(
-        request.topic, request.subscription, kind, initial, request.durable,
-        request.consumer_name, start, request.start_inclusive,
-        parse_filter(request.tags, request.filter), hold_failed_keys=hold,
+        request.topic,
+        request.subscription,
+        kind,
+        initial,
+        request.durable,
+        request.consumer_name,
+        start,
+        request.start_inclusive,
+        parse_filter(request.tags, request.filter),
+        hold_failed_keys=hold,
         replicated=request.replicate_subscription,
-        max_deliveries=request.max_deliveries, dead_letter_topic=request.dead_letter_topic,
-        must_exist=request.must_exist, tells_beginnings=request.tells_beginnings,
-        return_token=request.return_token, in_hand=positions_of(request.in_hand),
-        joining=_joining_of(request), whole_topic=request.whole_topic,
+        max_deliveries=request.max_deliveries,
+        dead_letter_topic=request.dead_letter_topic,
+        must_exist=request.must_exist,
+        tells_beginnings=request.tells_beginnings,
+        return_token=request.return_token,
+        in_hand=positions_of(request.in_hand),
+        joining=_joining_of(request),
+        whole_topic=request.whole_topic,
         subscribed_ms=request.subscribed_ms,
     )
 
@@ -127,13 +141,16 @@ def receipts_frame(receipts: Sequence[Receipt]) -> bytes:
     add = reply.receipts.add
     for receipt in receipts:
         told = add(
-            first_sequence_id=receipt.first_sequence_id, count=receipt.count,
-            ledger_id=receipt.ledger_id, entry_id=receipt.entry_id,
+            first_sequence_id=receipt.first_sequence_id,
+            count=receipt.count,
+            ledger_id=receipt.ledger_id,
+            entry_id=receipt.entry_id,
             scheduled=receipt.scheduled,
         )
         for first, count, ledger_id, entry_id in receipt.parts:
             told.parts.add(
-                first_sequence_id=first, count=count, ledger_id=ledger_id, entry_id=entry_id)
+                first_sequence_id=first, count=count, ledger_id=ledger_id, entry_id=entry_id
+            )
         if receipt.error is not None:
             told.error.CopyFrom(error_of(receipt.error))
     return reply.SerializeToString()
@@ -158,9 +175,13 @@ def event_frame(event: Notification) -> bytes:
         case HeldUp():
             return pb.ConsumeReply(held_up=event.reason).SerializeToString()
         case Withdrawn(through):
-            return pb.ConsumeReply(withdrawn_through=pb.Position(
-                ledger_id=through.ledger_id, entry_id=through.entry_id,
-                batch_index=through.batch_index)).SerializeToString()
+            return pb.ConsumeReply(
+                withdrawn_through=pb.Position(
+                    ledger_id=through.ledger_id,
+                    entry_id=through.entry_id,
+                    batch_index=through.batch_index,
+                )
+            ).SerializeToString()
         case Repositioned(epoch):
             return pb.ConsumeReply(epoch=epoch).SerializeToString()
         case ConsumerEvent.END_OF_TOPIC:
@@ -178,7 +199,9 @@ def last_message_frame(request_id: int, last: MessagePosition | None) -> bytes:
     """A ConsumeReply with the newest message's id."""
     found = pb.LastMessageId(request_id=request_id, empty=last is None)
     if last is not None:
-        found.position.CopyFrom(pb.Position(
-            ledger_id=last.ledger_id, entry_id=last.entry_id, batch_index=last.batch_index
-        ))
+        found.position.CopyFrom(
+            pb.Position(
+                ledger_id=last.ledger_id, entry_id=last.entry_id, batch_index=last.batch_index
+            )
+        )
     return pb.ConsumeReply(last_message_id=found).SerializeToString()

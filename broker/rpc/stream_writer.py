@@ -58,6 +58,7 @@ class StreamWriter:
     def keep_alive(self, clock: Clock, wanted_ms: int, frame: Callable[[], bytes | None]) -> int:
         """From now on send `frame`, None for nothing, whenever nothing else waits at the end of an
         interval. Answers the interval, see `keep_alive_interval_ms`."""
+
         def send() -> None:
             if not self._frames and (sent := frame()) is not None:
                 self.put(sent)

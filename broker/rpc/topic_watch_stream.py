@@ -33,12 +33,17 @@ class TopicWatchStream:
         except DecodeError as error:
             raise InvalidFrame(f"invalid WatchTopicsRequest: {error}") from error
         cancel = await self._broker.watch_topics(
-            self._principal, request.namespace, request.pattern, request.topics, self._told,
+            self._principal,
+            request.namespace,
+            request.pattern,
+            request.topics,
+            self._told,
             self._ended,
         )
         interval_ms = keep_alive_interval_ms(request.keep_alive_ms)
         keeping_alive = asyncio.ensure_future(
-            repeat(self._broker.clock, interval_ms, self._news.set))
+            repeat(self._broker.clock, interval_ms, self._news.set)
+        )
         told = False
         try:
             while True:
@@ -66,6 +71,7 @@ class TopicWatchStream:
 
 
 def _reply(topics: list[CatalogTopic], interval_ms: int) -> bytes:
-    return pb.WatchTopicsReply(keep_alive_ms=interval_ms, topics=[
-        pb.WatchedTopic(name=topic.name, partitions=topic.partitions) for topic in topics
-    ]).SerializeToString()
+    return pb.WatchTopicsReply(
+        keep_alive_ms=interval_ms,
+        topics=[pb.WatchedTopic(name=topic.name, partitions=topic.partitions) for topic in topics],
+    ).SerializeToString()

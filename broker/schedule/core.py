@@ -33,14 +33,7 @@ from broker.schedule.in_flight import InFlight
 from broker.schedule.late import LATE_MS, Late, LateMessages
 from broker.schedule.memtable import Memtable
 from broker.schedule.pending_batch import PendingBatch, Waiting
-from broker.schedule.records import (
-    BatchScheduled,
-    Cancelled,
-    Head,
-    Moved,
-    ScheduleRecord,
-    Target,
-)
+from broker.schedule.records import BatchScheduled, Cancelled, Head, Moved, ScheduleRecord, Target
 from broker.schedule.runs.due import Due
 from broker.schedule.runs.run import Run
 from broker.schedule.tombstones import TombstoneStream
@@ -167,7 +160,10 @@ class ScheduleCore:
         return admitted
 
     def _numbered(
-        self, batch: Buffer, deliver_at_ms: Sequence[int], floor_ms: int,
+        self,
+        batch: Buffer,
+        deliver_at_ms: Sequence[int],
+        floor_ms: int,
         named: SchedulePlace | None = None,
     ) -> PendingBatch:
         dues = array("q", [due if due > floor_ms else floor_ms for due in deliver_at_ms])
@@ -290,13 +286,12 @@ class ScheduleCore:
             self._withdraw(target, record)
             self.history.cancelled(target.place, record)
 
-    def _moved_away(
-        self, target: Target, batch: PendingBatch, record: tuple[int, int]
-    ) -> None:
+    def _moved_away(self, target: Target, batch: PendingBatch, record: tuple[int, int]) -> None:
         self._changing.discard(target.place)
         self._withdraw(target, record)
         self.history.moved(
-            target.place, batch.least, record, batch.asked_ms[0] if batch.asked_ms else None)
+            target.place, batch.least, record, batch.asked_ms[0] if batch.asked_ms else None
+        )
 
     def _drop(self, batch: PendingBatch) -> None:
         """Free a batch without pending messages; it leaves the heap lazily."""
@@ -506,9 +501,7 @@ class ScheduleCore:
 
     # --- recovery
 
-    def resume(
-        self, handed: ScheduleMark, next_sequence: int, covered_sequence: int
-    ) -> None:
+    def resume(self, handed: ScheduleMark, next_sequence: int, covered_sequence: int) -> None:
         """Restore the progress recorded in log, state and runs. Call this first."""
         self.handed = self.logged = max(self.handed, handed)
         self.covered_sequence = max(self.covered_sequence, covered_sequence)
@@ -522,8 +515,7 @@ class ScheduleCore:
         self.replace_runs((), run)
 
     def replay(
-        self, ledger_id: int, entry_id: int, record: ScheduleRecord,
-        deliver_at_ms: Sequence[int],
+        self, ledger_id: int, entry_id: int, record: ScheduleRecord, deliver_at_ms: Sequence[int]
     ) -> None:
         """Apply the next of an earlier owner's records that no run covers. `deliver_at_ms` are the
         times in its batch, if it has one."""
@@ -539,8 +531,7 @@ class ScheduleCore:
                 self._insert(replayed, *place)
 
     def _replayed(
-        self, head: Head, batch: Buffer, deliver_at_ms: Sequence[int],
-        named: SchedulePlace | None,
+        self, head: Head, batch: Buffer, deliver_at_ms: Sequence[int], named: SchedulePlace | None
     ) -> PendingBatch:
         after = max(self.next_sequence, head.first_sequence + len(deliver_at_ms))
         self.next_sequence = head.first_sequence

@@ -42,9 +42,7 @@ class History:
         if asked_ms is not None:
             self._asked_ms[place] = asked_ms
 
-    def _change(
-        self, place: SchedulePlace, mark: ScheduleMark | None, record: Record
-    ) -> None:
+    def _change(self, place: SchedulePlace, mark: ScheduleMark | None, record: Record) -> None:
         self._remove(place)
         self._changes[place] = mark
         self._fresh.pop(place, None)
@@ -82,9 +80,7 @@ class History:
     ) -> list[tuple[SchedulePlace, ScheduleMark | None]]:
         """The fresh changes that are still needed, sorted for the next run. Call `written` when
         that run is complete."""
-        return [
-            (place, self._changes[place]) for place in sorted(self._fresh) if is_needed(place)
-        ]
+        return [(place, self._changes[place]) for place in sorted(self._fresh) if is_needed(place)]
 
     def written(self, changes: list[tuple[SchedulePlace, ScheduleMark | None]]) -> None:
         """Record that a run contains these changes. Messages changed again since stay fresh."""

@@ -89,9 +89,9 @@ class Hastening:
 
     async def _move(self, found: list[Late]) -> None:
         try:
-            await asyncio.gather(*(
-                self._requests.move(one.place, one.asked_ms, only_from=one.mark) for one in found
-            ))
+            await asyncio.gather(
+                *(self._requests.move(one.place, one.asked_ms, only_from=one.mark) for one in found)
+            )
         except MagnetarError as error:  # the topic is closing, or they fire at their marks
             _log.warning("delayed messages are late: %s", error)
         finally:

@@ -64,7 +64,8 @@ class ScheduleMemory:
 
     def _reduce(self) -> None:
         others = {
-            user: size_bytes for user, size_bytes in self._users.items()
+            user: size_bytes
+            for user, size_bytes in self._users.items()
             if user not in self._reducing
         }
         if others:
@@ -97,5 +98,6 @@ class ScheduleMemory:
             _log.warning(
                 "producers of delayed messages are held back until runs of these are written: %d"
                 " bytes wait in memory, more than twice schedule_memory_bytes (%d)",
-                self.used_bytes, self._limit_bytes,
+                self.used_bytes,
+                self._limit_bytes,
             )

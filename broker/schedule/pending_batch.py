@@ -34,14 +34,30 @@ class PendingBatch:
     """
 
     __slots__ = (
-        "_kept", "_order", "_view", "_withdrawn", "asked_ms", "at", "batch", "count", "dues_ms",
-        "entry_id", "first_sequence", "ledger_id", "left", "named", "size_bytes",
+        "_kept",
+        "_order",
+        "_view",
+        "_withdrawn",
+        "asked_ms",
+        "at",
+        "batch",
+        "count",
+        "dues_ms",
+        "entry_id",
+        "first_sequence",
+        "ledger_id",
+        "left",
+        "named",
+        "size_bytes",
     )
 
     ready = True
 
     def __init__(
-        self, batch: Buffer, dues_ms: array[int], first_sequence: int,
+        self,
+        batch: Buffer,
+        dues_ms: array[int],
+        first_sequence: int,
         named: SchedulePlace | None = None,
     ) -> None:
         self.batch = batch
@@ -152,7 +168,8 @@ class PendingBatch:
 
     def _from(self, start: int, withdrawn: int, after: ScheduleMark) -> Iterator[Waiting]:
         start = bisect_right(
-            range(self.count), after, lo=start, key=lambda at: self.mark_of(self.index(at)))
+            range(self.count), after, lo=start, key=lambda at: self.mark_of(self.index(at))
+        )
         if start == self.count:
             return
         view = self.view  # stays valid if the batch is released during iteration

@@ -109,7 +109,13 @@ def _sealed(kind: _Kind, head: Head, *parts: Buffer) -> bytes:
         version, name = _COPY_VERSION, origin.cluster_id.encode()
         parts = (_COPIED.pack(origin.ledger_id, origin.entry_id, number), name, *parts)
     fixed = _FIXED.pack(
-        0, version, kind, len(name), head.owner_epoch, head.append_time_ms, head.first_sequence,
+        0,
+        version,
+        kind,
+        len(name),
+        head.owner_epoch,
+        head.append_time_ms,
+        head.first_sequence,
         head.floor_ms,
     )
     body = b"".join((fixed[4:], *parts))
@@ -130,12 +136,12 @@ def decode_schedule_record(data: Buffer) -> ScheduleRecord:
         raise CorruptRecord(f"not a schedule record this version knows: {version}, kind {kind}")
     if crc32c(view[4:]) != crc:
         raise CorruptRecord("a schedule record's checksum does not match its bytes")
-    rest, copied = view[_FIXED.size:], None
+    rest, copied = view[_FIXED.size :], None
     try:
         if version == _COPY_VERSION:
             ledger_id, entry_id, number = _COPIED.unpack_from(rest)
             end = _COPIED.size + name_bytes
-            origin = Origin(str(rest[_COPIED.size:end], "utf-8"), ledger_id, entry_id)
+            origin = Origin(str(rest[_COPIED.size : end], "utf-8"), ledger_id, entry_id)
             rest, copied = rest[end:], Copied(origin, number)
         head = Head(epoch, time_ms, sequence, floor_ms, copied)
         match _Kind(kind):
@@ -143,10 +149,10 @@ def decode_schedule_record(data: Buffer) -> ScheduleRecord:
                 return BatchScheduled(head, rest)
             case _Kind.CANCELLED:
                 (count,) = _COUNT.unpack_from(rest)
-                return Cancelled(head, _targets(rest[_COUNT.size:], count))
+                return Cancelled(head, _targets(rest[_COUNT.size :], count))
             case _Kind.MOVED:
-                (target,) = _targets(rest[:_TARGET.size], 1)
-                return Moved(head, target, rest[_TARGET.size:])
+                (target,) = _targets(rest[: _TARGET.size], 1)
+                return Moved(head, target, rest[_TARGET.size :])
     except (struct.error, UnicodeDecodeError) as error:
         raise CorruptRecord(f"a schedule record does not read: {error}") from error
 
@@ -158,4 +164,3 @@ def _targets(view: memoryview, count: int) -> tuple[Target, ...]:
         Target(ScheduleMark(due_ms, sequence), SchedulePlace(ledger_id, entry_id, index))
         for due_ms, sequence, ledger_id, entry_id, index in _TARGET.iter_unpack(view)
     )
-

@@ -13,12 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from broker.schedule.core import Known, State
 from broker.schedule.interface import ScheduleAnswer, ScheduledMessage, SchedulePage
-from broker.schedule.records import (
-    TARGETS_A_RECORD,
-    BatchScheduled,
-    Target,
-    decode_schedule_record,
-)
+from broker.schedule.records import TARGETS_A_RECORD, BatchScheduled, Target, decode_schedule_record
 from broker.schedule.runs.blocks import Fate
 from broker.schedule.runs.due import Due
 from broker.state.replication_state import Copied
@@ -49,7 +44,8 @@ class Requests:
         while left:
             self._schedule.refuse_if_closing()
             in_runs = {
-                place: await self._mark_elsewhere(place) for place in left
+                place: await self._mark_elsewhere(place)
+                for place in left
                 if self._schedule.core.look_up(place) is None
             }
             targets: list[Target] = []
@@ -62,10 +58,12 @@ class Requests:
                     targets.append(Target(known.mark, place))
                 else:
                     others[place] = known
-            await asyncio.gather(*(
-                self._schedule.record_cancelled(tuple(targets[at:at + TARGETS_A_RECORD]))
-                for at in range(0, len(targets), TARGETS_A_RECORD)
-            ))
+            await asyncio.gather(
+                *(
+                    self._schedule.record_cancelled(tuple(targets[at : at + TARGETS_A_RECORD]))
+                    for at in range(0, len(targets), TARGETS_A_RECORD)
+                )
+            )
             answers.update((target.place, ScheduleAnswer.CANCELLED) for target in targets)
             for place, known in others.items():
                 answer = await self._settled(place, known)
@@ -75,7 +73,11 @@ class Requests:
         return [answers[place] for place in places]
 
     async def move(
-        self, place: SchedulePlace, deliver_at_ms: int, *, only_from: ScheduleMark | None = None,
+        self,
+        place: SchedulePlace,
+        deliver_at_ms: int,
+        *,
+        only_from: ScheduleMark | None = None,
         copied: Copied | None = None,
     ) -> ScheduleAnswer:
         """With `only_from`, the message is moved only if it still has that mark."""
@@ -101,12 +103,11 @@ class Requests:
                 [(message.view, message.batch_index)], [place], deliver_at_ms=[deliver_at_ms]
             )
             await self._schedule.record_moved(
-                Target(known.mark, place), batch, deliver_at_ms, copied)
+                Target(known.mark, place), batch, deliver_at_ms, copied
+            )
             return ScheduleAnswer.MOVED
 
-    async def _settled(
-        self, place: SchedulePlace, known: Known | None
-    ) -> ScheduleAnswer | None:
+    async def _settled(self, place: SchedulePlace, known: Known | None) -> ScheduleAnswer | None:
         """The final answer for a message that is not WAITING; None if it must be looked up
         again."""
         if known is None:
@@ -160,8 +161,7 @@ class Requests:
         return Known(State.HANDED, mark) if mark <= core.handed else None
 
     async def list(
-        self, *, from_ms: int = 0, until_ms: int | None = None, limit: int = 100,
-        cursor: str = "",
+        self, *, from_ms: int = 0, until_ms: int | None = None, limit: int = 100, cursor: str = ""
     ) -> SchedulePage:
         if limit < 1:
             raise InvalidArgument(f"a page of {limit} messages; ask for at least one")
@@ -182,8 +182,13 @@ def _described(mark: ScheduleMark, due: Due) -> ScheduledMessage:
     view, index = due.view, due.batch_index
     origin = view.origin(index)
     return ScheduledMessage(
-        due.name, mark.due_ms, origin.producer_name, origin.sequence_id,
-        origin.publish_time_ms, len(view.payload(index)), view.key(index),
+        due.name,
+        mark.due_ms,
+        origin.producer_name,
+        origin.sequence_id,
+        origin.publish_time_ms,
+        len(view.payload(index)),
+        view.key(index),
     )
 
 

@@ -45,13 +45,7 @@ from ledger.position import Position
 from ledger.schedule_runs import Covered
 from magnetar.concurrency.waiters import Waiters
 from magnetar.entry import EntryView, ScheduleMark, SchedulePlace, gather, parse_header
-from magnetar.errors import (
-    LedgerClosed,
-    LedgerError,
-    LedgerNotFound,
-    MagnetarError,
-    NotOwner,
-)
+from magnetar.errors import LedgerClosed, LedgerError, LedgerNotFound, MagnetarError, NotOwner
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
@@ -104,8 +98,14 @@ class ScheduleHost(Protocol):
 
 class Schedule:
     def __init__(
-        self, host: ScheduleHost, log: TopicLog, positions: SchedulePositions, limits: BrokerLimits,
-        clock: Clock, counters: ScheduleCounters, memory: ScheduleMemory,
+        self,
+        host: ScheduleHost,
+        log: TopicLog,
+        positions: SchedulePositions,
+        limits: BrokerLimits,
+        clock: Clock,
+        counters: ScheduleCounters,
+        memory: ScheduleMemory,
         replication: ReplicationState,
     ) -> None:
         self._replication = replication
@@ -134,8 +134,16 @@ class Schedule:
         self._reader = RunReader(self._store.runs)
         self._loader = BlockLoader(self.core, self._reader, clock, self.fire)
         self._upkeep = Upkeep(
-            self.core, self._store.runs, self._reader, clock, self._freeze,
-            lambda: self._log.fired, self._oldest_ledger, self._changed, host.fail, limits,
+            self.core,
+            self._store.runs,
+            self._reader,
+            clock,
+            self._freeze,
+            lambda: self._log.fired,
+            self._oldest_ledger,
+            self._changed,
+            host.fail,
+            limits,
         )
 
     # --- lifecycle
@@ -165,8 +173,12 @@ class Schedule:
         if isinstance(record, BatchScheduled) and record.head.copied is None:
             header = parse_header(record.batch)
             self._positions.sources.replay(
-                header.producer_name, header.first_sequence_id, header.last_sequence_id,
-                position.ledger_id, position.entry_id, header.count,
+                header.producer_name,
+                header.first_sequence_id,
+                header.last_sequence_id,
+                position.ledger_id,
+                position.entry_id,
+                header.count,
             )
         if not isinstance(record, Cancelled):
             times_ms = EntryView(record.batch, verify=False).delivery_times_ms()
@@ -229,7 +241,10 @@ class Schedule:
     # --- records
 
     def append(
-        self, batch: Buffer, deliver_at_ms: Sequence[int], on_stored: OnRecorded,
+        self,
+        batch: Buffer,
+        deliver_at_ms: Sequence[int],
+        on_stored: OnRecorded,
         copied: Copied | None = None,
     ) -> None:
         """Schedule a batch; `on_stored` gets its place, in the order of the calls. A failure
@@ -237,7 +252,7 @@ class Schedule:
         head = self._head(deliver_at_ms, copied)
         body = encode_schedule_record(BatchScheduled(head, batch))
         count = len(deliver_at_ms)
-        self.core.admit(memoryview(body)[len(body) - len(batch):], deliver_at_ms, head.floor_ms)
+        self.core.admit(memoryview(body)[len(body) - len(batch) :], deliver_at_ms, head.floor_ms)
 
         def stored(place: Position) -> None:
             self._counters.scheduled_messages += count
@@ -264,7 +279,7 @@ class Schedule:
         """Move a pending message; see `record_cancelled`. `batch` contains only that message."""
         head = self._head((deliver_at_ms,), copied)
         body = encode_schedule_record(Moved(head, target, batch))
-        content = memoryview(body)[len(body) - len(batch):]
+        content = memoryview(body)[len(body) - len(batch) :]
         self.core.move(target, content, deliver_at_ms, head.floor_ms)
 
         def stored(place: Position) -> None:
@@ -278,9 +293,12 @@ class Schedule:
 
         def failed(error: MagnetarError) -> None:
             if not done.done():
-                done.set_exception(NotOwner(
-                    f"the topic closed, and whether this was done is unknown; ask again: {error}"
-                ))
+                done.set_exception(
+                    NotOwner(
+                        "the topic closed, and whether this was done is unknown; ask again:"
+                        f" {error}"
+                    )
+                )
 
         def stored(place: Position) -> None:
             on_stored(place)
@@ -296,7 +314,9 @@ class Schedule:
         return Head(self._log.managed.owner.epoch, now_ms, core.next_sequence, floor_ms, copied)
 
     def _write(
-        self, body: bytes, on_stored: OnRecorded,
+        self,
+        body: bytes,
+        on_stored: OnRecorded,
         on_failed: Callable[[MagnetarError], None] = lambda _error: None,
     ) -> None:
         def done(result: Position | LedgerError) -> None:
@@ -308,7 +328,8 @@ class Schedule:
             self.core.stored(result.ledger_id, result.entry_id)
             self._positions.position = result
             self._positions.next_sequence = max(
-                self._positions.next_sequence, self.core.next_sequence)
+                self._positions.next_sequence, self.core.next_sequence
+            )
             on_stored(result)
             self._host.entry_stored(len(body))
             self._count_memory()
@@ -328,8 +349,7 @@ class Schedule:
         return await self._requests.move(place, deliver_at_ms, copied=copied)
 
     async def list(
-        self, *, from_ms: int = 0, until_ms: int | None = None, limit: int = 100,
-        cursor: str = "",
+        self, *, from_ms: int = 0, until_ms: int | None = None, limit: int = 100, cursor: str = ""
     ) -> SchedulePage:
         return await self._requests.list(
             from_ms=from_ms, until_ms=until_ms, limit=limit, cursor=cursor
@@ -345,9 +365,7 @@ class Schedule:
         while bound is not None and len(found) < limit:
             after, core = bound, self.core
             some = min(limit - len(found), LISTED_AT_ONCE)
-            in_memory = [
-                (mark, tell(mark, due)) for mark, due in islice(core.waiting(after), some)
-            ]
+            in_memory = [(mark, tell(mark, due)) for mark, due in islice(core.waiting(after), some)]
             runs = list(core.runs.values())
             try:
                 in_runs, bound = await self._reader.waiting(

@@ -53,10 +53,17 @@ class Upkeep:
     schedule's oldest ledger."""
 
     def __init__(
-        self, core: ScheduleCore, store: RunStore, reader: RunReader, clock: Clock,
-        freeze: Callable[[], Awaitable[Covered]], fired: Callable[[], ScheduleMark],
-        oldest_ledger: Callable[[], int], changed: Callable[[], None],
-        failed: Callable[[MagnetarError], None], limits: BrokerLimits,
+        self,
+        core: ScheduleCore,
+        store: RunStore,
+        reader: RunReader,
+        clock: Clock,
+        freeze: Callable[[], Awaitable[Covered]],
+        fired: Callable[[], ScheduleMark],
+        oldest_ledger: Callable[[], int],
+        changed: Callable[[], None],
+        failed: Callable[[MagnetarError], None],
+        limits: BrokerLimits,
     ) -> None:
         self._core = core
         self._store = store
@@ -121,7 +128,8 @@ class Upkeep:
             is_needed = run.foot.last > passed or is_named or run.ledger_id in self._merged
             (kept if is_needed else needless).append(run)
         while misleading := [
-            run for run in needless
+            run
+            for run in needless
             if any(run.foot.names.changed.meets(other.foot.names.every) for other in kept)
         ]:
             kept += misleading
@@ -142,7 +150,7 @@ class Upkeep:
         live = {run.ledger_id: _live_bytes(run) for run in runs}
         if len(runs) > limits.schedule_runs:
             runs.sort(key=lambda run: live[run.ledger_id])
-            return runs[:limits.schedule_runs_merged]
+            return runs[: limits.schedule_runs_merged]
         buried = sum(run.tombstones.left for run in runs)
         messages = sum(run.messages.left for run in runs)
         all_live = sum(live.values())
@@ -212,16 +220,19 @@ class Upkeep:
         flush."""
         changed = {
             place: Name(place, batch.least, Fate.MOVED)
-            for place, batch in frozen.table.moved.items() if not batch.was_withdrawn(0)
+            for place, batch in frozen.table.moved.items()
+            if not batch.was_withdrawn(0)
         }
         for place, mark in frozen.changes:
             changed[place] = (
-                Name(place, NOTHING, Fate.CANCELLED) if mark is None
+                Name(place, NOTHING, Fate.CANCELLED)
+                if mark is None
                 else Name(place, mark, Fate.MOVED)
             )
         waited = (
             Name(batch.place_of(index), batch.mark_of(index), Fate.SCHEDULED)
-            for batch in frozen.table.batches.values() if batch.named is None
+            for batch in frozen.table.batches.values()
+            if batch.named is None
             for index in range(batch.count)
             if not batch.was_withdrawn(index) and batch.place_of(index) not in changed
         )
@@ -254,8 +265,7 @@ class Upkeep:
         return self._flushing is not None and self._merging is not None
 
     async def _completed(
-        self, writer: RunSink, builder: RunBuilder, replaced: Sequence[Run],
-        covered: Covered | None,
+        self, writer: RunSink, builder: RunBuilder, replaced: Sequence[Run], covered: Covered | None
     ) -> Run:
         foot, body = builder.foot()
         await writer.write(body)
@@ -308,14 +318,11 @@ class Upkeep:
             writer.abandon(f"its run is given up: {error}")
             raise
 
-    async def _kept_names(
-        self, runs: Sequence[Run], fired: ScheduleMark
-    ) -> AsyncIterator[Name]:
+    async def _kept_names(self, runs: Sequence[Run], fired: ScheduleMark) -> AsyncIterator[Name]:
         """Index entries of pending messages, and of changes that override other runs or ledgers."""
         merged = {run.ledger_id for run in runs}
         others = [
-            run.foot.names.every for run in self._core.runs.values()
-            if run.ledger_id not in merged
+            run.foot.names.every for run in self._core.runs.values() if run.ledger_id not in merged
         ]
         oldest_ledger = self._oldest_ledger()
 

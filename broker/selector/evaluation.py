@@ -61,13 +61,18 @@ Condition = Callable[[Fields], Truth]
 _NUMBER = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
 _TRUTHS = {"true": True, "false": False}
 _COMPARE: dict[Comparison, Callable[[Any, Any], bool]] = {
-    Comparison.EQUAL: operator.eq, Comparison.UNEQUAL: operator.ne, Comparison.BELOW: operator.lt,
-    Comparison.AT_MOST: operator.le, Comparison.ABOVE: operator.gt,
+    Comparison.EQUAL: operator.eq,
+    Comparison.UNEQUAL: operator.ne,
+    Comparison.BELOW: operator.lt,
+    Comparison.AT_MOST: operator.le,
+    Comparison.ABOVE: operator.gt,
     Comparison.AT_LEAST: operator.ge,
 }
 _CALCULATE: dict[Arithmetic, Callable[[Any, Any], Number]] = {
-    Arithmetic.ADD: operator.add, Arithmetic.SUBTRACT: operator.sub,
-    Arithmetic.MULTIPLY: operator.mul, Arithmetic.DIVIDE: operator.truediv,
+    Arithmetic.ADD: operator.add,
+    Arithmetic.SUBTRACT: operator.sub,
+    Arithmetic.MULTIPLY: operator.mul,
+    Arithmetic.DIVIDE: operator.truediv,
 }
 
 
@@ -98,10 +103,12 @@ def condition_of(expression: Expression) -> Condition:
         case Compare():
             return _compare(expression.sign, expression.left, expression.right)
         case Between(operand=operand, lowest=lowest, highest=highest):
-            return _all([
-                _compare(Comparison.AT_LEAST, operand, lowest),
-                _compare(Comparison.AT_MOST, operand, highest),
-            ])
+            return _all(
+                [
+                    _compare(Comparison.AT_LEAST, operand, lowest),
+                    _compare(Comparison.AT_MOST, operand, highest),
+                ]
+            )
         case In():
             return _in(expression)
         case Like():
@@ -168,9 +175,7 @@ def _compare(sign: Comparison, left: Expression, right: Expression) -> Condition
     return evaluate
 
 
-def _compare_open(
-    holds: Callable[[Any, Any], bool], one: Evaluate, other: Evaluate
-) -> Condition:
+def _compare_open(holds: Callable[[Any, Any], bool], one: Evaluate, other: Evaluate) -> Condition:
     def evaluate(fields: Fields) -> Truth:
         first, second = one(fields), other(fields)
         if first is None or second is None:

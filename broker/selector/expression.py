@@ -136,8 +136,20 @@ class Or:
 
 
 Expression = (
-    Literal | TruthLiteral | Property | Field | Negative | Calculate | Compare | Between | In
-    | Like | IsNull | Not | And | Or
+    Literal
+    | TruthLiteral
+    | Property
+    | Field
+    | Negative
+    | Calculate
+    | Compare
+    | Between
+    | In
+    | Like
+    | IsNull
+    | Not
+    | And
+    | Or
 )
 
 
@@ -191,5 +203,8 @@ def size_of(expression: Expression) -> int:
 def wildcards_of(expression: Expression) -> int:
     """The total length of the LIKE patterns with `_`; matching costs up to this per character."""
     return sum(
-        len(one.pattern) for level in _levels(expression) for one in level
-        if isinstance(one, Like) and "_" in one.pattern)
+        len(one.pattern)
+        for level in _levels(expression)
+        for one in level
+        if isinstance(one, Like) and "_" in one.pattern
+    )

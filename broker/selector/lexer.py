@@ -25,7 +25,7 @@ class FilterSyntaxError(InvalidArgument):
         self.line = text.count("\n", 0, offset) + 1
         self.column = offset - start + 1
         first = max(start, offset - SHOWN_CHARACTERS)
-        shown = text[first:min(len(text) if end < 0 else end, offset + SHOWN_CHARACTERS)]
+        shown = text[first : min(len(text) if end < 0 else end, offset + SHOWN_CHARACTERS)]
         shown = "".join(one if one.isprintable() else " " for one in shown)
         super().__init__(
             f"filter, line {self.line}, column {self.column}: {problem}\n"
@@ -42,9 +42,9 @@ class Kind(Enum):
     END = "end"
 
 
-KEYWORDS = frozenset((
-    "AND", "OR", "NOT", "IN", "LIKE", "ESCAPE", "IS", "NULL", "BETWEEN", "TRUE", "FALSE",
-))
+KEYWORDS = frozenset(
+    ("AND", "OR", "NOT", "IN", "LIKE", "ESCAPE", "IS", "NULL", "BETWEEN", "TRUE", "FALSE")
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,8 +72,11 @@ _PATTERN = re.compile(
     r"|(?P<sign><>|<=|>=|[=<>+\-*/(),])"
 )
 _ADVICE = {
-    "!": "unequal is written <>", "'": "the string has no end; close it with '",
-    '"': 'the name has no end; close it with "', "&": "write AND", "|": "write OR",
+    "!": "unequal is written <>",
+    "'": "the string has no end; close it with '",
+    '"': 'the name has no end; close it with "',
+    "&": "write AND",
+    "|": "write OR",
     ";": "a filter is one condition, without ;",
 }
 
@@ -82,7 +85,8 @@ def tokens_of(text: str) -> list[Token]:
     """All tokens, followed by END. Raises FilterSyntaxError."""
     if len(text) > MAX_FILTER_CHARACTERS:
         raise FilterSyntaxError(
-            f"{len(text)} characters; a filter has at most {MAX_FILTER_CHARACTERS}", text,
+            f"{len(text)} characters; a filter has at most {MAX_FILTER_CHARACTERS}",
+            text,
             MAX_FILTER_CHARACTERS,
         )
     found: list[Token] = []
@@ -115,8 +119,9 @@ def _token(match: re.Match[str], text: str, at: int) -> Token | None:
             return Token(Kind.NUMBER, word, at)
         case "name":
             upper = word.upper()
-            return Token(Kind.KEYWORD, upper, at) if upper in KEYWORDS else Token(
-                Kind.NAME, word, at)
+            return (
+                Token(Kind.KEYWORD, upper, at) if upper in KEYWORDS else Token(Kind.NAME, word, at)
+            )
         case "text":
             return Token(Kind.TEXT, word[1:-1].replace("''", "'"), at)
         case "quoted":
@@ -124,6 +129,6 @@ def _token(match: re.Match[str], text: str, at: int) -> Token | None:
             if not name:
                 raise FilterSyntaxError("an empty name", text, at)
             return Token(Kind.NAME, name, at, quoted=True)
-    if word == "=" and text[at:at + 2] == "==":
+    if word == "=" and text[at : at + 2] == "==":
         raise FilterSyntaxError("equal is written =", text, at)
     return Token(Kind.SIGN, word, at)

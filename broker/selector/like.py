@@ -68,14 +68,13 @@ def _split(pattern: str, escape: str) -> list[list[str | None]]:
         one = pattern[at]
         if escape and one == escape:
             at += 1
-            pieces[-1].append(pattern[at:at + 1] or None)
+            pieces[-1].append(pattern[at : at + 1] or None)
         elif one == "%":
             pieces.append([])
         else:
             pieces[-1].append(None if one == "_" else one)
         at += 1
-    return [piece for number, piece in enumerate(pieces)
-            if piece or number in (0, len(pieces) - 1)]
+    return [piece for number, piece in enumerate(pieces) if piece or number in (0, len(pieces) - 1)]
 
 
 def _piece(characters: list[str | None]) -> _Piece:

@@ -51,7 +51,9 @@ def parse_filter(tags: str, expression: str) -> MessageFilter | None:
     if wanted is None and parsed is None:
         return None
     return MessageFilter(
-        wanted, parsed, tags if wanted is not None else "",
+        wanted,
+        parsed,
+        tags if wanted is not None else "",
         expression if parsed is not None else "",
         None if parsed is None else condition_of(parsed),
         2 if parsed is None else 2 + size_of(parsed),

@@ -152,8 +152,11 @@ class _Parser:
             operand = self._climb(_SIGN)
             self._want(operand, _NUMBER, token, "what has a sign")
             return self._node(
-                Negative(operand) if token.text == "-" else
-                Calculate(Arithmetic.ADD, Literal(0), operand), token)
+                Negative(operand)
+                if token.text == "-"
+                else Calculate(Arithmetic.ADD, Literal(0), operand),
+                token,
+            )
         if token.kind is Kind.SIGN and token.text == "(":
             inside = self._climb(_OR)
             self._expect(")")
@@ -168,7 +171,8 @@ class _Parser:
         field = _FIELDS.get(token.text)
         return self._node(
             Property(token.text, _OF_ROCKETMQ.get(token.text)) if field is None else Field(field),
-            token)
+            token,
+        )
 
     def _literal(self, token: Token) -> Literal | TruthLiteral:
         value: str | int | float
@@ -302,6 +306,6 @@ class _Parser:
     def _check_escapes(self, pattern: Token, escape: str) -> None:
         at = 0
         while (at := pattern.text.find(escape, at)) >= 0:
-            if pattern.text[at + 1:at + 2] not in ("%", "_", escape):
+            if pattern.text[at + 1 : at + 2] not in ("%", "_", escape):
                 self._fail(f"{escape} in the pattern stands before %, _ or itself", pattern)
             at += 2

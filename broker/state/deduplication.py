@@ -42,8 +42,17 @@ class Source:
     """The deduplication state of one producer name."""
 
     __slots__ = (
-        "automatic", "changed", "confirmed", "epoch", "forgetful", "idle_since_ms", "in_flight",
-        "last_pushed", "last_stored", "name", "partitions",
+        "automatic",
+        "changed",
+        "confirmed",
+        "epoch",
+        "forgetful",
+        "idle_since_ms",
+        "in_flight",
+        "last_pushed",
+        "last_stored",
+        "name",
+        "partitions",
     )
 
     def __init__(self, name: str, automatic: bool) -> None:
@@ -92,10 +101,12 @@ class Source:
 
     def _expect_all(self, ids: Iterable[int]) -> None:
         """Raise InvalidArgument if an id up to `last_pushed` is in no known batch."""
-        ranges = sorted([
-            *((one.first_sequence_id, one.last_sequence_id) for one in self.confirmed),
-            *((one.first, one.last) for one in self.in_flight),
-        ])
+        ranges = sorted(
+            [
+                *((one.first_sequence_id, one.last_sequence_id) for one in self.confirmed),
+                *((one.first, one.last) for one in self.in_flight),
+            ]
+        )
         at = 0
         for number in ids:
             if number > self.last_pushed or not ranges:
@@ -265,7 +276,8 @@ class Deduplication:
         automatic = sum(1 for source in self._sources.values() if source.automatic)
         too_many = max(0, automatic - self._automatic_limit)
         names = tuple(
-            name for rank, (since, name) in enumerate(idle)
+            name
+            for rank, (since, name) in enumerate(idle)
             if rank < too_many or now_ms - since >= idle_ms
         )
         self.forget(names)
@@ -287,6 +299,11 @@ class Deduplication:
     @staticmethod
     def _progress(source: Source, batches: Iterable[StoredBatch]) -> SourceProgress:
         return SourceProgress(
-            source.name, source.automatic, source.epoch, source.last_stored,
-            source.idle_since_ms, tuple(batches), source.partitions,
+            source.name,
+            source.automatic,
+            source.epoch,
+            source.last_stored,
+            source.idle_since_ms,
+            tuple(batches),
+            source.partitions,
         )

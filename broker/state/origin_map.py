@@ -104,8 +104,10 @@ class OriginMap:
         self.end = run.end
         same = self._by_ledger.setdefault(run.ledger, [])
         last = self.runs[-1] if self.runs else None
-        if last and last.ledger == run.ledger and (
-            run.first - last.first == run.number - last.number
+        if (
+            last
+            and last.ledger == run.ledger
+            and (run.first - last.first == run.number - last.number)
         ):
             longer = Run(last.first, run.end - last.first, last.ledger, last.number)
             self.runs[-1] = same[bisect_left(same, last.number, key=_NUMBER)] = longer

@@ -66,38 +66,47 @@ class Answer(Enum):
 
 OPENINGS: dict[Seat, dict[Coming, Answer]] = {
     Seat.FREE: {
-        Coming.SHARED: Answer.ADMITTED, Coming.EXCLUSIVE: Answer.GRANTED,
-        Coming.WAITING: Answer.GRANTED, Coming.FENCING: Answer.GRANTED,
+        Coming.SHARED: Answer.ADMITTED,
+        Coming.EXCLUSIVE: Answer.GRANTED,
+        Coming.WAITING: Answer.GRANTED,
+        Coming.FENCING: Answer.GRANTED,
         Coming.BACK: Answer.FENCED,
     },
     Seat.SHARED: {
-        Coming.SHARED: Answer.ADMITTED, Coming.EXCLUSIVE: Answer.BUSY,
-        Coming.WAITING: Answer.QUEUED, Coming.FENCING: Answer.GRANTED,
+        Coming.SHARED: Answer.ADMITTED,
+        Coming.EXCLUSIVE: Answer.BUSY,
+        Coming.WAITING: Answer.QUEUED,
+        Coming.FENCING: Answer.GRANTED,
         Coming.BACK: Answer.FENCED,
     },
     Seat.HELD: {
-        Coming.SHARED: Answer.BUSY, Coming.EXCLUSIVE: Answer.BUSY,
-        Coming.WAITING: Answer.QUEUED, Coming.FENCING: Answer.GRANTED,
+        Coming.SHARED: Answer.BUSY,
+        Coming.EXCLUSIVE: Answer.BUSY,
+        Coming.WAITING: Answer.QUEUED,
+        Coming.FENCING: Answer.GRANTED,
         Coming.BACK: Answer.REGAINED,
     },
     Seat.EXPECTED: {
-        Coming.SHARED: Answer.BUSY, Coming.EXCLUSIVE: Answer.BUSY,
-        Coming.WAITING: Answer.QUEUED, Coming.FENCING: Answer.GRANTED,
+        Coming.SHARED: Answer.BUSY,
+        Coming.EXCLUSIVE: Answer.BUSY,
+        Coming.WAITING: Answer.QUEUED,
+        Coming.FENCING: Answer.GRANTED,
         Coming.BACK: Answer.REGAINED,
     },
     Seat.LEFT: {
-        Coming.SHARED: Answer.ADMITTED, Coming.EXCLUSIVE: Answer.GRANTED,
-        Coming.WAITING: Answer.GRANTED, Coming.FENCING: Answer.GRANTED,
+        Coming.SHARED: Answer.ADMITTED,
+        Coming.EXCLUSIVE: Answer.GRANTED,
+        Coming.WAITING: Answer.GRANTED,
+        Coming.FENCING: Answer.GRANTED,
         Coming.BACK: Answer.REGAINED,
     },
 }
-AFTER = {
-    Answer.ADMITTED: Seat.SHARED, Answer.GRANTED: Seat.HELD, Answer.REGAINED: Seat.HELD,
-}
+AFTER = {Answer.ADMITTED: Seat.SHARED, Answer.GRANTED: Seat.HELD, Answer.REGAINED: Seat.HELD}
 """Any other answer changes nothing."""
 
 _COMING = {
-    AccessMode.SHARED: Coming.SHARED, AccessMode.EXCLUSIVE: Coming.EXCLUSIVE,
+    AccessMode.SHARED: Coming.SHARED,
+    AccessMode.EXCLUSIVE: Coming.EXCLUSIVE,
     AccessMode.WAIT_FOR_EXCLUSIVE: Coming.WAITING,
     AccessMode.EXCLUSIVE_WITH_FENCING: Coming.FENCING,
 }

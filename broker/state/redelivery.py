@@ -95,8 +95,11 @@ class RedeliveryCounts:
 
     def restore(self, counted: RedeliveryCount) -> None:
         """Apply a stored count; later ones replace earlier ones."""
-        self._put(counted.first_ordinal, counted.mask, History(
-            counted.count, counted.due_ms, counted.delay_ms, counted.reason, counted.holds))
+        self._put(
+            counted.first_ordinal,
+            counted.mask,
+            History(counted.count, counted.due_ms, counted.delay_ms, counted.reason, counted.holds),
+        )
 
     def _put(self, first_ordinal: int, mask: int, history: History) -> None:
         histories = self._histories.get(first_ordinal)
@@ -136,7 +139,8 @@ class RedeliveryCounts:
     def delivered_at_least(self, times: int) -> list[int]:
         """The sorted first ordinals of entries with a message delivered at least this often."""
         return sorted(
-            ordinal for ordinal, histories in self._histories.items()
+            ordinal
+            for ordinal, histories in self._histories.items()
             if any(history.count >= times for history in histories)
         )
 
@@ -263,7 +267,12 @@ def first_bytes(text: str, most: int) -> str:
 
 def _record(first_ordinal: int, mask: int, history: History) -> RedeliveryCount:
     return RedeliveryCount(
-        first_ordinal, mask, history.count, history.due_ms, history.delay_ms, history.reason,
+        first_ordinal,
+        mask,
+        history.count,
+        history.due_ms,
+        history.delay_ms,
+        history.reason,
         history.holds,
     )
 

@@ -40,8 +40,10 @@ class Progress(NamedTuple):
 
     def furthest(self, other: Progress) -> Progress:
         return Progress(
-            max(self.ordinal, other.ordinal), max(self.record, other.record),
-            max(self.sequence, other.sequence))
+            max(self.ordinal, other.ordinal),
+            max(self.record, other.record),
+            max(self.sequence, other.sequence),
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,8 +141,15 @@ class RunsLost:
 
 
 ReplicationRecord = (
-    RunsAdded | Received | PeerCursor | SubscriptionShared | AcknowledgementsHeld | BacklogDropped
-    | LedgerOffset | OriginsForgotten | RunsLost
+    RunsAdded
+    | Received
+    | PeerCursor
+    | SubscriptionShared
+    | AcknowledgementsHeld
+    | BacklogDropped
+    | LedgerOffset
+    | OriginsForgotten
+    | RunsLost
 )
 
 
@@ -181,8 +190,16 @@ def write_replication(record: ReplicationRecord) -> Writer:
             out.text(record.cluster)
             ordinal, last, sequence = record.confirmed
             _write_numbers(
-                out, ordinal, last.ledger_id + 1, last.entry_id + 1, sequence, record.active,
-                record.topic_created_ms, record.dropped_messages, len(record.missed))
+                out,
+                ordinal,
+                last.ledger_id + 1,
+                last.entry_id + 1,
+                sequence,
+                record.active,
+                record.topic_created_ms,
+                record.dropped_messages,
+                len(record.missed),
+            )
             for first, end in record.missed:
                 out.bitmap(first)
                 out.bitmap(end)
@@ -190,7 +207,8 @@ def write_replication(record: ReplicationRecord) -> Writer:
                 _write_check(out, record.check)
         case SubscriptionShared():
             out = Writer(
-                _Kind.SHARED_WITH_SCOPE if record.seek_scope else _Kind.SUBSCRIPTION_SHARED)
+                _Kind.SHARED_WITH_SCOPE if record.seek_scope else _Kind.SUBSCRIPTION_SHARED
+            )
             out.text(record.name)
             _write_numbers(out, record.generation, record.start, record.adopted, record.deleted)
             _write_ids(out, record.skipped)
@@ -208,7 +226,8 @@ def write_replication(record: ReplicationRecord) -> Writer:
         case LedgerOffset():
             out = Writer(_Kind.LEDGER_OFFSET)
             _write_numbers(
-                out, record.first_log_ledger, record.first_schedule_ledger, record.offset)
+                out, record.first_log_ledger, record.first_schedule_ledger, record.offset
+            )
         case OriginsForgotten():
             out = Writer(_Kind.ORIGINS_FORGOTTEN)
             _write_ids(out, record.watermarks)
@@ -255,8 +274,13 @@ def _write_check(out: Writer, check: PeerCheck) -> None:
 
 def _read_check(data: Reader) -> PeerCheck:
     return PeerCheck(
-        data.number(), data.number(), _read_ids(data), data.number(), data.number(),
-        tuple(data.text() for _ in range(data.number())))
+        data.number(),
+        data.number(),
+        _read_ids(data),
+        data.number(),
+        data.number(),
+        tuple(data.text() for _ in range(data.number())),
+    )
 
 
 def _read_cursor(data: Reader) -> PeerCursor:
@@ -264,22 +288,37 @@ def _read_cursor(data: Reader) -> PeerCursor:
     ordinal, ledger_id, entry_id, sequence, active = (data.number() for _ in range(5))
     last = Position(LedgerId(ledger_id - 1), EntryId(entry_id - 1))
     return PeerCursor(
-        cluster, Progress(ordinal, last, sequence), bool(active), data.number(), data.number(),
-        tuple((data.bitmap(), data.bitmap()) for _ in range(data.number())))
+        cluster,
+        Progress(ordinal, last, sequence),
+        bool(active),
+        data.number(),
+        data.number(),
+        tuple((data.bitmap(), data.bitmap()) for _ in range(data.number())),
+    )
 
 
 def _read_shared(data: Reader) -> SubscriptionShared:
     return SubscriptionShared(
-        data.text(), data.number(), data.number(), bool(data.number()), bool(data.number()),
-        _read_ids(data))
+        data.text(),
+        data.number(),
+        data.number(),
+        bool(data.number()),
+        bool(data.number()),
+        _read_ids(data),
+    )
 
 
 REPLICATION_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] = {
-    _Kind.RUNS_ADDED: lambda data: RunsAdded(bool(data.number()), tuple(
-        Run(data.bitmap(), data.number(), _read_ledger(data), data.number())
-        for _ in range(data.number()))),
+    _Kind.RUNS_ADDED: lambda data: RunsAdded(
+        bool(data.number()),
+        tuple(
+            Run(data.bitmap(), data.number(), _read_ledger(data), data.number())
+            for _ in range(data.number())
+        ),
+    ),
     _Kind.RECEIVED: lambda data: Received(
-        _read_ids(data), tuple((data.text(), data.number()) for _ in range(data.number()))),
+        _read_ids(data), tuple((data.text(), data.number()) for _ in range(data.number()))
+    ),
     _Kind.PEER_CURSOR: _read_cursor,
     _Kind.CHECKED_PEER_CURSOR: lambda data: replace(_read_cursor(data), check=_read_check(data)),
     _Kind.BACKLOG_DROPPED: lambda data: BacklogDropped(data.text(), data.number()),
@@ -289,6 +328,8 @@ REPLICATION_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] 
     _Kind.SUBSCRIPTION_SHARED: _read_shared,
     _Kind.SHARED_WITH_SCOPE: lambda data: replace(_read_shared(data), seek_scope=_read_ids(data)),
     _Kind.ACKNOWLEDGEMENTS_HELD: lambda data: AcknowledgementsHeld(
-        data.text(), _read_ledger(data),
-        tuple((data.number(), data.bitmap()) for _ in range(data.number()))),
+        data.text(),
+        _read_ledger(data),
+        tuple((data.number(), data.bitmap()) for _ in range(data.number())),
+    ),
 }

@@ -138,7 +138,7 @@ class ReplicationState:
         self.offsets = [one for at, one in enumerate(self.offsets, 1) if at in used]
 
     def forget_oldest(self, origins: OriginMap, count: int) -> None:
-        for run in origins.runs[:max(count, 0)]:
+        for run in origins.runs[: max(count, 0)]:
             self.forgotten.advance(run.ledger, run.number + run.length)
         origins.forget_oldest(count)
 
@@ -217,9 +217,15 @@ class ReplicationState:
             case BacklogDropped():
                 self.dropped_below[record.name] = record.below
             case LedgerOffset():
-                self.offsets = [*(
-                    one for one in self.offsets if one.first_log_ledger < record.first_log_ledger
-                    or one.first_schedule_ledger < record.first_schedule_ledger), record]
+                self.offsets = [
+                    *(
+                        one
+                        for one in self.offsets
+                        if one.first_log_ledger < record.first_log_ledger
+                        or one.first_schedule_ledger < record.first_schedule_ledger
+                    ),
+                    record,
+                ]
             case OriginsForgotten():
                 for ledger, end in record.watermarks:
                     self.forgotten.advance(ledger, end)
@@ -250,7 +256,7 @@ class ReplicationState:
         for origins, first in ((self.schedule, key), (self.log, ordinal)):
             runs = tuple(origins.between(first, origins.end))
             for at in range(0, len(runs), RUNS_A_RECORD):
-                yield RunsAdded(origins is self.schedule, runs[at:at + RUNS_A_RECORD])
+                yield RunsAdded(origins is self.schedule, runs[at : at + RUNS_A_RECORD])
         yield Received(tuple(self.watermarks), tuple(self.complete_until_ms.items()))
         yield from self.cursors.values()
 
@@ -269,4 +275,4 @@ def held_records(
 ) -> Iterator[AcknowledgementsHeld]:
     chunks = tuple(bits.above(0))
     for at in range(0, len(chunks), CHUNKS_A_RECORD):
-        yield AcknowledgementsHeld(name, ledger, chunks[at:at + CHUNKS_A_RECORD])
+        yield AcknowledgementsHeld(name, ledger, chunks[at : at + CHUNKS_A_RECORD])

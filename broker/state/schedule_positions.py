@@ -52,13 +52,16 @@ class SchedulePositions:
     def _records(self, sources: list[SourceProgress], fired: ScheduleMark) -> list[StateRecord]:
         if not self.next_sequence:
             return []
-        records: list[StateRecord] = [
-            ScheduleSourcesAdvanced(part) for part in in_parts(sources)
-        ]
-        records.append(ScheduleProgress(
-            self.position.ledger_id, self.position.entry_id, self.next_sequence, fired.due_ms,
-            fired.sequence,
-        ))
+        records: list[StateRecord] = [ScheduleSourcesAdvanced(part) for part in in_parts(sources)]
+        records.append(
+            ScheduleProgress(
+                self.position.ledger_id,
+                self.position.entry_id,
+                self.next_sequence,
+                fired.due_ms,
+                fired.sequence,
+            )
+        )
         return records
 
     def checkpointed(self, position: Position) -> None:

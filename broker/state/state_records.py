@@ -170,7 +170,8 @@ class SourceProgress:
 
     def without_details(self) -> SourceProgress:
         return replace(
-            self, partitions=0, batches=tuple(replace(batch, count=0) for batch in self.batches))
+            self, partitions=0, batches=tuple(replace(batch, count=0) for batch in self.batches)
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,10 +267,25 @@ class LogLength:
 
 
 StateRecord = (
-    SubscriptionCreated | SubscriptionDeleted | Acknowledged | CursorReset | Redelivered
-    | SourcesAdvanced | SourcesForgotten | Checkpoint | FilterSet | OptionsSet
-    | ForwardPlanned | Suspected | ConsumersCounted | SeeksCounted
-    | ScheduleProgress | ScheduleSourcesAdvanced | TopicEpoch | LogLength | ReplicationRecord
+    SubscriptionCreated
+    | SubscriptionDeleted
+    | Acknowledged
+    | CursorReset
+    | Redelivered
+    | SourcesAdvanced
+    | SourcesForgotten
+    | Checkpoint
+    | FilterSet
+    | OptionsSet
+    | ForwardPlanned
+    | Suspected
+    | ConsumersCounted
+    | SeeksCounted
+    | ScheduleProgress
+    | ScheduleSourcesAdvanced
+    | TopicEpoch
+    | LogLength
+    | ReplicationRecord
 )
 
 
@@ -344,8 +360,8 @@ def encode(record: StateRecord) -> bytes:
             out = _write_progress(record)
         case ScheduleSourcesAdvanced():
             out = _write_sources(
-                _Kind.SCHEDULE_SOURCES_ADVANCED, _Kind.SCHEDULE_SOURCES_WITH_DETAILS,
-                record.sources)
+                _Kind.SCHEDULE_SOURCES_ADVANCED, _Kind.SCHEDULE_SOURCES_WITH_DETAILS, record.sources
+            )
         case SourcesForgotten():
             out = Writer(_Kind.SOURCES_FORGOTTEN)
             out.number(len(record.names))
@@ -354,7 +370,9 @@ def encode(record: StateRecord) -> bytes:
         case Checkpoint():
             out = Writer(_Kind.CHECKPOINT)
             for value in (
-                record.ledger_id + 1, record.entry_id + 1, record.next_ordinal,
+                record.ledger_id + 1,
+                record.entry_id + 1,
+                record.next_ordinal,
                 record.append_time_ms,
             ):
                 out.number(value)
@@ -373,8 +391,11 @@ def encode(record: StateRecord) -> bytes:
 def _write_progress(record: ScheduleProgress) -> Writer:
     out = Writer(_Kind.SCHEDULE_PROGRESS)
     for value in (
-        record.ledger_id + 1, record.entry_id + 1, record.next_sequence,
-        record.fired_due_ms + 1, record.fired_sequence + 1,
+        record.ledger_id + 1,
+        record.entry_id + 1,
+        record.next_sequence,
+        record.fired_due_ms + 1,
+        record.fired_sequence + 1,
     ):
         out.number(value)
     return out
@@ -437,7 +458,10 @@ def _write_failed(record: Redelivered) -> Writer:
 def _write_log_length(record: LogLength) -> Writer:
     out = Writer(_Kind.LOG_LENGTH)
     for value in (
-        record.ledger_id, record.entry_id, record.size_bytes, record.first_ordinal,
+        record.ledger_id,
+        record.entry_id,
+        record.size_bytes,
+        record.first_ordinal,
         record.end_ordinal,
     ):
         out.number(value)
@@ -473,14 +497,19 @@ def _write_sources(plain: _Kind, detailed: _Kind, sources: tuple[SourceProgress,
 def _write_source(out: Writer, source: SourceProgress) -> None:
     out.text(source.name)
     for value in (
-        int(source.automatic), source.epoch, source.last_sequence_id + 1, source.idle_since_ms,
+        int(source.automatic),
+        source.epoch,
+        source.last_sequence_id + 1,
+        source.idle_since_ms,
         len(source.batches),
     ):
         out.number(value)
     for batch in source.batches:
         for value in (
-            batch.first_sequence_id, batch.last_sequence_id - batch.first_sequence_id,
-            batch.ledger_id, batch.entry_id,
+            batch.first_sequence_id,
+            batch.last_sequence_id - batch.first_sequence_id,
+            batch.ledger_id,
+            batch.entry_id,
         ):
             out.number(value)
 
@@ -493,9 +522,12 @@ def _read_source(data: Reader, *, details: bool = False) -> SourceProgress:
     batches = [
         StoredBatch(first, first + more, ledger_id, entry_id, messages)
         for first, more, ledger_id, entry_id, messages in zip(
-            fields, fields, fields, fields, counts, strict=True)]
+            fields, fields, fields, fields, counts, strict=True
+        )
+    ]
     return SourceProgress(
-        name, bool(automatic), epoch, last - 1, idle_since_ms, tuple(batches), partitions)
+        name, bool(automatic), epoch, last - 1, idle_since_ms, tuple(batches), partitions
+    )
 
 
 def _read_acknowledged(data: Reader) -> Acknowledged:
@@ -507,9 +539,7 @@ def _read_redelivered(data: Reader) -> Redelivered:
     name, count = data.text(), data.number()
     return Redelivered(
         name,
-        tuple(
-            RedeliveryCount(data.number(), data.bitmap(), data.number()) for _ in range(count)
-        ),
+        tuple(RedeliveryCount(data.number(), data.bitmap(), data.number()) for _ in range(count)),
     )
 
 
@@ -522,8 +552,11 @@ def _read_failed(data: Reader) -> Redelivered:
         count, due_ms, delay_ms, place = (data.number() for _ in range(4))
         if place >= len(reasons):
             raise CorruptRecord("a state record names a reason that it does not hold")
-        counts.append(RedeliveryCount(
-            first, mask, count >> 1, due_ms, delay_ms, reasons[place], bool(count & 1)))
+        counts.append(
+            RedeliveryCount(
+                first, mask, count >> 1, due_ms, delay_ms, reasons[place], bool(count & 1)
+            )
+        )
     return Redelivered(name, tuple(counts))
 
 
@@ -534,10 +567,15 @@ def _read_suspected(data: Reader) -> Suspected:
 
 def _read_planned(data: Reader) -> ForwardPlanned:
     name, target, first, count = data.text(), data.text(), data.number(), data.number()
-    return ForwardPlanned(name, target, first, tuple(
-        PlannedPart(data.number(), data.number(), data.number(), data.bitmap())
-        for _ in range(count)
-    ))
+    return ForwardPlanned(
+        name,
+        target,
+        first,
+        tuple(
+            PlannedPart(data.number(), data.number(), data.number(), data.bitmap())
+            for _ in range(count)
+        ),
+    )
 
 
 def _read_created(data: Reader) -> SubscriptionCreated:
@@ -560,7 +598,8 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
     _Kind.SUSPECTED: _read_suspected,
     _Kind.SEEKS_COUNTED: lambda data: SeeksCounted(data.text(), data.number()),
     _Kind.CONSUMERS_COUNTED: lambda data: ConsumersCounted(
-        data.text(), SubscriptionKind(data.number()), data.number()),
+        data.text(), SubscriptionKind(data.number()), data.number()
+    ),
     _Kind.SOURCES_ADVANCED: lambda data: SourcesAdvanced(
         tuple(_read_source(data) for _ in range(data.number()))
     ),
@@ -572,8 +611,7 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
     ),
     _Kind.FORWARD_PLANNED: _read_planned,
     _Kind.SCHEDULE_PROGRESS: lambda data: ScheduleProgress(
-        data.number() - 1, data.number() - 1, data.number(), data.number() - 1,
-        data.number() - 1,
+        data.number() - 1, data.number() - 1, data.number(), data.number() - 1, data.number() - 1
     ),
     _Kind.SCHEDULE_SOURCES_ADVANCED: lambda data: ScheduleSourcesAdvanced(
         tuple(_read_source(data) for _ in range(data.number()))
@@ -589,7 +627,10 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
         data.text(), data.number(), data.number(), data.text()
     ),
     _Kind.OPTIONS_WITH_ROLES: lambda data: OptionsSet(
-        data.text(), data.number(), data.number(), data.text(),
+        data.text(),
+        data.number(),
+        data.number(),
+        data.text(),
         tuple(data.text() for _ in range(data.number())),
     ),
     _Kind.TOPIC_EPOCH: _read_topic_epoch,

@@ -27,8 +27,9 @@ def member_name(group: str, member: str) -> str:
         raise InvalidArgument(
             "a broadcast consumer needs a consumer name: its position is kept under it"
         )
-    return check_name("a subscription name", group) + SEPARATOR + check_name(
-        "a consumer name", member)
+    return (
+        check_name("a subscription name", group) + SEPARATOR + check_name("a consumer name", member)
+    )
 
 
 def group_of(name: str) -> str:

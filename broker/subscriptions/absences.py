@@ -36,7 +36,8 @@ class Absences:
         expected = bool(consumer.held) or consumer.lost_access
         if expected and most_ms and not subscription.dispatcher.lost_track:
             self._timers[consumer] = asyncio.get_running_loop().call_later(
-                most_ms / 1000, self._give_up, consumer)
+                most_ms / 1000, self._give_up, consumer
+            )
         else:
             self._give_up(consumer)
 
@@ -51,19 +52,22 @@ class Absences:
     def refuse_if_reserved(self, request: OpenConsumer) -> None:
         """Make a new consumer retry while the only one reconnects with new credentials."""
         if (
-            self._subscription.dispatcher.mode.of_one and self._returning(request) is None
+            self._subscription.dispatcher.mode.of_one
+            and self._returning(request) is None
             and any(one.lost_access for one in self._timers)
         ):
             raise ConnectionFailed(
                 "the subscription's consumer has a moment to reconnect with new credentials"
-                " (policy consumer_return_ms); try again")
+                " (policy consumer_return_ms); try again"
+            )
 
     def admit(self, consumer: ConsumerSession, request: OpenConsumer, epoch: int) -> None:
         """Add a consumer; one that reconnects keeps its messages."""
         dispatcher = self._subscription.dispatcher
         consumer.tells_beginnings = request.tells_beginnings
         consumer.return_token = (
-            f"{epoch}-{consumer.consumer_id}" if request.tells_beginnings else _identity(request))
+            f"{epoch}-{consumer.consumer_id}" if request.tells_beginnings else _identity(request)
+        )
         consumer.begin(request.in_hand)
         before = self._returning(request)
         if before is not None:

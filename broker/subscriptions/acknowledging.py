@@ -50,8 +50,13 @@ class Acknowledging:
     """Everything below `durable_floor` is durably acknowledged."""
 
     def __init__(
-        self, host: AcknowledgingHost, returns: Returns, log: TopicLog, limits: BrokerLimits,
-        clock: Clock, floor: int,
+        self,
+        host: AcknowledgingHost,
+        returns: Returns,
+        log: TopicLog,
+        limits: BrokerLimits,
+        clock: Clock,
+        floor: int,
     ) -> None:
         self._host = host
         self._returns = returns
@@ -74,8 +79,7 @@ class Acknowledging:
         """Whether the current write has taken longer than `state_stall_s`."""
         since_s = self._writing_since_s
         return (
-            since_s is not None
-            and self._clock.monotonic_s() - since_s > self._limits.state_stall_s
+            since_s is not None and self._clock.monotonic_s() - since_s > self._limits.state_stall_s
         )
 
     @property
@@ -86,15 +90,19 @@ class Acknowledging:
     # --- acknowledgements from consumers
 
     def acknowledge(
-        self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None,
+        self,
+        individual: Sequence[MessagePosition],
+        cumulative: MessagePosition | None,
         on_done: OnDone,
     ) -> None:
         """See ConsumerSession.acknowledge."""
         if len(individual) > self._limits.acknowledge_positions:
-            on_done(InvalidArgument(
-                f"acknowledge at most {self._limits.acknowledge_positions:,} messages at once"
-                " (setting acknowledge_positions)"
-            ))
+            on_done(
+                InvalidArgument(
+                    f"acknowledge at most {self._limits.acknowledge_positions:,} messages at once"
+                    " (setting acknowledge_positions)"
+                )
+            )
             return
         unknown: list[tuple[Acknowledge, MessagePosition]] = []
         wrong: InvalidArgument | None = None
@@ -122,8 +130,10 @@ class Acknowledging:
         task.add_done_callback(self._tasks.discard)
 
     async def _acknowledge_unknown(
-        self, asked: Sequence[tuple[Acknowledge, MessagePosition]],
-        wrong: InvalidArgument | None, on_done: OnDone,
+        self,
+        asked: Sequence[tuple[Acknowledge, MessagePosition]],
+        wrong: InvalidArgument | None,
+        on_done: OnDone,
     ) -> None:
         """Acknowledge positions that are not tracked, by reading their entries. A seek in the
         meantime cancels the rest."""
@@ -235,9 +245,7 @@ class Acknowledging:
 
     def schedule_flush(self) -> None:
         """Schedule a write of the changes."""
-        if (
-            self._host.durable and not self._flush_scheduled and self._writing_since_s is None
-        ):
+        if self._host.durable and not self._flush_scheduled and self._writing_since_s is None:
             self._flush_scheduled = True
             asyncio.get_running_loop().call_soon(self._flush)
 

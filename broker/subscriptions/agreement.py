@@ -43,13 +43,21 @@ def settings_of(request: OpenConsumer, topic: str) -> SubscriptionSettings:
         raise InvalidArgument("the dead-letter topic of a subscription is another topic")
     wanted = request.filter
     return SubscriptionSettings(
-        wanted.tags_text if wanted else "", wanted.expression_text if wanted else "",
-        request.hold_failed_keys, request.max_deliveries, target, request.roles)
+        wanted.tags_text if wanted else "",
+        wanted.expression_text if wanted else "",
+        request.hold_failed_keys,
+        request.max_deliveries,
+        target,
+        request.roles,
+    )
 
 
 def agreed_settings(
-    current: SubscriptionSettings, subscription: Joined, kind: SubscriptionKind,
-    wanted: SubscriptionSettings, joining: Joining,
+    current: SubscriptionSettings,
+    subscription: Joined,
+    kind: SubscriptionKind,
+    wanted: SubscriptionSettings,
+    joining: Joining,
 ) -> SubscriptionSettings:
     """Return what the `current` settings become when this consumer joins, and change nothing.
 
@@ -72,14 +80,17 @@ def agreed_settings(
     if joining is Joining.RECONNECTING:
         raise InvalidArgument(
             f"subscription {name!r} was changed while this consumer was away: it is used {has}, not"
-            f" {asked}; subscribe again with its new settings, or under another name")
+            f" {asked}; subscribe again with its new settings, or under another name"
+        )
     if subscription.in_use and not subscription.consumers:
         raise ConnectionFailed(
             f"subscription {name!r} waits for a consumer that uses it {has}, not {asked}; try again"
-            " when that one has not reconnected in time (policy consumer_return_ms)")
+            " when that one has not reconnected in time (policy consumer_return_ms)"
+        )
     raise ConsumerBusy(
         f"subscription {name!r} is in use {has}, not {asked}; all its consumers take the same type"
-        " and filter, and the same options or none")
+        " and filter, and the same options or none"
+    )
 
 
 def _same_filter(one: SubscriptionSettings, other: SubscriptionSettings) -> bool:
@@ -97,13 +108,18 @@ def _with_omitted(
 ) -> SubscriptionSettings:
     named = settings if settings.dead_letter_topic or settings.max_deliveries else fallback
     return replace(
-        settings, hold_failed_keys=settings.hold_failed_keys or fallback.hold_failed_keys,
-        max_deliveries=named.max_deliveries, dead_letter_topic=named.dead_letter_topic,
-        roles=named.roles)
+        settings,
+        hold_failed_keys=settings.hold_failed_keys or fallback.hold_failed_keys,
+        max_deliveries=named.max_deliveries,
+        dead_letter_topic=named.dead_letter_topic,
+        roles=named.roles,
+    )
 
 
 def _conflict(
-    subscription: Joined, kind: SubscriptionKind, wanted: SubscriptionSettings,
+    subscription: Joined,
+    kind: SubscriptionKind,
+    wanted: SubscriptionSettings,
     current: SubscriptionSettings,
 ) -> tuple[str, str] | None:
     """Return the first difference: what the subscription has, and what the consumer asks for."""

@@ -42,7 +42,11 @@ class BacklogHost(ExpiryHost, Protocol):
 
 class BacklogExpiry:
     def __init__(
-        self, host: BacklogHost, log: TopicLog, expiry: Expiry, in_flight: InFlightEntries,
+        self,
+        host: BacklogHost,
+        log: TopicLog,
+        expiry: Expiry,
+        in_flight: InFlightEntries,
         clock: Clock,
     ) -> None:
         self._host = host
@@ -186,7 +190,5 @@ class BacklogExpiry:
 
     def _wait_for(self, due_ms: int | None) -> None:
         """Check again at this time at the latest."""
-        if due_ms is not None and (
-            self._quiet_until_ms is None or due_ms < self._quiet_until_ms
-        ):
+        if due_ms is not None and (self._quiet_until_ms is None or due_ms < self._quiet_until_ms):
             self._quiet_until_ms = due_ms

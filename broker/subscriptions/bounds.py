@@ -11,8 +11,13 @@ from broker.subscriptions.view import SubscriptionView
 from magnetar.runtime.clock import Clock
 
 BOUNDS = (
-    Block.CONSUMER_BOUND, Block.SUBSCRIPTION_BOUND, Block.FLIGHT_BOUND, Block.LOOK_AHEAD_BOUND,
-    Block.DEAD_LETTER_BOUND, Block.STATE_NOT_DURABLE, Block.TRACKING_BOUND,
+    Block.CONSUMER_BOUND,
+    Block.SUBSCRIPTION_BOUND,
+    Block.FLIGHT_BOUND,
+    Block.LOOK_AHEAD_BOUND,
+    Block.DEAD_LETTER_BOUND,
+    Block.STATE_NOT_DURABLE,
+    Block.TRACKING_BOUND,
     Block.REASONS_BOUND,
 )
 """The possible results of `bounds_met`."""
@@ -78,6 +83,8 @@ class BoundNotice:
         if logged_s is None or now_s - logged_s >= NOTICE_PAUSE_S:
             self._logged_s[block] = now_s
             _log.warning(
-                "%s, subscription %s: %s", self._subscription.topic_name,
-                self._subscription.name, text_of(self._subscription, block),
+                "%s, subscription %s: %s",
+                self._subscription.topic_name,
+                self._subscription.name,
+                text_of(self._subscription, block),
             )

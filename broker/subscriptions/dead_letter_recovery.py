@@ -32,7 +32,11 @@ class RecoveryHost(Protocol):
 
 class DeadLetterRecovery:
     def __init__(
-        self, host: RecoveryHost, returns: Returns, log: TopicLog, limits: BrokerLimits,
+        self,
+        host: RecoveryHost,
+        returns: Returns,
+        log: TopicLog,
+        limits: BrokerLimits,
         clock: Clock,
     ) -> None:
         self._host = host
@@ -68,8 +72,7 @@ class DeadLetterRecovery:
         while True:
             try:
                 after = await self._log.before_ordinal(ordinal)
-                entries = await self._log.read(
-                    after, READ_ENTRIES, self._limits.read_ahead_bytes)
+                entries = await self._log.read(after, READ_ENTRIES, self._limits.read_ahead_bytes)
                 break
             except MagnetarError:  # the entries may only be unavailable
                 await self._clock.sleep(self._limits.read_retry_s)

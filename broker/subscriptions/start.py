@@ -33,4 +33,5 @@ def missing_subscription(topic: str, name: str) -> SubscriptionNotFound:
     """The error for a consumer that reconnects: a new subscription would skip messages unseen."""
     return SubscriptionNotFound(
         f"subscription {name!r} of {topic} was deleted while this consumer was away; subscribe"
-        " again to create a new one")
+        " again to create a new one"
+    )

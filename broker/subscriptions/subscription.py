@@ -128,8 +128,16 @@ class Subscription:
     """A `durable` one is stored in the state ledger. A reader has its own, with an empty name."""
 
     def __init__(
-        self, host: SubscriptionHost, log: TopicLog, name: str, kind: SubscriptionKind,
-        durable: bool, floor: int, created_ms: int, limits: BrokerLimits, clock: Clock,
+        self,
+        host: SubscriptionHost,
+        log: TopicLog,
+        name: str,
+        kind: SubscriptionKind,
+        durable: bool,
+        floor: int,
+        created_ms: int,
+        limits: BrokerLimits,
+        clock: Clock,
     ) -> None:
         self._host = host
         self._log = log
@@ -149,14 +157,18 @@ class Subscription:
         self.expiry = Expiry(self, clock)
         self._partition = TopicName.parse(host.name).partition
         self.dispatcher = Dispatcher(
-            self, log, limits, clock, self._mode(kind), host.dispatch_rate, tracked=bool(name))
+            self, log, limits, clock, self._mode(kind), host.dispatch_rate, tracked=bool(name)
+        )
         self.backlog_expiry = BacklogExpiry(
-            self, log, self.expiry, self.dispatcher.in_flight, clock)
+            self, log, self.expiry, self.dispatcher.in_flight, clock
+        )
         self._acknowledging = Acknowledging(
-            self, self.dispatcher.returns, log, limits, clock, floor)
+            self, self.dispatcher.returns, log, limits, clock, floor
+        )
         self._notice = BoundNotice(self, clock)
         self.dead_letter_recovery = DeadLetterRecovery(
-            self, self.dispatcher.returns, log, limits, clock)
+            self, self.dispatcher.returns, log, limits, clock
+        )
         self.absences = Absences(self)
         self.expected = ExpectedConsumers(self)
         self.delete_record: Callable[[], Awaitable[None]] | None = None
@@ -207,8 +219,13 @@ class Subscription:
     def settings(self) -> SubscriptionSettings:
         options = self.options
         return SubscriptionSettings(
-            self.filter.tags, self.filter.expression, options.hold, options.max_deliveries,
-            options.dead_letter_topic, options.roles)
+            self.filter.tags,
+            self.filter.expression,
+            options.hold,
+            options.max_deliveries,
+            options.dead_letter_topic,
+            options.roles,
+        )
 
     @property
     def durable_floor(self) -> int:
@@ -251,7 +268,8 @@ class Subscription:
     def is_forwarding(self) -> bool:
         """See Topic.is_forwarding."""
         return bool(
-            self.forward_plans or self.dead_letter_recovery.running
+            self.forward_plans
+            or self.dead_letter_recovery.running
             or self.dispatcher.waiting.messages[Wait.DEAD_LETTER]
         )
 
@@ -317,17 +335,27 @@ class Subscription:
     # --- consumers
 
     async def attach(
-        self, request: OpenConsumer, deliver: OnDeliveries, ended: OnEnded,
-        backlog_bytes: Callable[[], int], on_event: OnEvent,
+        self,
+        request: OpenConsumer,
+        deliver: OnDeliveries,
+        ended: OnEnded,
+        backlog_bytes: Callable[[], int],
+        on_event: OnEvent,
     ) -> ConsumerSession:
         """Add a consumer. Raises ConsumerBusy, and the errors of `agreed_settings`."""
         async with self._start:
             self.absences.replace(request.return_token)
             self.absences.refuse_if_reserved(request)
             self._refuse_if_busy(request.kind)
-            await self._store_settings(agreed_settings(
-                self.settings, self, request.kind, settings_of(request, self.topic_name),
-                request.joining))
+            await self._store_settings(
+                agreed_settings(
+                    self.settings,
+                    self,
+                    request.kind,
+                    settings_of(request, self.topic_name),
+                    request.joining,
+                )
+            )
             mode = self._mode(request.kind)
             if mode != self.dispatcher.mode:
                 self._started = False
@@ -342,8 +370,14 @@ class Subscription:
             self.kind = request.kind
             number = self._host.next_consumer_id()
             session = ConsumerSession(
-                self, number, request.consumer_name or f"consumer-{number}", deliver, ended,
-                backlog_bytes, on_event, self._limits.frame_bytes,
+                self,
+                number,
+                request.consumer_name or f"consumer-{number}",
+                deliver,
+                ended,
+                backlog_bytes,
+                on_event,
+                self._limits.frame_bytes,
             )
             self.absences.admit(session, request, self._log.epoch)
             if request.joining is Joining.RECONNECTING:
@@ -371,8 +405,12 @@ class Subscription:
             self._started = False
         if settings != self.settings:
             options = OptionsSet(
-                self.name, settings.hold_failed_keys, settings.max_deliveries,
-                settings.dead_letter_topic, settings.roles)
+                self.name,
+                settings.hold_failed_keys,
+                settings.max_deliveries,
+                settings.dead_letter_topic,
+                settings.roles,
+            )
             self.options.restore(options)
             records.append(options)
         return records
@@ -403,11 +441,14 @@ class Subscription:
         if 0 < (most := self.policies.max_consumers_per_subscription) <= len(self.consumers):
             raise ConsumerBusy(
                 f"consumer limit of subscription {name!r} reached ({most:,}; policy"
-                " max_consumers_per_subscription); close a consumer or raise the limit")
+                " max_consumers_per_subscription); close a consumer or raise the limit"
+            )
         if len(self.consumers) >= self._limits.consumers_per_subscription:
             raise ConsumerBusy(
                 f"consumer limit of subscription {name!r} reached"
-                f" ({self._limits.consumers_per_subscription:,}; setting consumers_per_subscription)")
+                f" ({self._limits.consumers_per_subscription:,}; setting"
+                " consumers_per_subscription)"
+            )
 
     def cut(self, session: ConsumerSession) -> None:
         """Handle a consumer's broken connection; it may reconnect."""
@@ -477,7 +518,9 @@ class Subscription:
     # --- acknowledgements
 
     def acknowledge(
-        self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None,
+        self,
+        individual: Sequence[MessagePosition],
+        cumulative: MessagePosition | None,
         on_done: OnDone,
     ) -> None:
         """See ConsumerSession.acknowledge."""
@@ -485,12 +528,16 @@ class Subscription:
             on_done(None)
         elif cumulative is not None and not self.dispatcher.mode.cumulative:
             why = (
-                "other consumers may have what lies between" if self.dispatcher.mode.sharing
+                "other consumers may have what lies between"
+                if self.dispatcher.mode.sharing
                 else "with hold_failed_keys, what lies between may wait for a message that failed"
             )
-            on_done(InvalidArgument(
-                f"a {self.kind.name.lower()} subscription cannot acknowledge cumulatively: {why}"
-            ))
+            on_done(
+                InvalidArgument(
+                    f"a {self.kind.name.lower()} subscription cannot acknowledge cumulatively:"
+                    f" {why}"
+                )
+            )
         else:
             self._acknowledging.acknowledge(*self.since_seek(individual, cumulative), on_done)
 
@@ -499,13 +546,15 @@ class Subscription:
     ) -> tuple[Sequence[MessagePosition], MessagePosition | None]:
         """Leave out the messages that were delivered before the last seek, because acknowledging
         them would undo it."""
+
         def counts(position: MessagePosition) -> bool:
             return position.epoch is None or position.epoch >= self.epoch
 
         if not self.epoch:
             return individual, cumulative
         return [*filter(counts, individual)], (
-            cumulative if cumulative is not None and counts(cumulative) else None)
+            cumulative if cumulative is not None and counts(cumulative) else None
+        )
 
     async def flushed(self) -> None:
         """Wait until all acknowledgements so far are durable. Write errors propagate."""
@@ -560,8 +609,15 @@ class Subscription:
     def restore(
         self,
         record: (
-            Acknowledged | CursorReset | Redelivered | FilterSet | OptionsSet | ForwardPlanned
-            | Suspected | ConsumersCounted | SeeksCounted
+            Acknowledged
+            | CursorReset
+            | Redelivered
+            | FilterSet
+            | OptionsSet
+            | ForwardPlanned
+            | Suspected
+            | ConsumersCounted
+            | SeeksCounted
         ),
     ) -> None:
         """Apply the next record of the state ledger."""
@@ -632,8 +688,13 @@ class Subscription:
     # --- redelivery, seek
 
     def negative(
-        self, session: ConsumerSession, positions: Sequence[MessagePosition], *, delay_ms: int = 0,
-        reason: str = "", counted: bool = True,
+        self,
+        session: ConsumerSession,
+        positions: Sequence[MessagePosition],
+        *,
+        delay_ms: int = 0,
+        reason: str = "",
+        counted: bool = True,
     ) -> None:
         """See ConsumerSession.negative."""
         if not self.name:
@@ -665,7 +726,8 @@ class Subscription:
             if sent is not None:
                 with suppress(InvalidArgument):  # there is nobody to answer
                     self.dispatcher.returns.take_back(
-                        session, key, position.mask_of(sent.count), failure)
+                        session, key, position.mask_of(sent.count), failure
+                    )
             elif self.dispatcher.lost_track:
                 lost.append(position)
         if lost:
@@ -673,9 +735,7 @@ class Subscription:
         self._acknowledging.schedule_flush()
         self.dispatcher.offer(session)
 
-    async def _take_lost_back(
-        self, positions: Sequence[MessagePosition], failure: Failure
-    ) -> None:
+    async def _take_lost_back(self, positions: Sequence[MessagePosition], failure: Failure) -> None:
         beginnings = self.dispatcher.beginnings
         for position in positions:
             try:
@@ -693,13 +753,18 @@ class Subscription:
         self.dispatcher.schedule()
 
     async def seek(
-        self, position: MessagePosition | None, initial: InitialPosition, publish_time_ms: int,
-        *, inclusive: bool = True,
+        self,
+        position: MessagePosition | None,
+        initial: InitialPosition,
+        publish_time_ms: int,
+        *,
+        inclusive: bool = True,
     ) -> int:
         """See ConsumerSession.seek."""
         async with self._start:
             after, floor = await self._log.locate(
-                position, initial, publish_time_ms, inclusive=inclusive)
+                position, initial, publish_time_ms, inclusive=inclusive
+            )
             if not self.deleted:
                 self._host.seeking(self, floor)
             return await self._reset(after, floor)

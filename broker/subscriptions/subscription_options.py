@@ -17,7 +17,8 @@ def dead_letter_name(topic: str) -> TopicName:
         raise InvalidArgument(f"the dead-letter topic: {error}") from error
     if not name.persistent:
         raise InvalidArgument(
-            f"the dead-letter topic {name.full} would not keep its messages; name a persistent one")
+            f"the dead-letter topic {name.full} would not keep its messages; name a persistent one"
+        )
     return name
 
 
@@ -40,7 +41,10 @@ class SubscriptionOptions:
 
     def _record(self) -> OptionsSet:
         return OptionsSet(
-            self._subscription.name, self.hold, self.max_deliveries, self.dead_letter_topic,
+            self._subscription.name,
+            self.hold,
+            self.max_deliveries,
+            self.dead_letter_topic,
             self.roles,
         )
 

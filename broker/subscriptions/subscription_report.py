@@ -17,26 +17,36 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
     waiting = dispatcher.waiting.messages
     held, draining = _waiting_keys(subscription)
     return SubscriptionStats(
-        name=subscription.name, kind=subscription.kind, durable=subscription.durable,
-        backlog=subscription.backlog_messages, unacknowledged=dispatcher.in_flight.messages,
-        waiting=dispatcher.waiting.delivered, delayed=waiting[Wait.TIME],
+        name=subscription.name,
+        kind=subscription.kind,
+        durable=subscription.durable,
+        backlog=subscription.backlog_messages,
+        unacknowledged=dispatcher.in_flight.messages,
+        waiting=dispatcher.waiting.delivered,
+        delayed=waiting[Wait.TIME],
         dead_lettering=waiting[Wait.DEAD_LETTER] + subscription.expiry.given_messages,
         set_aside=waiting[Wait.PATH],
         held_keys=0 if dispatcher.order is None else dispatcher.order.held_keys,
         draining_keys=draining,
-        filter=subscription.filter.expression, tags=subscription.filter.tags,
+        filter=subscription.filter.expression,
+        tags=subscription.filter.tags,
         hold_failed_keys=holds(options.hold, subscription.kind),
         max_deliveries=options.max_deliveries,
         dead_letter_topic=subscription.dead_letter_target if subscription.name else "",
         consumers=tuple(
             ConsumerSnapshot(
-                one.name, one.consumer_id, one.permits, one.unacknowledged,
-                one.delivered_messages, dispatcher.is_active(one),
+                one.name,
+                one.consumer_id,
+                one.permits,
+                one.unacknowledged,
+                one.delivered_messages,
+                dispatcher.is_active(one),
             )
             for one in subscription.consumers
         ),
         blocked=tuple(_blocked(subscription, held, draining)),
-        group=subscription.group, member=subscription.member,
+        group=subscription.group,
+        member=subscription.member,
     )
 
 
@@ -79,7 +89,8 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
         yield Blocked(Block.DRAINING_KEY, _draining_text(subscription, draining))
     if held:
         yield Blocked(
-            Block.HELD_KEY, f"{held} keys wait until a failed message with the same key succeeds")
+            Block.HELD_KEY, f"{held} keys wait until a failed message with the same key succeeds"
+        )
     waiting = dispatcher.waiting.messages
     if waiting[Wait.TIME]:
         yield Blocked(Block.DELAYED, f"{waiting[Wait.TIME]} messages are delivered again later")
@@ -114,11 +125,15 @@ def _without_room(subscription: Subscription) -> Iterator[Blocked]:
 def _draining_text(subscription: Subscription, draining: int) -> str:
     order = subscription.dispatcher.order
     assert order is not None
-    names = sorted({
-        state.consumer.name for state, _ in order.backed_up()
-        if state.in_flight and state.consumer is not None
-        and order.owner(state) is not state.consumer
-    })
+    names = sorted(
+        {
+            state.consumer.name
+            for state, _ in order.backed_up()
+            if state.in_flight
+            and state.consumer is not None
+            and order.owner(state) is not state.consumer
+        }
+    )
     return f"{draining} keys wait for what {some_of(names)} has of them"
 
 

@@ -256,7 +256,9 @@ class BacklogQuota:
         if evicted > self._told_evicted:
             _log.warning(
                 "%s: dropped the %d oldest messages, which were not consumed, because the backlog"
-                " was above its quota", self._host.name, evicted - self._told_evicted,
+                " was above its quota",
+                self._host.name,
+                evicted - self._told_evicted,
             )
             self._told_evicted = evicted
 
@@ -306,7 +308,8 @@ class BacklogQuota:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             _log.warning(
-                "%s: dropping the oldest messages was postponed: %s", self._host.name, error)
+                "%s: dropping the oldest messages was postponed: %s", self._host.name, error
+            )
         else:
             self.look_soon()
 
@@ -316,10 +319,13 @@ class BacklogQuota:
         policies = self._host.policies
         return BacklogStatus(
             self._log.index.bytes_from(self._floor()) + self._log.pending_bytes,
-            policies.backlog_quota_bytes, 0 if self._oldest is None else self._oldest[1],
-            policies.backlog_quota_age_ms, policies.backlog_quota_policy,
+            policies.backlog_quota_bytes,
+            0 if self._oldest is None else self._oldest[1],
+            policies.backlog_quota_age_ms,
+            policies.backlog_quota_policy,
             "" if self._slowest is None else self._slowest.name,
-            self._problem_text() if self._over else None, sum(self.evicted.values()),
+            self._problem_text() if self._over else None,
+            sum(self.evicted.values()),
         )
 
     def _problem_text(self) -> str:
@@ -343,9 +349,11 @@ class BacklogQuota:
 
 
 _ADVICE = {
-    BacklogQuotaPolicy.PRODUCER_HOLD:
-        "Producers wait until messages are consumed or the quota is raised",
-    BacklogQuotaPolicy.PRODUCER_REJECT:
-        "Publish again once messages are consumed, or raise the quota",
+    BacklogQuotaPolicy.PRODUCER_HOLD: (
+        "Producers wait until messages are consumed or the quota is raised"
+    ),
+    BacklogQuotaPolicy.PRODUCER_REJECT: (
+        "Publish again once messages are consumed, or raise the quota"
+    ),
     BacklogQuotaPolicy.EVICT_OLDEST: "The oldest messages are dropped",
 }

@@ -121,8 +121,10 @@ class MemoryKeeper:
         if self.dropped_messages > self._told and self._topic is not None:
             _log.warning(
                 "%s: dropped %d messages that not every subscription had acknowledged: it is kept"
-                " in memory only, up to %d bytes", self._topic.name,
-                self.dropped_messages - self._told, self._limit_bytes,
+                " in memory only, up to %d bytes",
+                self._topic.name,
+                self.dropped_messages - self._told,
+                self._limit_bytes,
             )
             self._told = self.dropped_messages
 

@@ -45,9 +45,7 @@ class RetentionHost(Protocol):
 class Retention:
     """Rolls and trims one topic's log."""
 
-    def __init__(
-        self, host: RetentionHost, log: TopicLog, state: TopicState, clock: Clock
-    ) -> None:
+    def __init__(self, host: RetentionHost, log: TopicLog, state: TopicState, clock: Clock) -> None:
         self._host = host
         self._log = log
         self._state = state

@@ -98,7 +98,7 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
     found: list[LedgerSpace] = []
     consumed = topic.retention.consumed_ordinal()
     deletable = [] if consumed is None else await topic.retention.deletable(consumed)
-    kept = {info.ledger_id for info in deletable[topic.retention.gone(deletable):]}
+    kept = {info.ledger_id for info in deletable[topic.retention.gone(deletable) :]}
     consumed_ids = {info.ledger_id for info in deletable}
     ledgers = log.managed.record.ledgers
     for info, following in zip_longest(ledgers, ledgers[1:]):
@@ -119,11 +119,17 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
             holders.append(Holder(Hold.CHECKPOINT, Hold.CHECKPOINT.value))
         if not holders:
             holders.append(Holder(Hold.DUE, Hold.DUE.value))
-        found.append(LedgerSpace(
-            info.ledger_id, LedgerUse.MESSAGES, log.managed.entries_of(info),
-            log.managed.bytes_of(info),
-            0 if first is None else first, info.last_append_ms, tuple(holders),
-        ))
+        found.append(
+            LedgerSpace(
+                info.ledger_id,
+                LedgerUse.MESSAGES,
+                log.managed.entries_of(info),
+                log.managed.bytes_of(info),
+                0 if first is None else first,
+                info.last_append_ms,
+                tuple(holders),
+            )
+        )
     return found
 
 
@@ -134,13 +140,13 @@ def _subscriptions(topic: Topic, end: int) -> list[Holder]:
         if topic.policies.expires_unsubscribed or topic.quota.evicted_below >= end:
             return []
         return [Holder(Hold.NO_SUBSCRIPTION, Hold.NO_SUBSCRIPTION.value)]
-    behind = sorted(
-        (one.durable_floor, one.name) for one in durable if one.durable_floor < end
-    )
+    behind = sorted((one.durable_floor, one.name) for one in durable if one.durable_floor < end)
     return [
         Holder(
-            Hold.UNCONSUMED, f"subscription {name!r} has consumed all before message {floor}",
-            name, floor,
+            Hold.UNCONSUMED,
+            f"subscription {name!r} has consumed all before message {floor}",
+            name,
+            floor,
         )
         for floor, name in behind[:SHOWN_SUBSCRIPTIONS]
     ]
@@ -149,7 +155,8 @@ def _subscriptions(topic: Topic, end: int) -> list[Holder]:
 def _peers(topic: Topic, end: int) -> list[Holder]:
     return [
         Holder(Hold.UNREPLICATED, f"cluster {peer} has confirmed all before message {floor}")
-        for peer, floor in topic.replication.floors().items() if floor < end
+        for peer, floor in topic.replication.floors().items()
+        if floor < end
     ]
 
 
@@ -157,8 +164,10 @@ def _retention(topic: Topic, info: LedgerInfo) -> Holder:
     policies = topic.policies
     if policies.retention_ms == math.inf:
         limit = policies.retention_bytes
-        text = "retention keeps it for ever" if limit == UNLIMITED else (
-            f"retention keeps the newest {limit} bytes"
+        text = (
+            "retention keeps it for ever"
+            if limit == UNLIMITED
+            else (f"retention keeps the newest {limit} bytes")
         )
         return Holder(Hold.RETENTION_FOR_EVER, text)
     return Holder(
@@ -173,8 +182,13 @@ def _state(topic: Topic) -> list[LedgerSpace]:
     in_use = (Holder(Hold.IN_USE, Hold.IN_USE.value),)
     return [
         LedgerSpace(
-            ledger_id, LedgerUse.STATE, -1,
-            topic.log.managed.state.size_bytes if ledger_id == ledgers[-1] else 0, 0, 0, in_use,
+            ledger_id,
+            LedgerUse.STATE,
+            -1,
+            topic.log.managed.state.size_bytes if ledger_id == ledgers[-1] else 0,
+            0,
+            0,
+            in_use,
         )
         for ledger_id in ledgers
     ]

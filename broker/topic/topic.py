@@ -98,10 +98,20 @@ class Topic:
     """One loaded topic. Every public method may raise NotOwner once it is closing."""
 
     def __init__(
-        self, name: str, log: TopicLog, policies: TopicPolicies, limits: BrokerLimits,
-        clock: Clock, gate: DispatchGate, counters: TopicCounters,
-        on_closed: Callable[[Topic], None], office: ForwardContext, memory: ScheduleMemory,
-        level: Callable[[], int], meters: Meters, site: Site,
+        self,
+        name: str,
+        log: TopicLog,
+        policies: TopicPolicies,
+        limits: BrokerLimits,
+        clock: Clock,
+        gate: DispatchGate,
+        counters: TopicCounters,
+        on_closed: Callable[[Topic], None],
+        office: ForwardContext,
+        memory: ScheduleMemory,
+        level: Callable[[], int],
+        meters: Meters,
+        site: Site,
     ) -> None:
         self._name = name
         self.log = log
@@ -124,13 +134,17 @@ class Topic:
         self._expiry_timer = ExpiryTimer(self, clock)
         self.publish_gate = PublishGate(log, self.quota, self.release_producers)
         self.schedule = Schedule(
-            self, log, self.state.schedule, limits, clock, counters.schedules, memory,
+            self,
+            log,
+            self.state.schedule,
+            limits,
+            clock,
+            counters.schedules,
+            memory,
             self.state.replication,
         )
         self.replication = TopicReplication(Replica(self, self.state, site))
-        self.publishing = Publishing(
-            self, log, self.state, self.schedule, limits, clock, counters
-        )
+        self.publishing = Publishing(self, log, self.state, self.schedule, limits, clock, counters)
         self.forward_queues = TopicQueues(self, log, office)
         self.dead_letters = TopicDeadLetters(self, self.forward_queues)
         self.pulls = PullSessions(self, clock, limits.pull)
@@ -179,10 +193,14 @@ class Topic:
     def in_use(self) -> bool:
         """Whether the topic has clients or pending work in this cluster."""
         return bool(
-            self.publishing.producers or self.publishing.opening or self._opening
-            or self._temporary or self.log.pending_entries
+            self.publishing.producers
+            or self.publishing.opening
+            or self._opening
+            or self._temporary
+            or self.log.pending_entries
             or any(one.consumers for one in self.state.subscriptions.values())
-            or self.schedule.count or self.is_forwarding
+            or self.schedule.count
+            or self.is_forwarding
         )
 
     @property
@@ -225,8 +243,10 @@ class Topic:
     def traffic_counters(self) -> list[TrafficCounter]:
         """Of the messages that come in, and of those that go out to subscriptions and peers."""
         return [
-            self.publishing.traffic, *(one.dispatcher.traffic for one in self.subscriptions()),
-            *self.replication.traffic_counters()]
+            self.publishing.traffic,
+            *(one.dispatcher.traffic for one in self.subscriptions()),
+            *self.replication.traffic_counters(),
+        ]
 
     def sample_traffic(self, now_s: float) -> None:
         """Called periodically to compute message rates."""
@@ -271,8 +291,12 @@ class Topic:
     # --- consumers
 
     async def open_consumer(
-        self, request: OpenConsumer, deliver: OnDeliveries, ended: OnEnded,
-        backlog_bytes: Callable[[], int] = lambda: 0, on_event: OnEvent = lambda _event: None,
+        self,
+        request: OpenConsumer,
+        deliver: OnDeliveries,
+        ended: OnEnded,
+        backlog_bytes: Callable[[], int] = lambda: 0,
+        on_event: OnEvent = lambda _event: None,
     ) -> ConsumerSession:
         """Open a consumer or reader. Raises ConsumerBusy or InvalidArgument."""
         self.refuse_if_closing()
@@ -286,16 +310,19 @@ class Topic:
             if request.subscription:
                 if not self.state.subscriptions.shown(request.subscription):
                     self.check_room_for_consumer()  # or it would keep a backlog for nobody
-                    if request.start is None and start_of(
-                        request, self.log.managed.record.created_ms
-                    ) is InitialPosition.LATEST:
+                    if (
+                        request.start is None
+                        and start_of(request, self.log.managed.record.created_ms)
+                        is InitialPosition.LATEST
+                    ):
                         skipped = await stored_messages(self.log)
                 subscription = await self._subscription(request)
             else:
                 subscription = await self._reader(request)
             try:
                 session = await subscription.attach(
-                    request, deliver, ended, backlog_bytes, on_event)
+                    request, deliver, ended, backlog_bytes, on_event
+                )
             except (ConsumerBusy, InvalidArgument):
                 if not subscription.consumers:
                     self.subscription_idle(subscription)
@@ -319,7 +346,8 @@ class Topic:
         if 0 < most <= sum(len(one.consumers) for one in self._served):
             raise ConsumerBusy(
                 f"consumer limit of {self._name} reached ({most:,}; policy"
-                " max_consumers_per_topic); close a consumer or reader, or raise the limit")
+                " max_consumers_per_topic); close a consumer or reader, or raise the limit"
+            )
 
     async def create_subscription(self, request: OpenConsumer) -> None:
         """Create a durable subscription. Raises ResourceExists or InvalidArgument."""
@@ -336,13 +364,16 @@ class Topic:
             self._refuse_if_deleted(request)
             self.check_room_for_subscription()
             _, floor = await self.log.locate(
-                request.start, start_of(request, self.log.managed.record.created_ms),
-                request.start_time_ms, inclusive=request.start_inclusive,
+                request.start,
+                start_of(request, self.log.managed.record.created_ms),
+                request.start_time_ms,
+                inclusive=request.start_inclusive,
             )
             if name not in self.state.subscriptions:
                 self.check_room_for_subscription()
         found = await self.obtain_subscription(
-            name, request.kind, floor, settings, durable=request.durable)
+            name, request.kind, floor, settings, durable=request.durable
+        )
         self.replication.subscribed(found, asked=request.replicated)
         self._expiry_timer.check_soon()
         return found
@@ -362,15 +393,22 @@ class Topic:
             raise InvalidArgument(
                 f"subscription limit of {self._name} reached"
                 f" ({self._limits.subscriptions_per_topic:,} per topic;"
-                " setting subscriptions_per_topic)")
+                " setting subscriptions_per_topic)"
+            )
         most = self.policies.max_subscriptions_per_topic
         if 0 < most <= len(self.state.subscriptions):
             raise InvalidArgument(
                 f"subscription limit of {self._name} reached ({most:,}; policy"
-                " max_subscriptions_per_topic); delete a subscription or raise the limit")
+                " max_subscriptions_per_topic); delete a subscription or raise the limit"
+            )
 
     async def obtain_subscription(
-        self, name: str, kind: SubscriptionKind, floor: int, settings: SubscriptionSettings, *,
+        self,
+        name: str,
+        kind: SubscriptionKind,
+        floor: int,
+        settings: SubscriptionSettings,
+        *,
         durable: bool = True,
     ) -> Subscription:
         """Return the subscription once it is stored. The other arguments apply if it is new."""
@@ -405,14 +443,28 @@ class Topic:
         self, name: str, kind: SubscriptionKind, floor: int, *, durable: bool
     ) -> Subscription:
         return Subscription(
-            self, self.log, name, kind, durable, floor, self._clock.wall_ms(), self._limits,
+            self,
+            self.log,
+            name,
+            kind,
+            durable,
+            floor,
+            self._clock.wall_ms(),
+            self._limits,
             self._clock,
         )
 
     def _restored_subscription(self, record: SubscriptionCreated) -> Subscription:
         return Subscription(
-            self, self.log, record.name, record.kind, True, record.floor, record.created_ms,
-            self._limits, self._clock,
+            self,
+            self.log,
+            record.name,
+            record.kind,
+            True,
+            record.floor,
+            record.created_ms,
+            self._limits,
+            self._clock,
         )
 
     async def delete_subscription(self, name: str) -> None:
@@ -584,8 +636,11 @@ class Topic:
             except MagnetarError as error:
                 # The backlogs of other subscriptions may still be readable.
                 _log.warning(
-                    "%s, %s: removing expired messages was postponed: %s", self._name,
-                    subscription.name, error)
+                    "%s, %s: removing expired messages was postponed: %s",
+                    self._name,
+                    subscription.name,
+                    error,
+                )
 
     # --- ending
 
@@ -609,8 +664,12 @@ class Topic:
         if last_ledger is None:
             last_ledger = await close_ledgers(self.log)
         return await truncate(
-            self.log, last_ledger, self.subscriptions(), self.durable_epoch,
-            self.replication.give_up_below)
+            self.log,
+            last_ledger,
+            self.subscriptions(),
+            self.durable_epoch,
+            self.replication.give_up_below,
+        )
 
     async def mark_deleted(self) -> None:
         """Mark the topic as deleted, and end all sessions. Raises LedgerFenced, which also closes
@@ -624,10 +683,12 @@ class Topic:
         if self.closed:
             return
         self._counters.failed_topics += 1
-        self._end_sessions(ConnectionFailed(
-            f"{self._name} was closed on this broker; it is unknown whether messages in flight"
-            f" were stored: {error}"
-        ))
+        self._end_sessions(
+            ConnectionFailed(
+                f"{self._name} was closed on this broker; it is unknown whether messages in flight"
+                f" were stored: {error}"
+            )
+        )
 
     def abandon(self) -> None:
         """Another broker owns the topic, or this one's session ended: stop at once."""
@@ -652,9 +713,7 @@ class Topic:
                 for subscription in self.subscriptions():
                     subscription.dispatcher.paused = True
                 await all_done(subscription.flushed() for subscription in self.subscriptions())
-                while (
-                    self.log.pending_entries or self.schedule.in_flight
-                ) and not self.closed:
+                while (self.log.pending_entries or self.schedule.in_flight) and not self.closed:
                     await self._clock.sleep(0.002)
                 for session in list(self.publishing.producers.values()):
                     session.flush()
@@ -690,4 +749,3 @@ class Topic:
                 consumer.end(error)
         self.log.managed.abandon(str(error))
         self._on_closed(self)
-

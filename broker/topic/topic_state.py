@@ -60,8 +60,12 @@ class TopicState:
     """Subscriptions and sources of one topic, and the checkpoint that ties them to its log."""
 
     def __init__(
-        self, log: TopicLog, limits: BrokerLimits, make: MakeSubscription,
-        on_failed: Callable[[MagnetarError], None], level: Callable[[], int],
+        self,
+        log: TopicLog,
+        limits: BrokerLimits,
+        make: MakeSubscription,
+        on_failed: Callable[[MagnetarError], None],
+        level: Callable[[], int],
     ) -> None:
         self._log = log
         self._level = level
@@ -107,8 +111,12 @@ class TopicState:
                 self.replication.entry_replayed(after.ledger_id, prefix, header.count, batch)
                 if prefix.mark is None and prefix.origin is None:
                     self.sources.replay(
-                        header.producer_name, header.first_sequence_id,
-                        header.last_sequence_id, after.ledger_id, after.entry_id, header.count,
+                        header.producer_name,
+                        header.first_sequence_id,
+                        header.last_sequence_id,
+                        after.ledger_id,
+                        after.entry_id,
+                        header.count,
                     )
                 end = prefix.first_ordinal + header.count
                 self._log.resume(end, prefix.append_time_ms, prefix.mark)
@@ -140,8 +148,11 @@ class TopicState:
                 self.schedule.sources.forget(record.names)
             case LogLength():
                 self._log.index.goes_on(
-                    LedgerId(record.ledger_id), record.entry_id + 1, record.first_ordinal,
-                    record.end_ordinal, record.size_bytes,
+                    LedgerId(record.ledger_id),
+                    record.entry_id + 1,
+                    record.first_ordinal,
+                    record.end_ordinal,
+                    record.size_bytes,
                 )
             case TopicEpoch():
                 self.access.restore(record)
@@ -156,9 +167,15 @@ class TopicState:
                     record.next_ordinal, record.append_time_ms, self.schedule.restored_mark
                 )
             case (
-                Acknowledged() | CursorReset() | Redelivered() | FilterSet()
-                | OptionsSet() | ConsumersCounted() | SeeksCounted()
-                | ForwardPlanned() | Suspected()
+                Acknowledged()
+                | CursorReset()
+                | Redelivered()
+                | FilterSet()
+                | OptionsSet()
+                | ConsumersCounted()
+                | SeeksCounted()
+                | ForwardPlanned()
+                | Suspected()
             ):
                 subscription = self.subscriptions.get(record.name)
                 if subscription is not None:  # it may have been deleted during the write
@@ -190,8 +207,12 @@ class TopicState:
         if isinstance(record, SourcesAdvanced | ScheduleSourcesAdvanced) and (
             self._level() < SOURCE_DETAILS
         ):
-            record = replace(record, sources=tuple(
-                one.without_details() if one.has_details else one for one in record.sources))
+            record = replace(
+                record,
+                sources=tuple(
+                    one.without_details() if one.has_details else one for one in record.sources
+                ),
+            )
         return encode(record)
 
     def _is_read_by_all(self, record: StateRecord) -> bool:
@@ -239,8 +260,7 @@ class TopicState:
     def _checkpoint_record(self) -> Checkpoint:
         position = self._log.last_position
         return Checkpoint(
-            position.ledger_id, position.entry_id, self._log.end_ordinal,
-            self._log.append_time_ms,
+            position.ledger_id, position.entry_id, self._log.end_ordinal, self._log.append_time_ms
         )
 
     def _log_length(self) -> LogLength | None:
@@ -250,8 +270,7 @@ class TopicState:
             return None
         first_ordinal, size_bytes = known
         return LogLength(
-            position.ledger_id, position.entry_id, size_bytes, first_ordinal,
-            self._log.end_ordinal,
+            position.ledger_id, position.entry_id, size_bytes, first_ordinal, self._log.end_ordinal
         )
 
     def forget_sources(self, now_ms: int) -> None:
@@ -300,9 +319,9 @@ class TopicState:
         self._compacting = True
         try:
             records = [
-                self._encode(record) for record in self.snapshot() if self._is_read_by_all(record)]
+                self._encode(record) for record in self.snapshot() if self._is_read_by_all(record)
+            ]
             self._snapshot_bytes = sum(map(len, records))
             await self._log.managed.state.compact(records)
         finally:
             self._compacting = False
-

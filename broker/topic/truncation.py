@@ -18,8 +18,11 @@ async def close_ledgers(log: TopicLog) -> int | None:
 
 
 async def truncate(
-    log: TopicLog, last_ledger: int | None, subscriptions: Sequence[Subscription],
-    checkpointed: Callable[[], Awaitable[None]], give_up_below: Callable[[int], None],
+    log: TopicLog,
+    last_ledger: int | None,
+    subscriptions: Sequence[Subscription],
+    checkpointed: Callable[[], Awaitable[None]],
+    give_up_below: Callable[[int], None],
 ) -> int:
     """Move every subscription past the ledgers up to `last_ledger` and delete them; returns the
     number of their messages. Raises LedgerFenced or NotOwner.

@@ -12,38 +12,64 @@ from typing import Final
 
 _ROOMS: Final = {
     "cli.messaging": (
-        "consume", "dlq", "load", "perf", "produce", "pull", "read", "received", "request",
+        "consume",
+        "dlq",
+        "load",
+        "perf",
+        "produce",
+        "pull",
+        "read",
+        "received",
+        "request",
         "subscribing",
     ),
     "cli.parsing": ("places", "times"),
-    "concurrency": (
-        "closable", "together", "waiters",
-    ),
-    "handlers": (
-        "handling", "inbox", "key_lanes", "listener", "listeners", "requests",
-    ),
-    "links": (
-        "attempts", "backoff", "connection", "owner_calls", "service_url", "topic_watch",
-    ),
+    "concurrency": ("closable", "together", "waiters"),
+    "handlers": ("handling", "inbox", "key_lanes", "listener", "listeners", "requests"),
+    "links": ("attempts", "backoff", "connection", "owner_calls", "service_url", "topic_watch"),
     "many_topics": (
-        "merged_receive", "multi_topic_consumer", "multi_topic_reader", "topic_choice",
+        "merged_receive",
+        "multi_topic_consumer",
+        "multi_topic_reader",
+        "topic_choice",
         "topic_members",
     ),
     "receiving": (
-        "acknowledgement_timeouts", "acknowledgements", "consumer", "consumer_link",
-        "consumer_options", "consuming", "failed_keys", "intercepted_consumer", "keyed_queue",
-        "negative_acknowledgements", "picked_view", "pull", "pull_log", "reader",
+        "acknowledgement_timeouts",
+        "acknowledgements",
+        "consumer",
+        "consumer_link",
+        "consumer_options",
+        "consuming",
+        "failed_keys",
+        "intercepted_consumer",
+        "keyed_queue",
+        "negative_acknowledgements",
+        "picked_view",
+        "pull",
+        "pull_log",
+        "reader",
         "receive_queue",
     ),
     "sending": (
-        "batch", "intercepted_producer", "murmur3", "partitioned_producer",
-        "partitioned_tickets", "producer", "producer_cache", "producer_core", "routing",
-        "send_options", "ticket", "topic_schedule",
+        "batch",
+        "intercepted_producer",
+        "murmur3",
+        "partitioned_producer",
+        "partitioned_tickets",
+        "producer",
+        "producer_cache",
+        "producer_core",
+        "routing",
+        "send_options",
+        "ticket",
+        "topic_schedule",
     ),
 }
 _HOMES: Final = {
     ".".join(["magnetar", *room.split(".")[:-1], module]): f"magnetar.{room}.{module}"
-    for room, modules in _ROOMS.items() for module in modules
+    for room, modules in _ROOMS.items()
+    for module in modules
 }
 
 

@@ -9,4 +9,5 @@ def check_range(name: str, value: object, least: int, most: int) -> None:
     """Raise InvalidArgument unless the value is an integer from `least` to `most`."""
     if isinstance(value, bool) or not isinstance(value, int) or not least <= value <= most:
         raise InvalidArgument(
-            f"{name} must be an integer from {least:,} to {most:,}, not {value!r}")
+            f"{name} must be an integer from {least:,} to {most:,}, not {value!r}"
+        )

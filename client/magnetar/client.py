@@ -82,8 +82,15 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 Part = TypeVar(
-    "Part", Producer, PartitionedProducer, TopicConsumer, MultiTopicConsumer, Reader,
-    MultiTopicReader, PullConsumer)
+    "Part",
+    Producer,
+    PartitionedProducer,
+    TopicConsumer,
+    MultiTopicConsumer,
+    Reader,
+    MultiTopicReader,
+    PullConsumer,
+)
 
 
 class Client(Handling, Closable):
@@ -147,17 +154,23 @@ class Client(Handling, Closable):
         if isinstance(authentication, AuthenticationTLS) and not url.tls:
             raise InvalidArgument("AuthenticationTLS needs a URL that begins with magnetar+tls://")
         certificate, key = certificate_files(
-            authentication, tls_certificate_file_path, tls_private_key_file_path)
+            authentication, tls_certificate_file_path, tls_private_key_file_path
+        )
         tls = ClientTls(tls_trust_certs_file_path, certificate, key, tls_server_name)
         if listener_name is None:
             listener_name = os.environ.get(LISTENER_VARIABLE, "").strip()
         self._settings = ConnectionSettings(
-            operation_timeout_seconds, connection_timeout_ms / 1000, tls,
-            keep_alive_interval_seconds, authentication or from_environment(),
-            site_switch_s=site_switch_seconds, site_provider=site_provider,
+            operation_timeout_seconds,
+            connection_timeout_ms / 1000,
+            tls,
+            keep_alive_interval_seconds,
+            authentication or from_environment(),
+            site_switch_s=site_switch_seconds,
+            site_provider=site_provider,
             first_backoff_s=min(initial_backoff_interval_ms, max_backoff_interval_ms) / 1000,
             most_backoff_s=max_backoff_interval_ms / 1000,
-            listener_name=listener_name and parse_listener_name(listener_name))
+            listener_name=listener_name and parse_listener_name(listener_name),
+        )
         self._clock = clock or SystemClock()
         self._connections = Connections(url, self._settings, self._clock, random or Random())
         self._interceptors = checked(interceptors)
@@ -214,13 +227,20 @@ class Client(Handling, Closable):
         check_choice("message_routing_mode", message_routing_mode, PartitionsRoutingMode)
         check_choice("hashing_scheme", hashing_scheme, HashingScheme)
         limits = _producer_limits(
-            batching_enabled, batching_max_messages, batching_max_allowed_size_in_bytes,
-            max_pending_bytes)
+            batching_enabled,
+            batching_max_messages,
+            batching_max_allowed_size_in_bytes,
+            max_pending_bytes,
+        )
 
         def make(topic: TopicName, kind: type[Producer] = Producer) -> Producer:
             core = ProducerCore(
-                self._clock, limits, codec=Codec(compression_type.value),
-                initial_sequence_id=initial_sequence_id, send_timeout_s=send_timeout_millis / 1000)
+                self._clock,
+                limits,
+                codec=Codec(compression_type.value),
+                initial_sequence_id=initial_sequence_id,
+                send_timeout_s=send_timeout_millis / 1000,
+            )
             core.producer_name = producer_name
             return kind(self._connections, topic, core, properties or {}, access_mode)
 
@@ -228,16 +248,34 @@ class Client(Handling, Closable):
         partitions = await self._partitions(name)
         if not partitions:
             return await self._opened(
-                observed(make(name, InterceptedProducer if chain else Producer), chain))
+                observed(make(name, InterceptedProducer if chain else Producer), chain)
+            )
         routing = Routing(
-            message_routing_mode, hashing_scheme, message_router, batching=batching_enabled,
+            message_routing_mode,
+            hashing_scheme,
+            message_router,
+            batching=batching_enabled,
             repeatable=initial_sequence_id is not None,
-            one_first=access_mode is not ProducerAccessMode.Shared)
+            one_first=access_mode is not ProducerAccessMode.Shared,
+        )
         several: type[PartitionedProducer] = (
-            InterceptedPartitionedProducer if chain else PartitionedProducer)
-        return await self._opened(observed(several(
-            self._connections, name, partitions, make, self._watches, routing,
-            producer_name=producer_name, max_pending_bytes=max_pending_bytes), chain))
+            InterceptedPartitionedProducer if chain else PartitionedProducer
+        )
+        return await self._opened(
+            observed(
+                several(
+                    self._connections,
+                    name,
+                    partitions,
+                    make,
+                    self._watches,
+                    routing,
+                    producer_name=producer_name,
+                    max_pending_bytes=max_pending_bytes,
+                ),
+                chain,
+            )
+        )
 
     @opening
     async def subscribe(
@@ -301,13 +339,29 @@ class Client(Handling, Closable):
         chain = those_of(ConsumerInterceptor, self._interceptors, interceptors)
         paused = NEXT_IS_PAUSED.get()
         NEXT_IS_PAUSED.set(False)  # the consumer's tasks inherit the context
-        return await self._subscribe(chosen_topics(topic, pattern), ConsumerOptions(
-            subscription_name, consumer_type, initial_position, consumer_name,
-            receiver_queue_size, negative_ack_redelivery_delay_ms, redelivery_backoff,
-            unacked_messages_timeout_ms, hold_failed_keys, dead_letter_policy,
-            batch_receive_policy, filter, tags, on_active_changed, chain, ack_grouping_time_ms,
-            replicate_subscription_state_enabled, paused=paused,
-        ))
+        return await self._subscribe(
+            chosen_topics(topic, pattern),
+            ConsumerOptions(
+                subscription_name,
+                consumer_type,
+                initial_position,
+                consumer_name,
+                receiver_queue_size,
+                negative_ack_redelivery_delay_ms,
+                redelivery_backoff,
+                unacked_messages_timeout_ms,
+                hold_failed_keys,
+                dead_letter_policy,
+                batch_receive_policy,
+                filter,
+                tags,
+                on_active_changed,
+                chain,
+                ack_grouping_time_ms,
+                replicate_subscription_state_enabled,
+                paused=paused,
+            ),
+        )
 
     async def _subscribe(
         self, choice: tuple[TopicName, ...] | TopicPattern, options: ConsumerOptions
@@ -319,11 +373,13 @@ class Client(Handling, Closable):
             if len(choice) > 1 and not all(name.persistent for name in choice):
                 raise NotSupported(
                     "a consumer of several topics takes persistent ones only; subscribe to those"
-                    " that are not one by one")
+                    " that are not one by one"
+                )
             if len(choice) == 1 and not await self._partitions(choice[0]):
                 return await self._opened(topic_consumer(self._connections, choice[0], options))
         return await self._opened(
-            MultiTopicConsumer(self._connections, self._watches, choice, options))
+            MultiTopicConsumer(self._connections, self._watches, choice, options)
+        )
 
     @opening
     async def create_reader(
@@ -350,14 +406,21 @@ class Client(Handling, Closable):
 
         def make(topic: TopicName, start: MessageId | InitialPosition) -> Reader:
             return Reader(
-                self._connections, topic, self._queue(topic, receiver_queue_size), start,
-                start_inclusive=start_message_id_inclusive, reader_name=reader_name,
-                filter_text=filter, tags=tags)
+                self._connections,
+                topic,
+                self._queue(topic, receiver_queue_size),
+                start,
+                start_inclusive=start_message_id_inclusive,
+                reader_name=reader_name,
+                filter_text=filter,
+                tags=tags,
+            )
 
         if not await self._partitions(name):
             return await self._opened(make(name, single_start(start_message_id)))
-        return await self._opened(MultiTopicReader(
-            self._connections, self._watches, name, make, start_message_id))
+        return await self._opened(
+            MultiTopicReader(self._connections, self._watches, name, make, start_message_id)
+        )
 
     @opening
     async def create_puller(
@@ -387,13 +450,22 @@ class Client(Handling, Closable):
         if not consumer_name and consumer_type is not ConsumerType.Broadcast:
             consumer_name = f"pull-{self._connections.random.getrandbits(64):016x}"
         options = ConsumerOptions(
-            subscription_name, consumer_type, initial_position, consumer_name,
+            subscription_name,
+            consumer_type,
+            initial_position,
+            consumer_name,
             negative_ack_redelivery_delay_ms=negative_ack_redelivery_delay_ms,
-            redelivery_backoff=redelivery_backoff, hold_failed_keys=hold_failed_keys,
-            dead_letter_policy=dead_letter_policy, filter=filter, tags=tags,
+            redelivery_backoff=redelivery_backoff,
+            hold_failed_keys=hold_failed_keys,
+            dead_letter_policy=dead_letter_policy,
+            filter=filter,
+            tags=tags,
         )
-        return await self._opened(PullConsumer(
-            self._connections, name, lambda: self._partitions(name), options, lease_millis))
+        return await self._opened(
+            PullConsumer(
+                self._connections, name, lambda: self._partitions(name), options, lease_millis
+            )
+        )
 
     @property
     def admin(self) -> Admin:
@@ -430,7 +502,8 @@ class Client(Handling, Closable):
         """
         name = self._topic(dead_letter_topic)
         options = RedriveOptions(
-            subscription, to or "", max_messages or 0, filter, tags, patience_millis)
+            subscription, to or "", max_messages or 0, filter, tags, patience_millis
+        )
         return await redrive(self._connections, name, options, on_progress)
 
     async def partitions_of(self, topic: str) -> int:
@@ -450,7 +523,8 @@ class Client(Handling, Closable):
             await self.stop_listeners()
             if first:
                 self._closing_later = asyncio.get_running_loop().create_task(
-                    self._close(), name="magnetar close", context=Context())
+                    self._close(), name="magnetar close", context=Context()
+                )
                 self._closing_later.add_done_callback(_log_failed_close)
         elif first:
             await self._close()
@@ -486,8 +560,7 @@ class Client(Handling, Closable):
         if name.partition >= 0 or not name.persistent:
             return 0
         deadline_s = self._clock.monotonic_s() + self._settings.operation_timeout_s
-        return await self._connections.partitions_of(
-            name.full, deadline_s, must_exist=must_exist)
+        return await self._connections.partitions_of(name.full, deadline_s, must_exist=must_exist)
 
     def _queue(self, name: TopicName, size: int | None) -> ReceiveQueue:
         check_size(size)

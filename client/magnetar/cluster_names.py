@@ -26,7 +26,8 @@ def cluster_names(given: object) -> tuple[str, ...]:
     for name in names:
         if not isinstance(name, str) or not _NAME.fullmatch(name):
             raise InvalidArgument(
-                f"{name!r} is not a cluster name; use up to 63 letters, digits, '-', '_' and '.'")
+                f"{name!r} is not a cluster name; use up to 63 letters, digits, '-', '_' and '.'"
+            )
     return tuple(dict.fromkeys(names))
 
 

@@ -61,10 +61,15 @@ class DeadLetter:
     def properties(self) -> dict[str, str]:
         """As they are put on the message."""
         return {
-            TOPIC: self.topic, SUBSCRIPTION: self.subscription, MESSAGE_ID: self.message_id,
-            ATTEMPTS: str(self.attempts), REASON: short_reason(self.reason),
-            FAILED_AT_MS: str(self.failed_at_ms), PUBLISHED_AT_MS: str(self.published_at_ms),
-            PRODUCER: self.producer_name, SEQUENCE_ID: str(self.sequence_id),
+            TOPIC: self.topic,
+            SUBSCRIPTION: self.subscription,
+            MESSAGE_ID: self.message_id,
+            ATTEMPTS: str(self.attempts),
+            REASON: short_reason(self.reason),
+            FAILED_AT_MS: str(self.failed_at_ms),
+            PUBLISHED_AT_MS: str(self.published_at_ms),
+            PRODUCER: self.producer_name,
+            SEQUENCE_ID: str(self.sequence_id),
         }
 
     @classmethod
@@ -74,10 +79,15 @@ class DeadLetter:
         if not topic:
             return None
         return cls(
-            topic, properties.get(SUBSCRIPTION, ""), properties.get(MESSAGE_ID, ""),
-            _number(properties, ATTEMPTS), properties.get(REASON, ""),
-            _number(properties, FAILED_AT_MS), _number(properties, PUBLISHED_AT_MS),
-            properties.get(PRODUCER, ""), _number(properties, SEQUENCE_ID),
+            topic,
+            properties.get(SUBSCRIPTION, ""),
+            properties.get(MESSAGE_ID, ""),
+            _number(properties, ATTEMPTS),
+            properties.get(REASON, ""),
+            _number(properties, FAILED_AT_MS),
+            _number(properties, PUBLISHED_AT_MS),
+            properties.get(PRODUCER, ""),
+            _number(properties, SEQUENCE_ID),
         )
 
 
@@ -85,7 +95,7 @@ def with_dead_letter(properties: Mapping[str, str], letter: DeadLetter) -> dict[
     """The properties of a message that is given up now, perhaps not for the first time."""
     own, levels = _levels(properties)
     if len(levels) >= MAX_LEVELS:
-        del levels[MAX_LEVELS - 2:-1]
+        del levels[MAX_LEVELS - 2 : -1]
     return own | letter.properties() | _told(levels, 1)
 
 
@@ -111,9 +121,9 @@ def _levels(properties: Mapping[str, str]) -> tuple[dict[str, str], list[dict[st
         if not key.startswith(PREFIX):
             own[key] = value
             continue
-        name, level = key[len(PREFIX):], 0
+        name, level = key[len(PREFIX) :], 0
         while name.startswith(BEFORE):
-            name, level = name[len(BEFORE):], level + 1
+            name, level = name[len(BEFORE) :], level + 1
         if level < MAX_LEVELS:
             levels[level][PREFIX + name] = value
     return own, [level for level in levels if level]
@@ -122,8 +132,9 @@ def _levels(properties: Mapping[str, str]) -> tuple[dict[str, str], list[dict[st
 def _told(levels: Sequence[Mapping[str, str]], first: int) -> dict[str, str]:
     """The properties of these levels, where so many come before them."""
     return {
-        PREFIX + BEFORE * number + key[len(PREFIX):]: value
-        for number, level in enumerate(levels, start=first) for key, value in level.items()
+        PREFIX + BEFORE * number + key[len(PREFIX) :]: value
+        for number, level in enumerate(levels, start=first)
+        for key, value in level.items()
     }
 
 
@@ -132,7 +143,7 @@ def short_reason(reason: str) -> str:
     encoded = reason.encode(errors="replace")
     if len(encoded) <= MAX_REASON_BYTES:
         return encoded.decode()
-    return encoded[:MAX_REASON_BYTES - 3].decode(errors="ignore") + "…"
+    return encoded[: MAX_REASON_BYTES - 3].decode(errors="ignore") + "…"
 
 
 def default_dead_letter_topic(topic: str, subscription: str) -> str:
@@ -145,11 +156,12 @@ def default_dead_letter_topic(topic: str, subscription: str) -> str:
     base = TopicName.parse(topic).base
     wanted = f"{base.local}-{subscription}"
     local = "".join(
-        "_" if one == "/" or one.isspace() or not one.isprintable() else one for one in wanted)
+        "_" if one == "/" or one.isspace() or not one.isprintable() else one for one in wanted
+    )
     room = MAX_NAME_BYTES - len(DEAD_SUFFIX)
     if local != wanted or len(local.encode()) > room:
         digest = blake2b(wanted.encode(errors="replace"), digest_size=6).hexdigest()
-        cut = local.encode(errors="replace")[:room - len(digest) - 1].decode(errors="ignore")
+        cut = local.encode(errors="replace")[: room - len(digest) - 1].decode(errors="ignore")
         local = f"{cut}-{digest}"
     return TopicName(True, base.tenant, base.namespace, f"{local}{DEAD_SUFFIX}").full
 

@@ -1,44 +1,44 @@
 """All errors of Magnetar, in one tree. Each says what happened and what to do.
 
-    MagnetarError
-    ├── InvalidArgument            the call can never succeed as written
-    │   ├── InvalidTopicName
-    │   ├── MessageTooLarge
-    │   └── InvalidFrame           bytes that do not follow the protocol or the stored format
-    ├── NotSupported               not available in this version
-    ├── RequestFailed              the handler of a request failed
-    ├── OperationTimeout           no answer in time: the outcome is unknown
-    ├── ConnectionFailed           no server was reached, or the connection was lost
-    ├── AlreadyClosed              the object was closed
-    ├── WrongEventLoop             used in another event loop or process than its own
-    ├── ProducerQueueFull          too many unsent bytes: await `ready()` or use `send_many`
-    ├── ProducerFenced             another producer took the name or the topic
-    ├── ProducerBusy               the topic has an exclusive producer, or other producers
-    ├── BacklogQuotaExceeded       consumers are too far behind for the topic to take more
-    ├── TopicTerminated            the topic permanently takes no more messages
-    │   └── EndOfTopic             all messages of a terminated topic were received
-    ├── SequenceOverlap            part of the batch is already stored
-    ├── ConsumerBusy               an exclusive subscription already has a consumer
-    ├── TopicNotFound / SubscriptionNotFound / MessageNotFound
-    ├── ResourceExists / ResourceNotFound / ResourceInUse      administration
-    ├── NotOwner                   another broker owns the topic
-    │   └── TopicMoved             it was just handed over to that broker
-    ├── Unauthorized               the client or server did not prove its identity
-    ├── MetadataError
-    │   ├── NotFound / AlreadyExists / BadVersion / NotEmpty
-    │   ├── ConnectionLoss         the outcome of the operation is unknown
-    │   └── SessionExpired
-    └── LedgerError
-        ├── LedgerFenced           another owner recovers it; pending adds may be stored or not
-        ├── LedgerClosed
-        ├── LedgerNotFound
-        ├── EntryNotFound          certain: no such entry
-        ├── EntryUnknown           no certain answer: retry later, never treat it as absent
-        ├── NotEnoughBookies       fewer writable bookies than the ack quorum
-        ├── RecoveryAborted        too few bookies answered to find the end of the ledger
-        └── StorageError
-            ├── CorruptRecord
-            └── DiskFailure        fatal: the process must end
+MagnetarError
+├── InvalidArgument            the call can never succeed as written
+│   ├── InvalidTopicName
+│   ├── MessageTooLarge
+│   └── InvalidFrame           bytes that do not follow the protocol or the stored format
+├── NotSupported               not available in this version
+├── RequestFailed              the handler of a request failed
+├── OperationTimeout           no answer in time: the outcome is unknown
+├── ConnectionFailed           no server was reached, or the connection was lost
+├── AlreadyClosed              the object was closed
+├── WrongEventLoop             used in another event loop or process than its own
+├── ProducerQueueFull          too many unsent bytes: await `ready()` or use `send_many`
+├── ProducerFenced             another producer took the name or the topic
+├── ProducerBusy               the topic has an exclusive producer, or other producers
+├── BacklogQuotaExceeded       consumers are too far behind for the topic to take more
+├── TopicTerminated            the topic permanently takes no more messages
+│   └── EndOfTopic             all messages of a terminated topic were received
+├── SequenceOverlap            part of the batch is already stored
+├── ConsumerBusy               an exclusive subscription already has a consumer
+├── TopicNotFound / SubscriptionNotFound / MessageNotFound
+├── ResourceExists / ResourceNotFound / ResourceInUse      administration
+├── NotOwner                   another broker owns the topic
+│   └── TopicMoved             it was just handed over to that broker
+├── Unauthorized               the client or server did not prove its identity
+├── MetadataError
+│   ├── NotFound / AlreadyExists / BadVersion / NotEmpty
+│   ├── ConnectionLoss         the outcome of the operation is unknown
+│   └── SessionExpired
+└── LedgerError
+    ├── LedgerFenced           another owner recovers it; pending adds may be stored or not
+    ├── LedgerClosed
+    ├── LedgerNotFound
+    ├── EntryNotFound          certain: no such entry
+    ├── EntryUnknown           no certain answer: retry later, never treat it as absent
+    ├── NotEnoughBookies       fewer writable bookies than the ack quorum
+    ├── RecoveryAborted        too few bookies answered to find the end of the ledger
+    └── StorageError
+        ├── CorruptRecord
+        └── DiskFailure        fatal: the process must end
 """
 
 from __future__ import annotations
@@ -101,7 +101,8 @@ def made_before_fork(process: int) -> str:
     """The text of a WrongEventLoop in a forked child."""
     return (
         f"this was created in process {process}, before the fork, and connections cannot be shared:"
-        " create a client in this process, after the fork")
+        " create a client in this process, after the fork"
+    )
 
 
 class ProducerQueueFull(MagnetarError):

@@ -56,7 +56,8 @@ def check_token_size(token: str) -> None:
     if len(token) > MAX_TOKEN_CHARACTERS:
         raise Unauthorized(
             f"the token has {len(token)} characters, above {MAX_TOKEN_CHARACTERS}; get one with"
-            " fewer groups or other claims")
+            " fewer groups or other claims"
+        )
 
 
 def token_id(token: str) -> str:

@@ -29,7 +29,10 @@ class ProducerInterceptor:
         return message
 
     def on_acknowledged(
-        self, topic: str, message: OutgoingMessage, message_id: MessageId | ScheduledId | None,
+        self,
+        topic: str,
+        message: OutgoingMessage,
+        message_id: MessageId | ScheduledId | None,
         error: Exception | None,
     ) -> None:
         """The message is durable under this id, or it failed, perhaps after it was stored."""
@@ -78,7 +81,10 @@ class ProducerInterceptors:
         return message
 
     def on_acknowledged(
-        self, topic: str, message: OutgoingMessage, message_id: MessageId | ScheduledId | None,
+        self,
+        topic: str,
+        message: OutgoingMessage,
+        message_id: MessageId | ScheduledId | None,
         error: Exception | None,
     ) -> None:
         """See ProducerInterceptor."""
@@ -148,7 +154,8 @@ def checked(interceptors: Iterable[Interceptor]) -> tuple[Interceptor, ...]:
         if not isinstance(one, ProducerInterceptor | ConsumerInterceptor):
             raise InvalidArgument(
                 f"{one!r} is no interceptor: derive from ProducerInterceptor or"
-                " ConsumerInterceptor, and give an object")
+                " ConsumerInterceptor, and give an object"
+            )
     return chain
 
 

@@ -12,15 +12,35 @@ class ReceivedEntry:
     """A delivered entry and which of its messages wait to be handed out."""
 
     __slots__ = (
-        "appended_ms", "cluster", "entry_id", "epoch", "last_chance", "ledger_id", "meant",
-        "next_index", "partition", "received_ms", "redelivery_count", "suspects", "topic_name",
+        "appended_ms",
+        "cluster",
+        "entry_id",
+        "epoch",
+        "last_chance",
+        "ledger_id",
+        "meant",
+        "next_index",
+        "partition",
+        "received_ms",
+        "redelivery_count",
+        "suspects",
+        "topic_name",
         "view",
     )
 
     def __init__(
-        self, topic_name: str, partition: int, ledger_id: int, entry_id: int, view: EntryView,
-        meant: list[int] | range, redelivery_count: int, epoch: int, suspects: int = 0,
-        last_chance: bool = False, cluster: int = 0,
+        self,
+        topic_name: str,
+        partition: int,
+        ledger_id: int,
+        entry_id: int,
+        view: EntryView,
+        meant: list[int] | range,
+        redelivery_count: int,
+        epoch: int,
+        suspects: int = 0,
+        last_chance: bool = False,
+        cluster: int = 0,
     ) -> None:
         self.cluster = cluster
         """See `Sites.cluster_of`."""
@@ -145,7 +165,8 @@ def check_topic(what: Message | MessageId, topic: str) -> None:
 def of_other_topic(message: Message, topic: str) -> InvalidArgument:
     return InvalidArgument(
         f"message {message.message_id} is from {message.topic_name}, not from {topic}; settle it"
-        " with the consumer that received it")
+        " with the consumer that received it"
+    )
 
 
 def id_of(what: Message | MessageId) -> MessageId:

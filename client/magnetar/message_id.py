@@ -66,7 +66,8 @@ def stored_id(what: object) -> MessageId:
     if not isinstance(what, MessageId):
         raise InvalidArgument(f"a Message or MessageId, not {what!r}")
     if not (
-        0 <= what.ledger_id <= _MAX_I64 and 0 <= what.entry_id <= _MAX_I64
+        0 <= what.ledger_id <= _MAX_I64
+        and 0 <= what.entry_id <= _MAX_I64
         and -1 <= what.batch_index < MAX_MESSAGES_A_BATCH
     ):
         raise InvalidArgument(f"{what} is the id of no stored message")

@@ -90,7 +90,8 @@ def span_ms(text: str) -> int:
         return 0
     if number is not None and number > 0:
         raise InvalidArgument(
-            f"{number} has no unit: write {number}s, {number}m, {number}h or {number}d")
+            f"{number} has no unit: write {number}s, {number}m, {number}h or {number}d"
+        )
     raise InvalidArgument(f"write a span of time as {SPAN_EXAMPLES}, not {text!r}")
 
 
@@ -102,8 +103,7 @@ def count_of(text: str, unit: Unit) -> int | float:
         return total / unit.factor if total % unit.factor else total // unit.factor
     number = plain_number(text)
     if number is None:
-        raise InvalidArgument(
-            f"write a number of {unit.plural}, or {unit.examples}, not {text!r}")
+        raise InvalidArgument(f"write a number of {unit.plural}, or {unit.examples}, not {text!r}")
     return number
 
 
@@ -119,7 +119,8 @@ def _sum(text: str, words: Mapping[str, int]) -> int | None:
             return None
         if part[2] == "M" and words is _SPANS:
             raise InvalidArgument(
-                f"{text!r} may mean minutes or months: write {part[1]}m, or the months in days")
+                f"{text!r} may mean minutes or months: write {part[1]}m, or the months in days"
+            )
         total += _times(part[1], words[part[2].lower()])
         at = part.end()
     return total if at else None

@@ -27,7 +27,8 @@ class RedeliveryBackoff:
     def __post_init__(self) -> None:
         if not 0 <= self.first_delay_s <= self.most_delay_s or self.multiplier < 1:
             raise InvalidArgument(
-                "a back-off has 0 <= first_delay_s <= most_delay_s and a multiplier of 1 or more")
+                "a back-off has 0 <= first_delay_s <= most_delay_s and a multiplier of 1 or more"
+            )
         delay_ms_of(self.most_delay_s)
 
     def delay_ms(self, redelivery_count: int) -> int:

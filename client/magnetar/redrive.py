@@ -40,9 +40,12 @@ class RedriveReport:
         for topic, count in other.targets.items():
             targets[topic] = targets.get(topic, 0) + count
         return RedriveReport(
-            self.moved + other.moved, self.unwanted + other.unwanted,
-            self.without_target + other.without_target, self.refused + other.refused,
-            other.problem or self.problem, targets,
+            self.moved + other.moved,
+            self.unwanted + other.unwanted,
+            self.without_target + other.without_target,
+            self.refused + other.refused,
+            other.problem or self.problem,
+            targets,
         )
 
 
@@ -67,8 +70,14 @@ class RedriveOptions:
     def request(self, topic: str, max_messages: int, relay: bool) -> bytes:
         """As the wire has it."""
         return pb.RedriveRequest(
-            topic=topic, subscription=self.subscription, to=self.to, filter=self.filter,
-            tags=self.tags, max_messages=max_messages, patience_ms=self.patience_ms, relay=relay,
+            topic=topic,
+            subscription=self.subscription,
+            to=self.to,
+            filter=self.filter,
+            tags=self.tags,
+            max_messages=max_messages,
+            patience_ms=self.patience_ms,
+            relay=relay,
         ).SerializeToString()
 
 
@@ -92,16 +101,22 @@ async def redrive(
 
 
 async def _at_other_sites(
-    connections: Connections, topic: TopicName, options: RedriveOptions,
-    total: RedriveReport | None, told: OnProgress,
+    connections: Connections,
+    topic: TopicName,
+    options: RedriveOptions,
+    total: RedriveReport | None,
+    told: OnProgress,
 ) -> RedriveReport | None:
     """`total` is None as long as no site had the topic. Other messages than dead letters are
     replicated, so they are moved only at the site that serves the namespace."""
     if options.to:
         chosen = f" AND ({options.filter})" if options.filter.strip() else ""
         options = replace(options, filter=f"{TOPIC} IS NOT NULL{chosen}")
-    served = () if total is None else connections.sites.addresses_for(
-        f"{topic.tenant}/{topic.namespace}")
+    served = (
+        ()
+        if total is None
+        else connections.sites.addresses_for(f"{topic.tenant}/{topic.namespace}")
+    )
     problems = []
     for site in connections.to_each_site():
         try:
@@ -117,12 +132,16 @@ async def _at_other_sites(
         raise ConnectionFailed(
             f"{total.moved if total else 0} messages were moved, but dead letters may remain at"
             f" {'; '.join(problems)}; redrive again when that site is back, or leave it out of the"
-            " service URL")
+            " service URL"
+        )
     return total
 
 
 async def _at_site(
-    connections: Connections, topic: TopicName, options: RedriveOptions, total: RedriveReport,
+    connections: Connections,
+    topic: TopicName,
+    options: RedriveOptions,
+    total: RedriveReport,
     told: OnProgress,
 ) -> RedriveReport:
     """The topic, or its partitions one after the other."""
@@ -139,8 +158,12 @@ async def _at_site(
 
 
 async def _one(
-    connections: Connections, topic: str, options: RedriveOptions, max_messages: int,
-    before: RedriveReport, told: OnProgress,
+    connections: Connections,
+    topic: str,
+    options: RedriveOptions,
+    max_messages: int,
+    before: RedriveReport,
+    told: OnProgress,
 ) -> RedriveReport:
     """Tries again as long as no broker has begun."""
     calls = OwnerCalls(connections, topic)
@@ -179,8 +202,13 @@ class _Run:
                 if reply.HasField("error"):
                     raise to_exception(reply.error)
                 self.so_far = self._before + RedriveReport(
-                    reply.moved, reply.unwanted, reply.without_target, reply.refused,
-                    reply.problem, dict(reply.targets))
+                    reply.moved,
+                    reply.unwanted,
+                    reply.without_target,
+                    reply.refused,
+                    reply.problem,
+                    dict(reply.targets),
+                )
                 told(self.so_far)
                 if reply.done:
                     return self.so_far

@@ -37,7 +37,8 @@ def using(request_id: str) -> Iterator[None]:
     """Calls made inside this block carry this id. Raises InvalidArgument."""
     if not _VALID.fullmatch(request_id):
         raise InvalidArgument(
-            f"a request id has 1 to 128 ASCII characters and no spaces, unlike {request_id!r}")
+            f"a request id has 1 to 128 ASCII characters and no spaces, unlike {request_id!r}"
+        )
     scope = _Scope(request_id)
     token = _scope.set(scope)
     try:

@@ -41,9 +41,7 @@ class ScheduledId:
         return cls(*_FORMAT.unpack(data)[1:])
 
     def __str__(self) -> str:
-        return (
-            f"{_PREFIX}{self.ledger_id}:{self.entry_id}:{self.partition}:{self.batch_index}"
-        )
+        return f"{_PREFIX}{self.ledger_id}:{self.entry_id}:{self.partition}:{self.batch_index}"
 
     @classmethod
     def parse(cls, text: str) -> ScheduledId:

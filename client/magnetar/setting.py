@@ -26,7 +26,11 @@ Settings = TypeVar("Settings")
 _LINE: Final = "setting"
 _GROUP: Final = "group"
 _SPANS_MS: Final = (
-    (24 * 3_600_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"), (1, "ms"),
+    (24 * 3_600_000, "d"),
+    (3_600_000, "h"),
+    (60_000, "min"),
+    (1_000, "s"),
+    (1, "ms"),
 )
 _SIZES: Final = ((1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"))
 
@@ -103,7 +107,12 @@ class RawSetting:
 
 
 def setting(
-    default: Number, minimum: Number, maximum: Number, meaning: str, *, at_least: str = "",
+    default: Number,
+    minimum: Number,
+    maximum: Number,
+    meaning: str,
+    *,
+    at_least: str = "",
     section: str = "",
 ) -> Any:
     """A field that an operator can set; `at_least` names a field beside it."""
@@ -123,8 +132,13 @@ def settings_of(kind: type[Any], prefix: str = "") -> Iterator[Setting]:
             default: Any = field.default
             minimum, maximum, meaning, at_least, section = field.metadata[_LINE]
             yield Setting(
-                prefix + field.name, default, minimum, maximum, meaning,
-                at_least and prefix + at_least, section,
+                prefix + field.name,
+                default,
+                minimum,
+                maximum,
+                meaning,
+                at_least and prefix + at_least,
+                section,
             )
         elif _GROUP in field.metadata:
             part, name = field.metadata[_GROUP]
@@ -138,7 +152,8 @@ def values_of(one: object, prefix: str = "") -> Iterator[tuple[str, Number]]:
             yield prefix + field.name, getattr(one, field.name)
         elif _GROUP in field.metadata:
             yield from values_of(
-                getattr(one, field.name), _joined(prefix, field.metadata[_GROUP][1]))
+                getattr(one, field.name), _joined(prefix, field.metadata[_GROUP][1])
+            )
 
 
 def with_settings(one: Settings, values: Mapping[str, Number], prefix: str = "") -> Settings:

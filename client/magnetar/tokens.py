@@ -73,11 +73,14 @@ class Key:
         if len(content) < LEAST_SECRET_BYTES:
             raise InvalidArgument(
                 f"{where} has {len(content)} bytes, too few for a secret: {LEAST_SECRET_BYTES}"
-                " or more; `magnetar token create-key FILE` makes one")
+                " or more; `magnetar token create-key FILE` makes one"
+            )
         if content.isascii() and content != content.strip():
             _log.warning(
                 "the secret in %s begins or ends with white space, which is part of the key; a"
-                " copy without it, or in env:NAME, is another key", where)
+                " copy without it, or in env:NAME, is another key",
+                where,
+            )
         return cls(_chosen(algorithm, SECRET_ALGORITHMS, f"{where} is a secret"), content)
 
     @classmethod
@@ -95,8 +98,9 @@ class Key:
     def sign(self, claims: dict[str, Any]) -> str:
         """Raises InvalidArgument for a public key."""
         if not self.private:
-            raise InvalidArgument("this is a public key, which only checks tokens; name the"
-                                  " private one")
+            raise InvalidArgument(
+                "this is a public key, which only checks tokens; name the private one"
+            )
         return jwt.encode(claims, self.material, self.algorithm)
 
     @property
@@ -130,12 +134,14 @@ class Verifier:
             raise Unauthorized(self._problem(error, token)) from None
         if not (roles := _names(claims, self.role_claim)):
             raise Unauthorized(
-                f"the token names no role: it has no claim `{self.role_claim}`, or an empty one")
+                f"the token names no role: it has no claim `{self.role_claim}`, or an empty one"
+            )
         groups = _names(claims, self.groups_claim) if self.groups_claim else []
         if self.groups_claim in _SCOPE_CLAIMS:
             groups = " ".join(groups).split()
         return Identity(
-            roles[0], float(claims["exp"]) if "exp" in claims else None, (*roles[1:], *groups))
+            roles[0], float(claims["exp"]) if "exp" in claims else None, (*roles[1:], *groups)
+        )
 
     def _claims(self, token: str, keys: Sequence[Key]) -> dict[str, Any]:
         algorithm = jwt.get_unverified_header(token).get("alg")
@@ -145,15 +151,21 @@ class Verifier:
         for key in fitting:
             with suppress(jwt.InvalidSignatureError):
                 claims = jwt.decode(
-                    token, key.checking, algorithms=[key.algorithm], leeway=_CLOCK_SKEW_S,
-                    audience=self.audience or None, issuer=self.issuer or None,
-                    options={"require": ["exp"] if self.must_expire else [], "verify_iat": False})
+                    token,
+                    key.checking,
+                    algorithms=[key.algorithm],
+                    leeway=_CLOCK_SKEW_S,
+                    audience=self.audience or None,
+                    issuer=self.issuer or None,
+                    options={"require": ["exp"] if self.must_expire else [], "verify_iat": False},
+                )
                 if "exp" in claims and int(claims["exp"]) <= time.time():
                     raise jwt.ExpiredSignatureError
                 return claims
         raise WrongKey(
             "the token was changed, or signed with another key than this cluster accepts; get a"
-            " new one")
+            " new one"
+        )
 
     def _problem(self, error: jwt.InvalidTokenError, token: str) -> str:
         match error:
@@ -165,11 +177,15 @@ class Verifier:
                 return f"the token is not from the issuer {self.issuer!r}; get one that is"
             case jwt.InvalidAudienceError():
                 if not self.audience:
-                    return ("the token is for a certain audience, and this cluster has none; set"
-                            " --token-audience at its brokers, or get one without")
+                    return (
+                        "the token is for a certain audience, and this cluster has none; set"
+                        " --token-audience at its brokers, or get one without"
+                    )
                 found = jwt.decode(token, options={"verify_signature": False}).get("aud")
-                return (f"the token is not for the audience {self.audience!r} but for"
-                        f" {found!r:.200}; get one that is")
+                return (
+                    f"the token is not for the audience {self.audience!r} but for"
+                    f" {found!r:.200}; get one that is"
+                )
             case jwt.MissingRequiredClaimError():
                 return f"the token has no claim `{error.claim}`; get one that has"
         return "this is no JSON Web Token; `magnetar token create` makes one"
@@ -190,7 +206,7 @@ def _claim(claims: object, path: str) -> Any:
         return claims[path]
     name = path
     while name := name.rpartition(".")[0]:
-        if (found := _claim(claims.get(name), path[len(name) + 1:])) is not None:
+        if (found := _claim(claims.get(name), path[len(name) + 1 :])) is not None:
             return found
     return None
 
@@ -221,7 +237,8 @@ def _key_pair_part(content: bytes, where: str) -> Any:
                 return load(unpack(content))
     if _NO_SECRET.search(as_ascii(content)):
         raise InvalidArgument(
-            f"{where} is no key that can be read: it must be in PEM or DER, without a password")
+            f"{where} is no key that can be read: it must be in PEM or DER, without a password"
+        )
     return None
 
 
@@ -236,7 +253,8 @@ def _algorithms_of(material: Any, where: str) -> tuple[tuple[str, ...], str]:
     if isinstance(curve, ec.EllipticCurve) and curve.name in CURVES:
         return (CURVES[curve.name],), f"{where} is a key on the curve {curve.name}"
     raise InvalidArgument(
-        f"{where} is of a kind that signs no tokens here; take RSA, P-256, P-384, P-521 or Ed25519")
+        f"{where} is of a kind that signs no tokens here; take RSA, P-256, P-384, P-521 or Ed25519"
+    )
 
 
 def _chosen(wanted: str, possible: tuple[str, ...], what: str) -> str:

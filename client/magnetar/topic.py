@@ -34,7 +34,8 @@ class TopicName:
             scheme, rest = "persistent", text
         if scheme not in ("persistent", "non-persistent"):
             raise InvalidTopicName(
-                f"{quoted(text)}: unknown domain {quoted(scheme)}; write {_FORM}")
+                f"{quoted(text)}: unknown domain {quoted(scheme)}; write {_FORM}"
+            )
         parts = rest.split("/")
         if len(parts) == 1 and not separator:
             parts = [DEFAULT_TENANT, DEFAULT_NAMESPACE, rest]

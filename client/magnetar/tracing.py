@@ -15,7 +15,8 @@ try:
     from opentelemetry import context, propagate, trace
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError(
-        "tracing needs OpenTelemetry: pip install 'magnetar[tracing]'", name=error.name) from None
+        "tracing needs OpenTelemetry: pip install 'magnetar[tracing]'", name=error.name
+    ) from None
 
 from magnetar import __version__
 from magnetar.interceptors import ConsumerInterceptor, ProducerInterceptor
@@ -45,7 +46,8 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
         in_span = trace.get_current_span().get_span_context().is_valid
         parent = None if in_span or not _span_id(properties) else propagate.extract(properties)
         span = self._tracer.start_span(
-            f"send {topic}", parent, trace.SpanKind.PRODUCER, _attributes("send", topic))
+            f"send {topic}", parent, trace.SpanKind.PRODUCER, _attributes("send", topic)
+        )
         propagate.inject(properties, trace.set_span_in_context(span, parent))
         if span.is_recording():
             self._sending[span.get_span_context().span_id] = span
@@ -54,7 +56,10 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
         return message._replace(properties=properties)
 
     def on_acknowledged(
-        self, topic: str, message: OutgoingMessage, message_id: MessageId | ScheduledId | None,
+        self,
+        topic: str,
+        message: OutgoingMessage,
+        message_id: MessageId | ScheduledId | None,
         error: Exception | None,
     ) -> None:
         """End the span `send`."""
@@ -72,7 +77,8 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
         """Record a span `receive` in the sender's trace."""
         with self._span("receive", message) as span:
             span.set_attribute(
-                "messaging.destination.subscription.name", consumer.subscription_name)
+                "messaging.destination.subscription.name", consumer.subscription_name
+            )
         return message
 
     def process(self, message: Message) -> AbstractContextManager[trace.Span]:
@@ -88,7 +94,8 @@ class Tracing(ProducerInterceptor, ConsumerInterceptor):
         token = context.attach(propagate.extract(message.properties, context.get_current()))
         try:
             with self._tracer.start_as_current_span(
-                f"{operation} {message.topic_name}", kind=trace.SpanKind.CONSUMER,
+                f"{operation} {message.topic_name}",
+                kind=trace.SpanKind.CONSUMER,
                 attributes=attributes,
             ) as span:
                 yield span
@@ -104,6 +111,8 @@ def _span_id(properties: Mapping[str, str]) -> int:
 
 def _attributes(operation: str, topic: str) -> dict[str, str]:
     return {
-        "messaging.system": "magnetar", "messaging.destination.name": topic,
-        "messaging.operation.name": operation, "messaging.operation.type": operation,
+        "messaging.system": "magnetar",
+        "messaging.destination.name": topic,
+        "messaging.operation.name": operation,
+        "messaging.operation.type": operation,
     }

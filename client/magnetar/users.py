@@ -37,7 +37,8 @@ def read_users(path: Path) -> dict[str, str]:
         except InvalidHashError:
             raise InvalidArgument(
                 f"{path}, line {number}: expected NAME:ARGON2-HASH; remove the line, and write it"
-                " with `magnetar users set`") from None
+                " with `magnetar users set`"
+            ) from None
     return users
 
 

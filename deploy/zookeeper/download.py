@@ -1,6 +1,6 @@
 """Download the jars that jars.txt lists, for the image and for tests.
 
-    python3 download.py FOLDER          MAVEN_REPOSITORY names a mirror of Maven Central
+python3 download.py FOLDER          MAVEN_REPOSITORY names a mirror of Maven Central
 """
 
 import hashlib
@@ -32,7 +32,8 @@ def download(folder: Path, listing: Path, repository: str) -> None:
     fetched = {
         jar: fetch(f"{repository.rstrip('/')}/{path}", digest)
         for jar, (path, digest) in wanted.items()
-        if not jar.exists() or hashlib.sha256(jar.read_bytes()).hexdigest() != digest}
+        if not jar.exists() or hashlib.sha256(jar.read_bytes()).hexdigest() != digest
+    }
     folder.mkdir(parents=True, exist_ok=True)
     for jar in set(folder.glob("*.jar")).difference(wanted):
         jar.unlink()
@@ -44,5 +45,7 @@ if __name__ == "__main__":
     if len(sys.argv) != 2:
         sys.exit(__doc__)
     download(
-        Path(sys.argv[1]), Path(__file__).with_name("jars.txt"),
-        os.environ.get("MAVEN_REPOSITORY") or CENTRAL)
+        Path(sys.argv[1]),
+        Path(__file__).with_name("jars.txt"),
+        os.environ.get("MAVEN_REPOSITORY") or CENTRAL,
+    )

@@ -20,8 +20,14 @@ class RepairParts:
     """Has no tasks. The caller owns the directory and the client, and refreshes the roster."""
 
     def __init__(
-        self, store: MetadataStore, directory: BookieDirectory, client: BookieClient, clock: Clock,
-        random: Random, limits: RepairLimits, counters: CopyCounters,
+        self,
+        store: MetadataStore,
+        directory: BookieDirectory,
+        client: BookieClient,
+        clock: Clock,
+        random: Random,
+        limits: RepairLimits,
+        counters: CopyCounters,
     ) -> None:
         self._client = client
         self._counters = counters
@@ -34,10 +40,16 @@ class RepairParts:
         self.roster = RosterView(self.bookies, directory, clock, limits.lost_after_s)
         self.copier = self.copier_at(limits.rate_bytes)
         self.repairer = Repairer(
-            self.records, self.ledgers, self.copier, self.roster.now, limits.close_timeout_s)
+            self.records, self.ledgers, self.copier, self.roster.now, limits.close_timeout_s
+        )
 
     def copier_at(self, bytes_a_second: float) -> Copier:
         """A copier with a rate of its own."""
         return Copier(
-            self._client, self.ledgers.reading, self.roster.now, self._counters, self.clock,
-            bytes_a_second)
+            self._client,
+            self.ledgers.reading,
+            self.roster.now,
+            self._counters,
+            self.clock,
+            bytes_a_second,
+        )

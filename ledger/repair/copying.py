@@ -50,8 +50,13 @@ class Copier:
     """Reads and writes at a limited rate. It never fences."""
 
     def __init__(
-        self, client: BookieClient, reading: RangeReading, roster: Callable[[], Roster],
-        counters: CopyCounters, clock: Clock, bytes_a_second: float,
+        self,
+        client: BookieClient,
+        reading: RangeReading,
+        roster: Callable[[], Roster],
+        counters: CopyCounters,
+        clock: Clock,
+        bytes_a_second: float,
     ) -> None:
         self._client = client
         self._reading = reading
@@ -67,7 +72,8 @@ class Copier:
         while (entry_id := copy.next_entry(max(start, copy.first))) is not None:
             count = min(_BATCH_ENTRIES, copy.last - entry_id + 1)
             reply = await self._client.read(
-                copy.bookie, ReadRequest(ledger_id, entry_id, count, _BATCH_BYTES))
+                copy.bookie, ReadRequest(ledger_id, entry_id, count, _BATCH_BYTES)
+            )
             if not reply.entries:
                 return Gap(entry_id, reply.status)
             start = reply.entries[-1].entry_id + 1
@@ -90,8 +96,10 @@ class Copier:
 
     async def fill_ends(self, source: LedgerMetadata, copies: Iterable[Copy]) -> None:
         """Like `fill`, but a copy that has its last entry is taken to be complete."""
-        await self.fill(source, [
-            copy for copy in copies if await self.first_gap(source.ledger_id, copy, copy.tail)])
+        await self.fill(
+            source,
+            [copy for copy in copies if await self.first_gap(source.ledger_id, copy, copy.tail)],
+        )
 
     async def _fill(self, source: LedgerMetadata, copy: Copy) -> None:
         others = set(source.fragment_for(EntryId(copy.first)).ensemble) - {copy.bookie}
@@ -101,7 +109,8 @@ class Copier:
             began_s = self._clock.monotonic_s()
             try:
                 entries = await self._reading.read(
-                    source, gap.entry_id, EntryId(copy.last), _BATCH_ENTRIES, _BATCH_BYTES)
+                    source, gap.entry_id, EntryId(copy.last), _BATCH_ENTRIES, _BATCH_BYTES
+                )
             except LedgerError as error:
                 unreadable, start = unreadable or error, gap.entry_id + 1
                 slow_failures += self._clock.monotonic_s() - began_s > _SLOW_READ_S
@@ -122,16 +131,28 @@ class Copier:
         # it reserves for recovery.
         if not self._roster().is_writable(bookie):
             raise RepairIncomplete(f"bookie {bookie} is down or read-only")
-        statuses = await asyncio.gather(*(
-            self._client.add(bookie, AddRequest(
-                ledger_id, entry.entry_id, entry.last_add_confirmed, recovery=True,
-                body=entry.body, digest=entry.digest))
-            for entry in entries))
+        statuses = await asyncio.gather(
+            *(
+                self._client.add(
+                    bookie,
+                    AddRequest(
+                        ledger_id,
+                        entry.entry_id,
+                        entry.last_add_confirmed,
+                        recovery=True,
+                        body=entry.body,
+                        digest=entry.digest,
+                    ),
+                )
+                for entry in entries
+            )
+        )
         for entry, status in zip(entries, statuses, strict=True):
             if status is not Status.OK:
                 self.failing.add(bookie)
                 raise RepairIncomplete(
-                    f"bookie {bookie} did not store entry {entry.entry_id}: {status.name}")
+                    f"bookie {bookie} did not store entry {entry.entry_id}: {status.name}"
+                )
         self.failing.discard(bookie)
         size_bytes = sum(len(entry.body) for entry in entries)
         self._counters.copied_bytes += size_bytes

@@ -91,7 +91,8 @@ def can_fence(metadata: LedgerMetadata, roster: Roster) -> bool:
     """Whether enough bookies could answer a recovery (R8). Otherwise it would only stop a writer
     that can still replace them."""
     coverage = QuorumCoverage(
-        Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum))
+        Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum)
+    )
     for slot, bookie in enumerate(metadata.fragments[-1].ensemble):
         if bookie in roster.running and not roster.running[bookie].limbo:
             coverage.answered(slot)
@@ -104,8 +105,11 @@ def copies_of(
     """The copies that the record promises, of one bookie or all. The last fragment ends at
     `last_entry`."""
     return [
-        copy for index in range(len(metadata.fragments))
-        for copy in _copies(metadata, index, last_entry) if bookie in (None, copy.bookie)]
+        copy
+        for index in range(len(metadata.fragments))
+        for copy in _copies(metadata, index, last_entry)
+        if bookie in (None, copy.bookie)
+    ]
 
 
 def _replace_bookies(index: int, metadata: LedgerMetadata, roster: Roster) -> Change | None:
@@ -144,9 +148,11 @@ def _widen(metadata: LedgerMetadata, roster: Roster) -> Change | None:
         return None
     fragments = tuple(
         replace(fragment, ensemble=(*fragment.ensemble, *more[:added]))
-        for fragment, more in zip(metadata.fragments, spares, strict=True))
+        for fragment, more in zip(metadata.fragments, spares, strict=True)
+    )
     changed = replace(
-        metadata, ensemble_size=size + added, write_quorum=size + added, fragments=fragments)
+        metadata, ensemble_size=size + added, write_quorum=size + added, fragments=fragments
+    )
     copies = copies_of(changed, changed.last_entry)
     return Change(changed, tuple(copy for copy in copies if copy.slot >= size))
 
@@ -182,7 +188,8 @@ def _copies(metadata: LedgerMetadata, index: int, last_entry: int) -> tuple[Copy
     sizes = metadata.ensemble_size, metadata.write_quorum
     return tuple(
         Copy(bookie, fragment.first_entry, last, slot, *sizes)
-        for slot, bookie in enumerate(fragment.ensemble))
+        for slot, bookie in enumerate(fragment.ensemble)
+    )
 
 
 def _with_fragment(metadata: LedgerMetadata, index: int, fragment: Fragment) -> LedgerMetadata:

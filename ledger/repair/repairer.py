@@ -23,8 +23,12 @@ class Repairer:
     """Calls may raise LedgerError and MetadataError, and can always be repeated."""
 
     def __init__(
-        self, records: LedgerRepository, ledgers: LedgerStore, copier: Copier,
-        roster: Callable[[], Roster], close_timeout_s: float,
+        self,
+        records: LedgerRepository,
+        ledgers: LedgerStore,
+        copier: Copier,
+        roster: Callable[[], Roster],
+        close_timeout_s: float,
     ) -> None:
         self._records = records
         self._ledgers = ledgers
@@ -50,8 +54,10 @@ class Repairer:
             version = await self._records.update(change.metadata, version)
             metadata = change.metadata
             _log.info(
-                "repaired ledger %d on %s", ledger_id,
-                ", ".join(sorted({copy.bookie for copy in change.copies})))
+                "repaired ledger %d on %s",
+                ledger_id,
+                ", ".join(sorted({copy.bookie for copy in change.copies})),
+            )
         if plan.must_close(metadata, self._roster()):
             await self.close(metadata, version)
             return await self.repair(ledger_id)
@@ -84,5 +90,7 @@ class Repairer:
             raise RepairIncomplete("it is open, and too many of its bookies are down or lost data")
         _log.warning(
             "recovering ledger %d, which no owner closed within %g s (repair.close_timeout_s)",
-            ledger_id, self._close_timeout_s)
+            ledger_id,
+            self._close_timeout_s,
+        )
         await self._ledgers.recover(ledger_id)

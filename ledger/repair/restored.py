@@ -23,8 +23,10 @@ async def require_all_claimed(parts: RepairParts) -> None:
         if bookie not in given_up and await unclaimed.reported_below(bookie) < end:
             raise RepairIncomplete(
                 f"the metadata were restored, and bookie {bookie} has not reported its ledgers yet;"
-                " start it, or decommission it if its disk is lost")
+                " start it, or decommission it if its disk is lost"
+            )
     if await unclaimed.list():
         raise RepairIncomplete(
             "the metadata were restored; first adopt or drop the ledgers that"
-            " `magnetar admin ledgers unclaimed` lists")
+            " `magnetar admin ledgers unclaimed` lists"
+        )

@@ -51,7 +51,10 @@ class RosterView:
     that a bookie is down."""
 
     def __init__(
-        self, bookies: BookieRepository, directory: BookieDirectory, clock: Clock,
+        self,
+        bookies: BookieRepository,
+        directory: BookieDirectory,
+        clock: Clock,
         lost_after_s: float,
     ) -> None:
         self._bookies = bookies
@@ -67,10 +70,14 @@ class RosterView:
         now_s = self._clock.monotonic_s()
         self._down_since_s = {
             bookie: self._down_since_s.get(bookie, now_s)
-            for bookie in known if self._directory.get(bookie) is None}
+            for bookie in known
+            if self._directory.get(bookie) is None
+        }
         self._expected = frozenset(
-            bookie for bookie in known
-            if now_s - self._down_since_s.get(bookie, now_s) < self._lost_after_s)
+            bookie
+            for bookie in known
+            if now_s - self._down_since_s.get(bookie, now_s) < self._lost_after_s
+        )
         self._leaving = frozenset(leaving)
 
     def now(self) -> Roster:

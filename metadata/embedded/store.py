@@ -82,7 +82,9 @@ class EmbeddedStore:
     """The store itself. Use it through sessions, from one event loop."""
 
     def __init__(
-        self, backend: Backend | None, clock: Clock,
+        self,
+        backend: Backend | None,
+        clock: Clock,
         on_fatal: Callable[[BaseException], None] = lambda _error: None,
     ) -> None:
         """`on_fatal` is called once when nothing can be written any more; it must end the
@@ -110,7 +112,9 @@ class EmbeddedStore:
 
     @classmethod
     def open(
-        cls, directory: Path | None, clock: Clock | None = None,
+        cls,
+        directory: Path | None,
+        clock: Clock | None = None,
         on_fatal: Callable[[BaseException], None] = lambda _error: None,
     ) -> EmbeddedStore:
         """In memory only, or durable in `directory`, which is created if missing and belongs to one
@@ -135,9 +139,7 @@ class EmbeddedStore:
             if session_id not in self._remote:
                 self._record(self._tree.end_session(session_id))
 
-    def open_session(
-        self, session_timeout_s: float = DEFAULT_SESSION_TIMEOUT_S
-    ) -> EmbeddedSession:
+    def open_session(self, session_timeout_s: float = DEFAULT_SESSION_TIMEOUT_S) -> EmbeddedSession:
         """A session of this process. It ends with `close` or `expire`, and is never lost otherwise;
         the timeout is only reported."""
         session = EmbeddedSession(self, session_timeout_s)
@@ -407,9 +409,7 @@ class EmbeddedSession:
         await self._store.change(lambda tree: tree.create(path, value, owner))
         return 0
 
-    async def put(
-        self, path: str, value: bytes, version: int, guard: Guard | None = None
-    ) -> int:
+    async def put(self, path: str, value: bytes, version: int, guard: Guard | None = None) -> int:
         self._check_session()
         await self._store.change(lambda tree: tree.put(path, value, version, guard))
         return version + 1

@@ -55,7 +55,11 @@ class ServedStore:
     """The client's side; `connect` creates it."""
 
     def __init__(
-        self, network: Network, address: Address, clock: Clock, session_timeout_s: float,
+        self,
+        network: Network,
+        address: Address,
+        clock: Clock,
+        session_timeout_s: float,
         login: Login | None = None,
     ) -> None:
         self._login = login
@@ -135,9 +139,7 @@ class ServedStore:
         reply = await self._call(RequestKind.CREATE, path, value, ephemeral=ephemeral)
         return reply.version
 
-    async def put(
-        self, path: str, value: bytes, version: int, guard: Guard | None = None
-    ) -> int:
+    async def put(self, path: str, value: bytes, version: int, guard: Guard | None = None) -> int:
         check_value(path, value)
         check_version(version)
         reply = await self._call(RequestKind.PUT, path, value, version, guard=guard)
@@ -149,7 +151,9 @@ class ServedStore:
         if version is not None:
             check_version(version)
         await self._call(
-            RequestKind.DELETE, path, version=NO_VERSION if version is None else version,
+            RequestKind.DELETE,
+            path,
+            version=NO_VERSION if version is None else version,
             guard=guard,
         )
 

@@ -38,10 +38,7 @@ class ServedLink:
     """Used for one connection only, so that no late frame reaches a new one."""
 
     def __init__(
-        self,
-        clock: Clock,
-        on_event: Callable[[str], None],
-        on_proof: Callable[[float], None],
+        self, clock: Clock, on_event: Callable[[str], None], on_proof: Callable[[float], None]
     ) -> None:
         """`on_proof` is called with the sending time of each request that got an answer."""
         self.refusal: MagnetarError | None = None
@@ -101,7 +98,8 @@ class ServedLink:
         frame = encode_request(request)
         if request.kind is not RequestKind.UNWATCH:
             self._waiting[request.request_id] = _Waiting(
-                self._clock.monotonic_s(), answer, request.kind not in LOGIN_KINDS)
+                self._clock.monotonic_s(), answer, request.kind not in LOGIN_KINDS
+            )
         self._link.send(frame)
 
     def _on_frame(self, frame: memoryview) -> None:

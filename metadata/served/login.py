@@ -1,7 +1,7 @@
 """The login at a served store, before HELLO. Both sides prove the password without sending it.
 
-    client -- CHALLENGE(nonce) --> server, which answers with its own nonce
-    client -- LOGIN(proof)     --> server, which answers with its own proof
+client -- CHALLENGE(nonce) --> server, which answers with its own nonce
+client -- LOGIN(proof)     --> server, which answers with its own proof
 """
 
 from __future__ import annotations

@@ -125,7 +125,8 @@ class _Connection:
         self._login = LoginCheck(server.logins)
         self._limits = server.limits
         self._patience = asyncio.get_running_loop().call_later(
-            self._limits.handshake_timeout_s, self._too_slow)
+            self._limits.handshake_timeout_s, self._too_slow
+        )
 
     def _too_slow(self) -> None:
         self.refuse(NO_REQUEST, InvalidFrame("the client did not send HELLO in time"))
@@ -146,7 +147,8 @@ class _Connection:
             self._send(Reply(ReplyKind.OK, request.request_id, self._login.answer(request)))
         elif self._session_id == NO_SESSION:
             raise InvalidFrame(
-                "this is a Magnetar metadata port; a connection must start with HELLO")
+                "this is a Magnetar metadata port; a connection must start with HELLO"
+            )
         elif self._store.touch(self._session_id) is None:
             self.refuse(request.request_id, SessionExpired("the session ended"))
         elif request.kind is RequestKind.HEARTBEAT:
@@ -160,7 +162,8 @@ class _Connection:
         elif len(self._tasks) >= self._limits.max_requests_in_flight:
             error = ConnectionLoss(
                 f"{len(self._tasks):,} requests of this connection are unanswered already"
-                " (setting max_requests_in_flight of the metadata server)")
+                " (setting max_requests_in_flight of the metadata server)"
+            )
             self._send(error_reply(request.request_id, error))
         else:
             # Tasks start in the order of their creation, and each applies its operation before it
@@ -178,7 +181,8 @@ class _Connection:
         if not self._login.passed:
             if self._server.enforce:
                 raise Unauthorized(
-                    "the metadata server requires a login; add --metadata-credentials FILE")
+                    "the metadata server requires a login; add --metadata-credentials FILE"
+                )
             _log.warning("%s has no --metadata-credentials: would be refused", self._link.peer)
         self._greeted = True
         self._patience.cancel()

@@ -44,8 +44,12 @@ class KazooLinks:
     granted."""
 
     def __init__(
-        self, client: Any, clock: Clock, session_timeout_s: Callable[[], float],
-        negotiated: Callable[[int, float], None], try_again: type[Exception],
+        self,
+        client: Any,
+        clock: Clock,
+        session_timeout_s: Callable[[], float],
+        negotiated: Callable[[int, float], None],
+        try_again: type[Exception],
     ) -> None:
         self._clock = clock
         self._session_timeout_s = session_timeout_s
@@ -59,7 +63,9 @@ class KazooLinks:
         self._loop, connection._connect_loop = connection._connect_loop, self._try_every_server
         self._invoke, connection._invoke = connection._invoke, self._invoke_and_tell
         self._connect, client.handler.create_connection = (
-            client.handler.create_connection, self._connect_in_time)
+            client.handler.create_connection,
+            self._connect_in_time,
+        )
 
     @property
     def ended(self) -> bool:

@@ -32,12 +32,16 @@ class KazooLookups:
         """Name, address and port of each server. A slow name keeps its last addresses."""
         servers: list[Server] = self._client.hosts
         started = [
-            self._start(server) for server in servers
-            if server not in self._lookups or self._lookups[server].done()]
+            self._start(server)
+            for server in servers
+            if server not in self._lookups or self._lookups[server].done()
+        ]
         wait(started, PATIENCE_S)
         found = [
             (host.strip(), address, port)
-            for host, port in servers for address in self._known.get((host, port), ())]
+            for host, port in servers
+            for address in self._known.get((host, port), ())
+        ]
         if self._client.randomize_hosts:
             random.shuffle(found)
         return found

@@ -23,7 +23,9 @@ class KazooTls:
         self._connection = connection = client._connection
         self._read, connection._read_socket = connection._read_socket, self._read_all
         self._connect, client.handler.create_connection = (
-            client.handler.create_connection, self._connect_with_tls)
+            client.handler.create_connection,
+            self._connect_with_tls,
+        )
 
     def _connect_with_tls(self, *, hostname: str, **named: Any) -> ssl.SSLSocket:
         with self._connect(**named) as plain:

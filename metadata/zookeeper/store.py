@@ -80,7 +80,8 @@ _WRONG_LOGIN: Final = (
     "ZooKeeper refused the user or password of --metadata-credentials; the section Server of its"
     ' JAAS file must have user_NAME="PASSWORD". ZooKeeper 3.9.6 and newer refuse every password'
     " unless they run with -Dzookeeper.fips-mode=false; a login by certificate needs no such"
-    " option")
+    " option"
+)
 
 _NOT_THE_CAUSE: Final = (kazoo_errors.RolledBackError, kazoo_errors.RuntimeInconsistency)
 """Results of the steps of a transaction in which another step failed."""
@@ -101,7 +102,8 @@ def translate(error: BaseException, path: str) -> MagnetarError:
             text = f"ZooKeeper refused {path}: {type(error).__name__} {error}".rstrip()
             return ours(text + (_NO_ACCESS if ours is Unauthorized else ""))
     return ConnectionLoss(
-        f"the outcome of the request for {path} is unknown: {type(error).__name__} {error}")
+        f"the outcome of the request for {path} is unknown: {type(error).__name__} {error}"
+    )
 
 
 def _use_sasl(connection: Any, login: Login) -> None:
@@ -132,7 +134,10 @@ def _use_sasl(connection: Any, login: Login) -> None:
     connection._authenticate_with_sasl = authenticate_or_retry
     connection._submit = submit_or_give_up
     connection.sasl_options = {
-        "mechanism": "DIGEST-MD5", "username": login.user, "password": login.password}
+        "mechanism": "DIGEST-MD5",
+        "username": login.user,
+        "password": login.password,
+    }
 
 
 def _acl(users: Collection[str | Subject]) -> list[Any]:
@@ -153,7 +158,8 @@ class ZooKeeperStore:
         self._clock = clock
         self._window = KazooWindow(asyncio.get_running_loop())
         self._links = KazooLinks(
-            client, clock, lambda: self._timeout_s, self._negotiated, ForceRetryError)
+            client, clock, lambda: self._timeout_s, self._negotiated, ForceRetryError
+        )
         self._session_id = 0
         self._state = SessionState.SUSPENDED
         self._proof_s = clock.monotonic_s()
@@ -182,7 +188,8 @@ class ZooKeeperStore:
             check_path(chroot)
         if logins and isinstance(logins[0], Subject) and tls is None:
             raise InvalidArgument(
-                "a login by certificate needs zk+tls:// in --metadata, and --tls-certificate")
+                "a login by certificate needs zk+tls:// in --metadata, and --tls-certificate"
+            )
         client = KazooClient(
             hosts=hosts,
             timeout=session_timeout_s,
@@ -228,7 +235,8 @@ class ZooKeeperStore:
         if client.default_acl == OPEN_ACL_UNSAFE:
             _log.warning(
                 "every ZooKeeper client can read and change this cluster's metadata until you run"
-                " `magnetar cluster protect`")
+                " `magnetar cluster protect`"
+            )
 
     @property
     def session_id(self) -> int:
@@ -270,9 +278,7 @@ class ZooKeeperStore:
         await self._call(begin, path)
         return 0
 
-    async def put(
-        self, path: str, value: bytes, version: int, guard: Guard | None = None
-    ) -> int:
+    async def put(self, path: str, value: bytes, version: int, guard: Guard | None = None) -> int:
         check_path(path)
         check_value(path, value)
         check_version(version)
@@ -328,22 +334,23 @@ class ZooKeeperStore:
         if not any(isinstance(user, Subject) for user in users):
             return
         client, wanted = self._client, _acl(users)
-        create = partial(
-            client.create_async, acl=[make_acl("auth", "", all=True)], ephemeral=True)
+        create = partial(client.create_async, acl=[make_acl("auth", "", all=True)], ephemeral=True)
         path = f"{parent.rstrip('/')}/magnetar-login-{self._session_id:x}"
         try:
             await self._ask(create, path)
         except InvalidArgument:
             raise Unauthorized(
                 "ZooKeeper has received no certificate; give --tls-certificate, and leave"
-                " ssl.clientAuth=need in zoo.cfg") from None
+                " ssl.clientAuth=need in zoo.cfg"
+            ) from None
         own, _ = await self._ask(client.get_acls_async, path)
         with contextlib.suppress(Unauthorized):  # then it ends with the session
             await self._ask(client.delete_async, path)
         if not any(one in wanted for one in own):
             raise Unauthorized(
                 "--metadata-credentials would lock this process out; add the line `certificate"
-                f" {own[0].id.id}`")
+                f" {own[0].id.id}`"
+            )
 
     def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
         check_path(path)

@@ -77,7 +77,9 @@ async def decommission(
 
 
 async def _wait_until_unused(
-    parts: RepairParts, bookie: BookieId, seen: set[LedgerId],
+    parts: RepairParts,
+    bookie: BookieId,
+    seen: set[LedgerId],
     on_progress: Callable[[Progress], None],
 ) -> list[LedgerId]:
     """Returns the ledgers `seen` on the bookie, with those that came since."""
@@ -135,15 +137,16 @@ class _Obstacles:
             return _too_few_bookies(self._parts, self._bookie, ledgers)
         down = sorted({name for one in unreadable for name in one.bookies} - {*roster.running})
         text = (
-            f"ledgers with entries on no running bookie: {len(unreadable)}; start"
-            f" {', '.join(down)}")
+            f"ledgers with entries on no running bookie: {len(unreadable)}; start {', '.join(down)}"
+        )
         topics = await self._topics_of({one.ledger_id for one in unreadable})
         if not topics:
             return f"{text}, or see `magnetar fsck`, since no topic uses them"
         more = len(topics) - SHOWN_TOPICS
         return (
             f"{text}, or give up their topics with `magnetar admin topics delete TOPIC --force`:"
-            f" {', '.join(topics[:SHOWN_TOPICS])}{f' and {more:,} more' if more > 0 else ''}")
+            f" {', '.join(topics[:SHOWN_TOPICS])}{f' and {more:,} more' if more > 0 else ''}"
+        )
 
     async def _topics_of(self, ledger_ids: set[LedgerId]) -> list[str]:
         """Reads all topics, but only for ledgers that it has not looked up before."""
@@ -188,4 +191,5 @@ def _too_few_bookies(parts: RepairParts, bookie: BookieId, ledgers: list[LedgerM
         return ""
     return (
         f"ledgers on {bookie} need {needed} bookies (policy ensemble_size), and only {others}"
-        " others are writable; add a bookie first")
+        " others are writable; add a bookie first"
+    )

@@ -45,7 +45,8 @@ def read_export(file: Path) -> Nodes:
     if document[_FORMAT_KEY] != _FORMAT:
         raise NotSupported(
             f"{file} has format {document[_FORMAT_KEY]!r}, and this release reads {_FORMAT}; import"
-            " it with the release that wrote it")
+            " it with the release that wrote it"
+        )
     if document.get("sha256") != _checksum(document.get("nodes")):
         raise InvalidArgument(f"{file} was changed or damaged after the export; export it again")
     return {path: text.encode(errors=_ANY_BYTES) for path, text in document["nodes"].items()}

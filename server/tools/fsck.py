@@ -75,7 +75,8 @@ async def fsck(parts: RepairParts, *, repair: bool = False, discard: bool = Fals
     report.deleted_orphans = orphans.deleted
     report.findings = findings + [
         Finding(one.ledger_id, one.problem, owners.get(one.ledger_id, ""))
-        for one in report.findings]
+        for one in report.findings
+    ]
     return report
 
 
@@ -112,7 +113,8 @@ async def _check(parts: RepairParts, ledger_id: LedgerId) -> Report:
     if metadata.write_quorum < metadata.wanted_write_quorum:
         problems.append(
             f"it was written to {metadata.write_quorum} bookies instead of"
-            f" {metadata.wanted_write_quorum}")
+            f" {metadata.wanted_write_quorum}"
+        )
     findings = [Finding(ledger_id, problem) for problem in dict.fromkeys(problems)]
     return Report(1, len(copies), intact, findings=findings)
 

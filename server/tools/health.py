@@ -51,27 +51,46 @@ async def health(parts: RepairParts) -> Health:
     unclaimed = len(await UnclaimedLedgers(parts.store).list())
     possible = (
         (not brokers, Problem("no broker runs", "clients cannot connect", "start a broker")),
-        (not roster.writable, Problem(
-            "no bookie is writable", "producers wait", "start bookies, or free disk space")),
-        (ledgers["unreadable"], Problem(
-            f"ledgers with entries on no running bookie: {ledgers['unreadable']}",
-            "consumers wait at these entries", "start the bookies that are down")),
-        (ledgers["short"], Problem(
-            f"ledgers with too few copies: {ledgers['short']}",
-            "their messages survive fewer lost disks",
-            "keep enough bookies running, and they repair it; `magnetar fsck` lists the ledgers")),
-        (unclaimed, Problem(
-            f"ledgers that restored metadata lack: {unclaimed}", "no topic has their messages",
-            "decide about them with `magnetar admin ledgers unclaimed`")),
+        (
+            not roster.writable,
+            Problem("no bookie is writable", "producers wait", "start bookies, or free disk space"),
+        ),
+        (
+            ledgers["unreadable"],
+            Problem(
+                f"ledgers with entries on no running bookie: {ledgers['unreadable']}",
+                "consumers wait at these entries",
+                "start the bookies that are down",
+            ),
+        ),
+        (
+            ledgers["short"],
+            Problem(
+                f"ledgers with too few copies: {ledgers['short']}",
+                "their messages survive fewer lost disks",
+                "keep enough bookies running, and they repair it; `magnetar fsck` lists the"
+                " ledgers",
+            ),
+        ),
+        (
+            unclaimed,
+            Problem(
+                f"ledgers that restored metadata lack: {unclaimed}",
+                "no topic has their messages",
+                "decide about them with `magnetar admin ledgers unclaimed`",
+            ),
+        ),
     )
     problems = [problem for applies, problem in possible if applies]
     problems += [
         Problem(
             f"broker {broker.broker_id} cannot connect to these bookies: {', '.join(running)}",
             "its topics get fewer copies, or their producers wait",
-            f"repair the network, or run `magnetar admin brokers drain {broker.broker_id}`")
+            f"repair the network, or run `magnetar admin brokers drain {broker.broker_id}`",
+        )
         for broker in brokers
-        if (running := [one for one in broker.unreachable_bookies if one in roster.running])]
+        if (running := [one for one in broker.unreachable_bookies if one in roster.running])
+    ]
     for bookie in await parts.bookies.known():
         problems += _problems_of(bookie, roster)
     peers = await LagReports(parts.store).read()
@@ -79,8 +98,11 @@ async def health(parts: RepairParts) -> Health:
         Problem(
             f"replication to {one.peer} {'waits: ' + one.waiting if one.waiting else 'is slow'}",
             f"{one.messages:,} messages exist at this site only, and their space is not freed",
-            f"check the link, the replication rates, and `magnetar cluster health` of {one.peer}")
-        for one in peers if one.waiting or one.age_s >= LAGGING_S]
+            f"check the link, the replication rates, and `magnetar cluster health` of {one.peer}",
+        )
+        for one in peers
+        if one.waiting or one.age_s >= LAGGING_S
+    ]
     return Health(len(brokers), len(roster.running), ledgers.total(), problems, peers)
 
 
@@ -104,16 +126,23 @@ def _problems_of(bookie: BookieId, roster: Roster) -> Iterator[Problem]:
     retire = f"`magnetar cluster decommission {bookie}`"
     if bookie in roster.leaving:
         yield Problem(
-            f"bookie {bookie} is being decommissioned", "none", f"finish it with {retire}")
+            f"bookie {bookie} is being decommissioned", "none", f"finish it with {retire}"
+        )
     elif running is None:
         yield Problem(
-            f"bookie {bookie} is down", f"{_FEWER_COPIES} until they are copied to another bookie",
-            f"start it, or, if it is gone for good, run {retire}")
+            f"bookie {bookie} is down",
+            f"{_FEWER_COPIES} until they are copied to another bookie",
+            f"start it, or, if it is gone for good, run {retire}",
+        )
     elif running.read_only:
         yield Problem(
             f"bookie {bookie} is read-only: {running.read_only_because or 'it is full'}",
-            "producers wait if too few bookies are writable", "remove the cause, or add a bookie")
+            "producers wait if too few bookies are writable",
+            "remove the cause, or add a bookie",
+        )
     if running is not None and running.limbo:
         yield Problem(
-            f"bookie {bookie} has lost data (limbo)", _FEWER_COPIES,
-            "keep the other bookies running while it refills itself; its log says what is left")
+            f"bookie {bookie} has lost data (limbo)",
+            _FEWER_COPIES,
+            "keep the other bookies running while it refills itself; its log says what is left",
+        )

@@ -59,10 +59,19 @@ async def inspect(parts: RepairParts, ledger_id: LedgerId) -> Description:
         entries = None
     owners = (one.name async for one in all_topics(parts.store) if ledger_id in one.every_ledger)
     return Description(
-        ledger_id, await anext(owners, None), record.state, entries, record.length_bytes or None,
-        record.ensemble_size, record.write_quorum, record.ack_quorum, record.created_ms,
-        dict(record.properties), sorted(record.bookies.difference(parts.roster.now().running)),
-        record.fragments)
+        ledger_id,
+        await anext(owners, None),
+        record.state,
+        entries,
+        record.length_bytes or None,
+        record.ensemble_size,
+        record.write_quorum,
+        record.ack_quorum,
+        record.created_ms,
+        dict(record.properties),
+        sorted(record.bookies.difference(parts.roster.now().running)),
+        record.fragments,
+    )
 
 
 async def verify(parts: RepairParts, ledger_id: LedgerId, *, repair: bool) -> Report:
@@ -91,8 +100,16 @@ def messages_in(entry: StoredEntry) -> list[StoredMessage]:
         view = EntryView(batch)
         return [
             StoredMessage(
-                entry.entry_id, index, prefix.append_time_ms, view.header.producer_name,
-                view.sequence_id(index), view.key(index), view.properties(index), payload)
-            for index, payload in enumerate(view.payloads())]
+                entry.entry_id,
+                index,
+                prefix.append_time_ms,
+                view.header.producer_name,
+                view.sequence_id(index),
+                view.key(index),
+                view.properties(index),
+                payload,
+            )
+            for index, payload in enumerate(view.payloads())
+        ]
     except InvalidFrame:
         return []

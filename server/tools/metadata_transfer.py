@@ -39,7 +39,8 @@ async def _in_folder(data: Path) -> AsyncIterator[MetadataStore]:
     if folder is None:
         raise InvalidArgument(
             f"{data} has no metadata; give the --data folder of `magnetar standalone` or"
-            " `magnetar metadata`")
+            " `magnetar metadata`"
+        )
     store = EmbeddedStore.open(folder)
     try:
         yield store.open_session()
@@ -64,7 +65,8 @@ async def import_nodes(store: MetadataStore, nodes: Nodes) -> None:
     if other := [path for path, value in present.items() if nodes.get(path) != value]:
         raise AlreadyExists(
             f"the target already has other content, such as {min(other)}; import into an unused"
-            " chroot (zk://HOST/NAME), without `magnetar cluster init`")
+            " chroot (zk://HOST/NAME), without `magnetar cluster init`"
+        )
 
     async def create(path: str) -> None:
         await create_settled(store, path, nodes[path])
@@ -85,7 +87,8 @@ def with_copies(nodes: Nodes, copies: int) -> Nodes:
             ledger = decode_ledger(value)
             if ledger.ensemble_size == ledger.write_quorum and ledger.wanted_write_quorum < copies:
                 changed[path] = encode_ledger(
-                    replace(ledger, wanted_ensemble_size=copies, wanted_write_quorum=copies))
+                    replace(ledger, wanted_ensemble_size=copies, wanted_write_quorum=copies)
+                )
     return changed
 
 
@@ -94,7 +97,8 @@ async def _require_stopped(store: MetadataStore) -> None:
     if running:
         raise ResourceInUse(
             f"still registered: {', '.join(map(paths.decode_name, running))}; stop all brokers and"
-            " bookies, and let the metadata service run until their sessions have ended")
+            " bookies, and let the metadata service run until their sessions have ended"
+        )
 
 
 async def _read_all(store: MetadataStore) -> Nodes:

@@ -53,9 +53,7 @@ def test_a_missing_figure_is_not_called_met() -> None:
 
 
 def test_the_report_names_every_target_and_can_be_read_by_programs() -> None:
-    measured = Measured(
-        ROW, ({"through_per_s": 50.0, "p99_ms": 7.0},), ({"through_per_s": 100.0},)
-    )
+    measured = Measured(ROW, ({"through_per_s": 50.0, "p99_ms": 7.0},), ({"through_per_s": 100.0},))
 
     text = as_markdown([measured], {"cores": 2})
     parsed = json.loads(as_json([measured], {"cores": 2}, {}))

@@ -38,14 +38,16 @@ class Metadata:
         self.lists_read += 1
         if self.lying:
             return frozenset()
-        return frozenset(
-            LedgerId(one) for one in self.ledgers if one >> 12 == ledger_id >> 12
-        )
+        return frozenset(LedgerId(one) for one in self.ledgers if one >> 12 == ledger_id >> 12)
 
 
 def collector(it: House, metadata: Metadata, live_ratio: float = 0.6) -> GarbageCollector:
     compactor = Compactor(it.storage, random.Random(2), live_ratio=live_ratio, max_victims=100)
     return GarbageCollector(
-        it.storage, metadata.exists, metadata.listed_beside, compactor, SystemClock(),
+        it.storage,
+        metadata.exists,
+        metadata.listed_beside,
+        compactor,
+        SystemClock(),
         absent_for_s=ONCE_IS_ENOUGH,
     )

@@ -10,14 +10,7 @@ from contextlib import asynccontextmanager
 
 from bookie.limits import BookieLimits
 from bookie.storage import BookieStorage
-from ledger.wire import (
-    AddRequest,
-    ReadLacReply,
-    ReadLacRequest,
-    ReadReply,
-    ReadRequest,
-    Status,
-)
+from ledger.wire import AddRequest, ReadLacReply, ReadLacRequest, ReadReply, ReadRequest, Status
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import SystemClock
 from tests.bookie.memory_disk import MemoryDisk
@@ -27,11 +20,16 @@ LEDGER = LedgerId(7)
 ONCE_IS_ENOUGH = -math.inf
 """`absent_for_s` where the metadata never lag."""
 LIMITS = BookieLimits(
-    idle_mark_s=0.001, index_pause_s=0, read_only_below_bytes=4096, reserve_bytes=1024)
+    idle_mark_s=0.001, index_pause_s=0, read_only_below_bytes=4096, reserve_bytes=1024
+)
 
 
 def request(
-    entry: int, body: bytes | None = None, *, ledger: int = LEDGER, lac: int = -1,
+    entry: int,
+    body: bytes | None = None,
+    *,
+    ledger: int = LEDGER,
+    lac: int = -1,
     recovery: bool = False,
 ) -> AddRequest:
     """An add; the body tells the entry unless given."""
@@ -52,12 +50,20 @@ class House:
 
     def _new(self) -> BookieStorage:
         return BookieStorage(
-            self.disk, self.index, SystemClock(), random.Random(1), self.limits,
-            on_fatal=self.fatal.append, on_read_only=self.read_only.append,
+            self.disk,
+            self.index,
+            SystemClock(),
+            random.Random(1),
+            self.limits,
+            on_fatal=self.fatal.append,
+            on_read_only=self.read_only.append,
         )
 
     async def crash(
-        self, *, kept_batches: int | None = None, chance: random.Random | None = None,
+        self,
+        *,
+        kept_batches: int | None = None,
+        chance: random.Random | None = None,
         damage: Callable[[MemoryDisk], None] = lambda _: None,
     ) -> None:
         """Power cut and restart; the index keeps some of its unflushed batches (default all)."""
@@ -88,7 +94,12 @@ class House:
         assert set(await asyncio.gather(*futures)) <= {Status.OK}
 
     async def read(
-        self, first: int, count: int = 1, *, ledger: int = LEDGER, fence: bool = False,
+        self,
+        first: int,
+        count: int = 1,
+        *,
+        ledger: int = LEDGER,
+        fence: bool = False,
         max_bytes: int = 1 << 20,
     ) -> ReadReply:
         async with asyncio.timeout(5):

@@ -21,7 +21,10 @@ from tests.sim.memory_index import MemoryIndex
 
 BOOKIE = BookieId("b1")
 SETTINGS = BookieSettings(
-    BOOKIE, admin_listen=Address("127.0.0.1", 0), rack="r1", limits=LIMITS,
+    BOOKIE,
+    admin_listen=Address("127.0.0.1", 0),
+    rack="r1",
+    limits=LIMITS,
     absent_for_s=ONCE_IS_ENOUGH,
 )
 
@@ -39,8 +42,15 @@ class Place:
 
     async def node(self, settings: BookieSettings = SETTINGS) -> BookieNode:
         node = BookieNode(
-            settings, self.session, TcpNetwork(), self.disk, self.index, SystemClock(),
-            random.Random(4), on_fatal=lambda _: None, admin=BookieHttp,
+            settings,
+            self.session,
+            TcpNetwork(),
+            self.disk,
+            self.index,
+            SystemClock(),
+            random.Random(4),
+            on_fatal=lambda _: None,
+            admin=BookieHttp,
         )
         await node.start()
         self.nodes.append(node)

@@ -62,7 +62,8 @@ async def test_I26_acknowledged_adds_survive_any_crash(seed: int) -> None:
                 await asyncio.sleep(0)
             acked |= {
                 n: bytes([n % 256]) * 40
-                for n, f in futures.items() if f.done() and f.result() is Status.OK
+                for n, f in futures.items()
+                if f.done() and f.result() is Status.OK
             }
             kept = chance.randrange(-1, it.index.unflushed_batches + 1)
             await it.crash(kept_batches=kept, chance=chance)
@@ -135,9 +136,7 @@ async def test_I24_a_damaged_body_found_by_a_rebuild_is_that_entry_and_no_limbo(
     async with house(SMALL_FILES) as it:
         await it.fill(10)
         await marked(it)
-        await it.crash(
-            kept_batches=-1, damage=lambda disk: disk.rot(*entry_offset(disk, 4))
-        )
+        await it.crash(kept_batches=-1, damage=lambda disk: disk.rot(*entry_offset(disk, 4)))
         assert it.storage.outcome.corrupt_entries == [(LEDGER, 4)]
         assert it.storage.states.node_state.limbo_epoch == 0
         assert (await it.read(4)).status is Status.DAMAGED

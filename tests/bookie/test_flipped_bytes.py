@@ -24,8 +24,11 @@ from tests.bookie.house import request
 
 ENTRIES = 20
 SETTINGS = {
-    "repair.check_interval_s": 0.03, "repair.scrub_interval_s": 0.01, "mark_interval_s": 0.01,
-    "repair.close_timeout_s": 0.01}
+    "repair.check_interval_s": 0.03,
+    "repair.scrub_interval_s": 0.01,
+    "mark_interval_s": 0.01,
+    "repair.close_timeout_s": 0.01,
+}
 
 
 async def until(holds):
@@ -52,7 +55,8 @@ class Victim:
     async def start(self):
         settings = Bookie("", 0, self.folder, Address("127.0.0.1", 0), None, settings=SETTINGS)
         self.node = await self._running.enter_async_context(
-            _running_bookie(settings, self.store, TcpNetwork(), SystemClock()))
+            _running_bookie(settings, self.store, TcpNetwork(), SystemClock())
+        )
 
     async def fill(self, other):
         await self._write(other, LedgerState.CLOSED, ENTRIES - 1)
@@ -67,9 +71,13 @@ class Victim:
     async def _write(self, other, state, last_entry):
         records, nodes = LedgerRepository(self.store), (self.node, other)
         ledger = await records.allocate()
-        await asyncio.gather(*(
-            add(node, request(entry, ledger=ledger, lac=entry - 1))
-            for node in nodes for entry in range(ENTRIES)))
+        await asyncio.gather(
+            *(
+                add(node, request(entry, ledger=ledger, lac=entry - 1))
+                for node in nodes
+                for entry in range(ENTRIES)
+            )
+        )
         fragment = Fragment(0, tuple(node.settings.bookie_id for node in nodes))
         await records.create(LedgerMetadata(ledger, 2, 2, 2, state, (fragment,), last_entry))
 
@@ -113,8 +121,11 @@ async def victim(tmp_path):
 def in_record(kind, ledger, offset):
     def place(folder, commits):
         *_, (commit, record) = (
-            (commit, record) for commit in commits for record in commit.records
-            if (record.header.kind, record.header.ledger_id) == (kind, ledger))
+            (commit, record)
+            for commit in commits
+            for record in commit.records
+            if (record.header.kind, record.header.ledger_id) == (kind, ledger)
+        )
         return folder / "log" / file_name(commit.file_id), record.offset + offset
 
     return place
@@ -122,6 +133,7 @@ def in_record(kind, ledger, offset):
 
 def in_file(pattern, where, pick=min):
     """`where` is an offset, or the bytes before the place."""
+
     def place(folder, _commits):
         file = pick(folder.glob(pattern))
         content = file.read_bytes()
@@ -163,8 +175,10 @@ QUICK = {"fence header", "unconfirmed entry", "index table"}
 
 
 @pytest.mark.parametrize("running", [True, False], ids=["running", "stopped"])
-@pytest.mark.parametrize("place", [
-    pytest.param(name, marks=() if name in QUICK else pytest.mark.slow) for name in PLACES])
+@pytest.mark.parametrize(
+    "place",
+    [pytest.param(name, marks=() if name in QUICK else pytest.mark.slow) for name in PLACES],
+)
 async def test_a_flipped_byte_is_never_served_and_is_repaired(victim, place, running):
     name, commits = victim.node.settings.bookie_id, victim.scan()
     cookie = (victim.folder / "log/cookie.json").read_bytes()

@@ -17,7 +17,10 @@ STATE = 9
 """A topic's state ledger."""
 MEGABYTE = 1 << 20
 SMALL_DISK = dataclasses.replace(
-    LIMITS, read_only_below_bytes=1 << 30, reserve_bytes=64 << 20, cache_bytes=0,
+    LIMITS,
+    read_only_below_bytes=1 << 30,
+    reserve_bytes=64 << 20,
+    cache_bytes=0,
     space_check_interval_s=3600,
 )
 
@@ -59,7 +62,9 @@ async def test_a_message_too_many_in_one_commit_takes_no_acknowledgement_with_it
         it.disk.ballast_bytes = it.disk.free_bytes() - 20_000
         it.disk.gate.set()
         assert await asyncio.gather(first, message, kept) == [
-            Status.OK, Status.READ_ONLY, Status.OK,
+            Status.OK,
+            Status.READ_ONLY,
+            Status.OK,
         ]
 
 

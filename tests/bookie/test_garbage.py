@@ -51,8 +51,12 @@ async def test_R19_a_ledger_goes_when_it_was_absent_twice_well_apart() -> None:
             it.storage, metadata.exists, metadata.listed_beside, compactor, clock
         )
         for since_s, known, deleted in (
-            (0, False, 0), (11, False, 0), (11, True, 0),  # what lagged behind has caught up
-            (30, False, 0), (41, False, 0), (42, False, 1),
+            (0, False, 0),
+            (11, False, 0),
+            (11, True, 0),  # what lagged behind has caught up
+            (30, False, 0),
+            (41, False, 0),
+            (42, False, 1),
         ):
             clock.now_s = 100.0 + since_s
             metadata.ledgers = {1} if known else set()
@@ -159,9 +163,7 @@ async def test_compaction_moves_the_living_and_frees_the_rest() -> None:
         assert result.compaction.moved_entries > 0
         assert it.storage.files.total_bytes() < before
         assert it.disk.names("run-")
-        assert await it.bodies(0, 100, ledger=2) == [
-            request(n, ledger=2).body for n in range(60)
-        ]
+        assert await it.bodies(0, 100, ledger=2) == [request(n, ledger=2).body for n in range(60)]
         for kept in (None, 0, -1):
             await it.crash(kept_batches=kept)
             assert it.storage.states.node_state.limbo_epoch == 0
@@ -222,9 +224,7 @@ async def test_a_crash_anywhere_in_a_compaction_loses_nothing(seed: int) -> None
             chance=chance, kept_batches=chance.randrange(-1, it.index.unflushed_batches + 1)
         )
         assert it.storage.states.node_state.limbo_epoch == 0
-        assert await it.bodies(0, 100, ledger=2) == [
-            request(n, ledger=2).body for n in range(60)
-        ]
+        assert await it.bodies(0, 100, ledger=2) == [request(n, ledger=2).body for n in range(60)]
         await collector(it, Metadata(2)).collect()
         assert len(await it.bodies(0, 100, ledger=2)) == 60
         present = {name for name in it.disk.names() if name[:4] in ("log-", "run-")}
@@ -320,9 +320,7 @@ async def test_a_full_disk_is_compacted_as_far_as_there_is_room() -> None:
 
         assert result.compaction.moved_entries > 0 and not result.compaction.short_of_bytes
         assert it.storage.files.total_bytes() < before
-        assert await it.bodies(0, 100, ledger=2) == [
-            request(n, ledger=2).body for n in range(60)
-        ]
+        assert await it.bodies(0, 100, ledger=2) == [request(n, ledger=2).body for n in range(60)]
 
 
 async def test_files_in_which_nothing_lives_go_without_any_room() -> None:

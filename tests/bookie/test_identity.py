@@ -25,8 +25,13 @@ async def bookies() -> AsyncIterator[BookieRepository]:
 
 
 async def establish(
-    disk: MemoryDisk, bookies: BookieRepository, *, bookie: BookieId = BOOKIE,
-    cluster: str = "c1", accept_loss: bool = False, seed: int = 1,
+    disk: MemoryDisk,
+    bookies: BookieRepository,
+    *,
+    bookie: BookieId = BOOKIE,
+    cluster: str = "c1",
+    accept_loss: bool = False,
+    seed: int = 1,
 ) -> Cookie | None:
     return await establish_identity(
         disk, bookies, bookie, cluster, random.Random(seed), accept_loss=accept_loss
@@ -57,9 +62,7 @@ async def test_a_wiped_disk_is_refused_until_the_loss_is_accepted(
     assert await establish(wiped, bookies) is None
 
 
-async def test_the_disk_of_another_bookie_or_cluster_is_refused(
-    bookies: BookieRepository,
-) -> None:
+async def test_the_disk_of_another_bookie_or_cluster_is_refused(bookies: BookieRepository) -> None:
     disk = MemoryDisk()
     await establish(disk, bookies)
     for bookie, cluster in ((BookieId("b2"), "c1"), (BOOKIE, "c2")):
@@ -75,9 +78,7 @@ async def test_a_second_disk_under_the_same_id_is_refused(bookies: BookieReposit
         await establish(second, bookies, accept_loss=True)
 
 
-async def test_a_start_cut_short_after_the_local_cookie_goes_on(
-    bookies: BookieRepository,
-) -> None:
+async def test_a_start_cut_short_after_the_local_cookie_goes_on(bookies: BookieRepository) -> None:
     disk = MemoryDisk()
     cookie = Cookie("b1", "c1", "x")
     await adopt(disk, cookie)

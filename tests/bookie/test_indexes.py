@@ -62,7 +62,9 @@ def test_states_usage_and_position(index: Index) -> None:
         IndexBatch(
             states={LedgerId(7): b"a", LedgerId(300): b"b"},
             usage={(FileId(2), LedgerId(7)): 100, (FileId(4), LedgerId(7)): 5},
-            node_state=b"n", files=b"f", position=LogPosition(FileId(2), 1234),
+            node_state=b"n",
+            files=b"f",
+            position=LogPosition(FileId(2), 1234),
         )
     )
     index.write(IndexBatch(usage={(FileId(2), LedgerId(7)): 0}))

@@ -18,12 +18,15 @@ class Stopwatch:
         self.slept_s += seconds
 
 
-@pytest.mark.parametrize(("commits_per_step", "patience_s", "paused_s"), [
-    pytest.param(1, 60, 9, id="writers get nine tenths of the time"),
-    pytest.param(0, 60, 0, id="no pause without writers"),
-    pytest.param(1, 2, 2, id="work that piles up stops pausing"),
-    pytest.param(1, 0, 0, id="urgent work never pauses"),
-])
+@pytest.mark.parametrize(
+    ("commits_per_step", "patience_s", "paused_s"),
+    [
+        pytest.param(1, 60, 9, id="writers get nine tenths of the time"),
+        pytest.param(0, 60, 0, id="no pause without writers"),
+        pytest.param(1, 2, 2, id="work that piles up stops pausing"),
+        pytest.param(1, 0, 0, id="urgent work never pauses"),
+    ],
+)
 async def test_pauses_in_a_second_of_work(commits_per_step, patience_s, paused_s):
     clock = Stopwatch()
     pace = Pace(clock, itertools.count(0, commits_per_step).__next__, patience_s)

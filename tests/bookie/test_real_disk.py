@@ -67,8 +67,7 @@ async def write_for_ever(folder: Path) -> None:
 async def test_I26_kill_9_loses_nothing_acknowledged(tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": f"{ROOT}:{ROOT / 'client'}"}
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", VICTIM, str(tmp_path),
-        stdout=asyncio.subprocess.PIPE, env=environment,
+        sys.executable, "-c", VICTIM, str(tmp_path), stdout=asyncio.subprocess.PIPE, env=environment
     )
     assert process.stdout is not None
     async with asyncio.timeout(20):
@@ -88,9 +87,7 @@ async def test_I26_kill_9_loses_nothing_acknowledged(tmp_path: Path) -> None:
             assert storage.outcome.index_rebuilt
         entry = 0
         while entry < acknowledged:
-            reply = await storage.read(
-                ReadRequest(LedgerId(1), EntryId(entry), 1000, 1 << 20)
-            )
+            reply = await storage.read(ReadRequest(LedgerId(1), EntryId(entry), 1000, 1 << 20))
             assert reply.status is Status.OK, (round_, entry, acknowledged)
             for stored in reply.entries:
                 assert stored.body == body(stored.entry_id)
@@ -130,8 +127,13 @@ def test_an_index_in_use_is_not_taken_for_a_damaged_one(tmp_path: Path) -> None:
 async def test_a_bookie_whose_folder_is_deleted_stops_acknowledging(tmp_path: Path) -> None:
     disk, fatal = FileDisk(tmp_path / "log"), asyncio.Queue()
     storage = BookieStorage(
-        disk, MemoryIndex(), SystemClock(), random.Random(1),
-        BookieLimits(space_check_interval_s=0.001), on_fatal=fatal.put_nowait)
+        disk,
+        MemoryIndex(),
+        SystemClock(),
+        random.Random(1),
+        BookieLimits(space_check_interval_s=0.001),
+        on_fatal=fatal.put_nowait,
+    )
     await storage.start()
 
     shutil.rmtree(tmp_path / "log")

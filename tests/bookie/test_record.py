@@ -38,9 +38,7 @@ COMMIT_HEADER = CommitHeader(9, 1, 32, 100, 3, LogPosition(FileId(2), 4096))
 
 
 def test_golden_headers_stay_readable() -> None:
-    file_header = bytes.fromhex(
-        "4d41474e455441520000000100000000000000040102030405060708" "98f46157"
-    )
+    file_header = bytes.fromhex("4d41474e45544152000000010000000000000004010203040506070898f46157")
     assert encode_file_header(FILE_HEADER)[:28] == file_header[:28]
     assert parse_file_header(encode_file_header(FILE_HEADER)) == FILE_HEADER
     commit = encode_commit_header(COMMIT_HEADER)
@@ -53,8 +51,7 @@ def test_golden_headers_stay_readable() -> None:
         RecordKind.ADD, 5, LedgerId(7), EntryId(3), EntryId(2), 0xDEADBEEF
     )
     assert record[:-4].hex() == (
-        "010000000000000500000000000000070000000000000003"
-        "0000000000000002deadbeef"
+        "0100000000000005000000000000000700000000000000030000000000000002deadbeef"
     )
 
 
@@ -64,8 +61,7 @@ def test_golden_states_stay_readable() -> None:
     assert LedgerState.decode(state.encode()) == state
     node = NodeState(1, LedgerId(50), LedgerId(60), 3, (LogPosition(FileId(2), 96),))
     assert node.encode().hex() == (
-        "01000000030000000100000000000000320000" "00000000003c"
-        "00000000000000020000000000000060"
+        "0100000003000000010000000000000032000000000000003c00000000000000020000000000000060"
     )
     assert NodeState.decode(node.encode()) == node
 
@@ -95,8 +91,12 @@ def test_any_changed_byte_of_a_header_is_seen(at: int, change: int) -> None:
 @given(st.binary(max_size=120))
 def test_parsers_refuse_garbage_and_never_fail_otherwise(data: bytes) -> None:
     for parse in (
-        parse_file_header, parse_commit_header, parse_record_header, parse_files,
-        LedgerState.decode, NodeState.decode,
+        parse_file_header,
+        parse_commit_header,
+        parse_record_header,
+        parse_files,
+        LedgerState.decode,
+        NodeState.decode,
     ):
         try:
             parse(data)
@@ -112,12 +112,24 @@ def test_lists_of_files_round_trip(numbers: list[int]) -> None:
 
 
 @given(
-    st.booleans(), st.booleans(), st.integers(0, 9), st.integers(0, 9), st.booleans(),
-    st.booleans(), st.integers(0, 9), st.integers(0, 9),
+    st.booleans(),
+    st.booleans(),
+    st.integers(0, 9),
+    st.integers(0, 9),
+    st.booleans(),
+    st.booleans(),
+    st.integers(0, 9),
+    st.integers(0, 9),
 )
 def test_merging_states_is_sticky_in_any_order(
-    fenced: bool, deleted: bool, cleared: int, version: int,
-    other_fenced: bool, other_deleted: bool, other_cleared: int, other_version: int,
+    fenced: bool,
+    deleted: bool,
+    cleared: int,
+    version: int,
+    other_fenced: bool,
+    other_deleted: bool,
+    other_cleared: int,
+    other_version: int,
 ) -> None:
     one = LedgerState(fenced, deleted, cleared, version)
     other = LedgerState(other_fenced, other_deleted, other_cleared, other_version)

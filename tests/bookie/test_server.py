@@ -80,8 +80,10 @@ class Client:
     async def until(self, what: str) -> None:
         async with asyncio.timeout(5):
             while not (
-                self.handshake.state is HandshakeState.READY if what == "ready"
-                else self.closed if what == "closed"
+                self.handshake.state is HandshakeState.READY
+                if what == "ready"
+                else self.closed
+                if what == "closed"
                 else len(self.replies) >= int(what)
             ):
                 self.changed.clear()
@@ -90,9 +92,7 @@ class Client:
 
 async def connect(server: BookieServer, key: bytes = KEY, *, shake: bool = True) -> Client:
     client = Client(ClientHandshake(key, BOOKIE, b"n" * NONCE_BYTES))
-    client.link = await TcpNetwork().connect(
-        server.address, client.on_frame, client.on_closed, 5
-    )
+    client.link = await TcpNetwork().connect(server.address, client.on_frame, client.on_closed, 5)
     client.link.send(client.handshake.hello())
     if shake:
         await client.until("ready")
@@ -120,9 +120,7 @@ async def test_adds_and_reads_over_the_wire() -> None:
         await client.until("100")
         assert {r.status for r in client.replies.values() if isinstance(r, AddReply)} == {Status.OK}
         assert len(client.frames) < 100, "a commit is answered by ranges of requests"
-        client.sender.send(
-            encode_read(200, ReadRequest(LEDGER, EntryId(10), 5, 1 << 20))
-        )
+        client.sender.send(encode_read(200, ReadRequest(LEDGER, EntryId(10), 5, 1 << 20)))
         client.sender.send(encode_read_lac(201, ReadLacRequest(LEDGER, fence=True)))
         await client.until("102")
         read, lac = client.replies[200], client.replies[201]

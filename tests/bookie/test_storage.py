@@ -255,8 +255,9 @@ async def test_stopping_answers_what_was_accepted() -> None:
     assert [future.result() for future in futures] == [Status.OK] * 5
 
 
-async def test_R9_a_fence_is_not_forgotten_when_its_ledger_leaves_memory_before_it_is_indexed(
-) -> None:
+async def test_R9_a_fence_is_not_forgotten_when_its_ledger_leaves_memory_before_it_is_indexed() -> (
+    None
+):
     limits = dataclasses.replace(LIMITS, max_ledgers_in_memory=2, cache_bytes=0)
     async with house(limits) as it:
         await it.fill(1)

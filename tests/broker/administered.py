@@ -53,7 +53,8 @@ async def admin_served(
     port = server.add_insecure_port("127.0.0.1:0")
     limits = limits or AdministrationLimits()
     node = await made.broker(
-        name, address=Address("127.0.0.1", port), limits=BrokerLimits(administration=limits))
+        name, address=Address("127.0.0.1", port), limits=BrokerLimits(administration=limits)
+    )
     peers = Peers(60, lambda: node.broker.access)
     administration = administration_of(node.broker, node.session, node.clock, peers)
     service = AdminService(administration, node.broker, limits)

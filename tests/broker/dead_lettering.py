@@ -43,7 +43,11 @@ class Giver:
         return lane
 
     async def give(
-        self, ledger_id: int, entry_id: int, mask: int = 1, reason: str = "it fails",
+        self,
+        ledger_id: int,
+        entry_id: int,
+        mask: int = 1,
+        reason: str = "it fails",
         attempts: int = 5,
     ) -> None:
         entry = await self.topic.log.entry_at(ledger_id, entry_id)

@@ -7,9 +7,7 @@ from tests.broker.world import Publisher, until
 
 async def publish(publisher: Publisher, keys: list[str | None], **columns: object) -> None:
     """One batch; each payload tells its key and its number among all."""
-    payloads = [
-        f"{key}/{publisher.next_sequence_id + n}".encode() for n, key in enumerate(keys)
-    ]
+    payloads = [f"{key}/{publisher.next_sequence_id + n}".encode() for n, key in enumerate(keys)]
     expected = len(publisher.receipts) + 1
     publisher.session.publish(publisher.batch(*payloads, partition_keys=keys, **columns))
     await until(lambda: len(publisher.receipts) >= expected)

@@ -34,8 +34,12 @@ class Machine:
 
     @asynccontextmanager
     async def broker(
-        self, name: str, listen: Address = ANY_PORT, advertised: Address | None = None,
-        access: AccessSettings | None = None, tls: TlsSettings | None = None,
+        self,
+        name: str,
+        listen: Address = ANY_PORT,
+        advertised: Address | None = None,
+        access: AccessSettings | None = None,
+        tls: TlsSettings | None = None,
         listeners: dict[str, Address] | None = None,
         limits: BrokerLimits | None = None,
     ) -> AsyncIterator[BrokerNode]:
@@ -43,12 +47,21 @@ class Machine:
         own_tls = None if tls is None else Tls(tls)
         node = BrokerNode(
             BrokerSettings(
-                BrokerId(name), listen=listen, advertised=advertised, admin_listen=ANY_PORT,
+                BrokerId(name),
+                listen=listen,
+                advertised=advertised,
+                admin_listen=ANY_PORT,
                 limits=limits or BrokerLimits(),
                 tls_port=0 if own_tls and not own_tls.required else None,
-                access=access or AccessSettings(), listeners=listeners or {}),
-            session, TcpNetwork(), SystemClock(), random.Random(name),
-            defaults=TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1), tls=own_tls,
+                access=access or AccessSettings(),
+                listeners=listeners or {},
+            ),
+            session,
+            TcpNetwork(),
+            SystemClock(),
+            random.Random(name),
+            defaults=TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1),
+            tls=own_tls,
         )
         await node.start()
         try:
@@ -71,8 +84,13 @@ async def machine(
             session, random_bytes=random.Random(seed).randbytes, clock=SystemClock()
         )
     bookie = BookieNode(
-        BookieSettings(BookieId("k1"), limits=LIMITS), session, TcpNetwork(),
-        disk or MemoryDisk(), MemoryIndex(), SystemClock(), random.Random(2),
+        BookieSettings(BookieId("k1"), limits=LIMITS),
+        session,
+        TcpNetwork(),
+        disk or MemoryDisk(),
+        MemoryIndex(),
+        SystemClock(),
+        random.Random(2),
         on_fatal=lambda _error: None,
     )
     await bookie.start()

@@ -41,7 +41,9 @@ class MemoryForwarder:
                 consumer = await broker.open_consumer(  # type: ignore[attr-defined]
                     SYSTEM,
                     OpenConsumer(topic, subscription, initial_position=InitialPosition.EARLIEST),
-                    lambda _deliveries: None, lambda _error: None)
+                    lambda _deliveries: None,
+                    lambda _error: None,
+                )
                 consumer.close()
 
     async def open(self, topic: str, producer_name: str, *, fresh: bool) -> MemoryOutlet:

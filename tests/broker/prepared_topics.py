@@ -21,7 +21,7 @@ async def three_ledgers(made: World, policies: TopicPolicies) -> tuple[Node, Pub
 
 
 FAST = BrokerLimits(
-    idle_unload_s=0.0, topic_scan_reads_per_second=1e6, topic_scan_loads_per_second=1e6,
+    idle_unload_s=0.0, topic_scan_reads_per_second=1e6, topic_scan_loads_per_second=1e6
 )
 
 

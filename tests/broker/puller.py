@@ -38,8 +38,14 @@ class Puller:
     @property
     def opening(self) -> OpenConsumer:
         return OpenConsumer(
-            TOPIC, "s", self.kind, InitialPosition.EARLIEST, consumer_name=self.name,
-            filter=parse_filter(self.tags, ""), max_deliveries=self.max_deliveries)
+            TOPIC,
+            "s",
+            self.kind,
+            InitialPosition.EARLIEST,
+            consumer_name=self.name,
+            filter=parse_filter(self.tags, ""),
+            max_deliveries=self.max_deliveries,
+        )
 
     async def pulls(self) -> PullSessions:
         return (await self.node.topic(TOPIC)).pulls
@@ -48,8 +54,7 @@ class Puller:
         self, most: int = 10, wait_s: float = SOON_S, max_bytes: int = 0, lease_s: float = 30.0
     ) -> list[bytes]:
         pulls = await self.pulls()
-        answer = await pulls.receive(
-            self.opening, PullRequest(most, max_bytes, wait_s, lease_s))
+        answer = await pulls.receive(self.opening, PullRequest(most, max_bytes, wait_s, lease_s))
         self.deliveries, self.end_of_topic = answer.deliveries, answer.end_of_topic
         return [payload for one in self.deliveries for payload in payloads(one)]
 
@@ -63,8 +68,7 @@ class Puller:
         return [one.redelivery_count for one in self.deliveries]
 
     async def settle(self, **told: object) -> None:
-        await (await self.pulls()).settle(
-            Settlement("s", self.name, **told))  # type: ignore[arg-type]
+        await (await self.pulls()).settle(Settlement("s", self.name, **told))  # type: ignore[arg-type]
 
     async def acknowledge(self) -> None:
         await self.settle(individual=self.positions)

@@ -8,7 +8,9 @@ from tests.broker.world import Node, Publisher, World, settle, until
 
 HOUR_MS = 3_600_000
 KINDS = [
-    SubscriptionKind.EXCLUSIVE, SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED,
+    SubscriptionKind.EXCLUSIVE,
+    SubscriptionKind.SHARED,
+    SubscriptionKind.KEY_SHARED,
     SubscriptionKind.FAILOVER,
 ]
 
@@ -29,8 +31,9 @@ async def subscription_of(node: Node) -> Subscription:
 async def publish(publisher: Publisher, **keys: str) -> None:
     """One batch: payload = key."""
     expected = len(publisher.receipts) + 1
-    publisher.session.publish(publisher.batch(
-        *(name.encode() for name in keys), partition_keys=list(keys.values())))
+    publisher.session.publish(
+        publisher.batch(*(name.encode() for name in keys), partition_keys=list(keys.values()))
+    )
     await until(lambda: len(publisher.receipts) >= expected)
 
 

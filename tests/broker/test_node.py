@@ -41,7 +41,11 @@ async def test_a_broker_that_starts_says_that_it_does_not_serve() -> None:
         session = made.store.open_session()
         node = BrokerNode(
             BrokerSettings(BrokerId("b1"), listen=ANY_PORT, admin_listen=ANY_PORT),
-            session, TcpNetwork(), SystemClock(), random.Random(1))
+            session,
+            TcpNetwork(),
+            SystemClock(),
+            random.Random(1),
+        )
         await node.open_admin()
         try:
             async with http.get(f"http://{node.admin_address}/metrics") as reply:

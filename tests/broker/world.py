@@ -102,7 +102,6 @@ class Node:
         assert topic is not None
         return topic
 
-
     async def expect_nobody(self, name: str = TOPIC) -> None:
         """End the time in which the consumers of the previous owner may reconnect."""
         for subscription in (await self.topic(name)).subscriptions():
@@ -127,9 +126,13 @@ class World:
         )
 
     async def broker(
-        self, name: str = "b1", policies: TopicPolicies = NO_POLICIES,
-        limits: BrokerLimits | None = None, address: Address | None = None,
-        queue_limits: QueueLimits = LANE_LIMITS, connect: Connect = unreachable,
+        self,
+        name: str = "b1",
+        policies: TopicPolicies = NO_POLICIES,
+        limits: BrokerLimits | None = None,
+        address: Address | None = None,
+        queue_limits: QueueLimits = LANE_LIMITS,
+        connect: Connect = unreachable,
     ) -> Node:
         session = self.ground.embedded.open_session()
         directory = BookieDirectory(BookieRepository(session))
@@ -142,9 +145,17 @@ class World:
         resolver = PolicyResolver(session, defaults=policies)
         settings = BrokerSettings(BrokerId(name), limits=limits or BrokerLimits())
         broker = Broker(
-            session, ledgers, resolver, clock, chance, settings, probe,
+            session,
+            ledgers,
+            resolver,
+            clock,
+            chance,
+            settings,
+            probe,
             address or Address("127.0.0.1", 7000 + int(name.strip("b"))),
-            forwarder=self.forwarder, queue_limits=queue_limits, on_replaced=self.replaced.append,
+            forwarder=self.forwarder,
+            queue_limits=queue_limits,
+            on_replaced=self.replaced.append,
             connect=connect,
         )
         await broker.start()
@@ -152,10 +163,12 @@ class World:
         self.nodes.append(node)
         for other in self.nodes:
             if other.broker.serving:
-                await until(lambda other=other: any(  # type: ignore[misc]
-                    one.broker_id == name and one.incarnation == broker.incarnation
-                    for one in other.broker.directory.all()
-                ))
+                await until(
+                    lambda other=other: any(  # type: ignore[misc]
+                        one.broker_id == name and one.incarnation == broker.incarnation
+                        for one in other.broker.directory.all()
+                    )
+                )
         return node
 
     async def stop(self, node: Node) -> None:
@@ -206,7 +219,11 @@ class Publisher:
 
     @classmethod
     async def open(
-        cls, node: Node, name: str = "", epoch: int = 0, topic: str = TOPIC,
+        cls,
+        node: Node,
+        name: str = "",
+        epoch: int = 0,
+        topic: str = TOPIC,
         access: Access = SHARED_ACCESS,
     ) -> Publisher:
         made = cls()
@@ -220,7 +237,10 @@ class Publisher:
         start = self.next_sequence_id if first is None else first
         self.next_sequence_id = start + len(payloads)
         return encode_batch(
-            self.session.producer_name, start, list(payloads), publish_time_ms=1,
+            self.session.producer_name,
+            start,
+            list(payloads),
+            publish_time_ms=1,
             columns=Columns(**columns),  # type: ignore[arg-type]
         )
 
@@ -254,7 +274,11 @@ class Subscriber:
         request = replace(request, **options)  # type: ignore[arg-type]
         made = cls()
         made.session = await node.broker.open_consumer(
-            SYSTEM, request, made.deliveries.extend, made.ended.append, lambda: made.backlog_bytes,
+            SYSTEM,
+            request,
+            made.deliveries.extend,
+            made.ended.append,
+            lambda: made.backlog_bytes,
             made.events.append,
         )
         made.session.add_permits(permits)
@@ -311,6 +335,15 @@ async def settle(turns: int = 200) -> None:
 
 
 __all__ = [
-    "TOPIC", "Node", "Publisher", "Subscriber", "World", "payloads_of",
-    "position_of", "positions_of", "settle", "until", "world",
+    "TOPIC",
+    "Node",
+    "Publisher",
+    "Subscriber",
+    "World",
+    "payloads_of",
+    "position_of",
+    "positions_of",
+    "settle",
+    "until",
+    "world",
 ]

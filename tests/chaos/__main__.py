@@ -24,9 +24,11 @@ from tests.chaos.scenarios import DROPS, LIBRARY, Scenario
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        "python -m tests.chaos", description=__doc__,
+        "python -m tests.chaos",
+        description=__doc__,
         epilog="scenarios:\n" + "\n".join(f"{one.key:>9}  {one.title}" for one in LIBRARY + DROPS),
-        formatter_class=argparse.RawDescriptionHelpFormatter)
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     names = [one.name for one in pkgutil.iter_modules(forms.__path__) if not one.ispkg]
     parser.add_argument("--form", choices=names, default="processes")
     parser.add_argument("--scenario", default="", help="such as 1,2+6; default: all of the form")
@@ -42,11 +44,14 @@ def _chosen(options: argparse.Namespace, features: Feature) -> list[Scenario]:
     layout = Layout(sites=options.sites)
     offered = {
         one.key: replace(one, layout=layout) if one.layout == Layout() else one
-        for one in LIBRARY + DROPS if one.needs in features}
+        for one in LIBRARY + DROPS
+        if one.needs in features
+    }
     keys = options.scenario.lower().replace(",", " ").split()
     if unknown := [key for key in keys if key not in offered]:
         _parser().error(
-            f"the form {options.form} has no scenario {unknown[0]}; it has {', '.join(offered)}")
+            f"the form {options.form} has no scenario {unknown[0]}; it has {', '.join(offered)}"
+        )
     if keys:
         return [offered[key] for key in keys]
     if options.minutes:

@@ -16,7 +16,9 @@ from typing import Final, Protocol
 SESSION_TIMEOUT_S: Final = 4.0
 """Every form gives this to bookies and brokers, and lets ZooKeeper grant it."""
 BOOKIE_SETTINGS: Final = {
-    "repair.lost_after_s": 10, "repair.check_interval_s": 1, "repair.audit_interval_s": 20,
+    "repair.lost_after_s": 10,
+    "repair.check_interval_s": 1,
+    "repair.audit_interval_s": 20,
     "repair.close_timeout_s": 10,
 }
 """Every form sets these, so that repair happens within a scenario."""

@@ -52,13 +52,20 @@ class Nginx:
     def start(self, broker_port: int) -> None:
         self._folder.mkdir()
         configuration = self._folder / "nginx.conf"
-        configuration.write_text(CONFIGURATION.format(
-            folder=self._folder, host=LOOPBACK, port=self.port, idle=self._idle,
-            broker_port=broker_port))
+        configuration.write_text(
+            CONFIGURATION.format(
+                folder=self._folder,
+                host=LOOPBACK,
+                port=self.port,
+                idle=self._idle,
+                broker_port=broker_port,
+            )
+        )
         assert self._program is not None
         self._process = subprocess.Popen(
             [self._program, "-p", str(self._folder), "-c", str(configuration)],
-            stderr=subprocess.DEVNULL)
+            stderr=subprocess.DEVNULL,
+        )
         deadline_s = time.monotonic() + START_LIMIT_S
         while time.monotonic() < deadline_s:
             with socket.socket() as probe:

@@ -55,6 +55,7 @@ async def until_ready(*nodes: Node, options: Sequence[str] = ()) -> None:
     node is started again with `options`, as systemd or Docker would. Any other exit raises
     Failure."""
     for node in nodes:
+
         async def ready(node: Node = node) -> bool:
             if await node.exit_status() is not None:
                 log = await node.log()

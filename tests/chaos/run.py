@@ -88,8 +88,10 @@ class Result:
     def available_share(self) -> float:
         """The share of seconds in which a message was confirmed."""
         busy = {
-            (event.at_s - self.start_s) // 1 for event in self.events
-            if event.kind is Kind.CONFIRMED}
+            (event.at_s - self.start_s) // 1
+            for event in self.events
+            if event.kind is Kind.CONFIRMED
+        }
         return len(busy.intersection(range(self.seconds))) / self.seconds
 
 
@@ -120,8 +122,9 @@ async def run(form: Form, plan: Plan, folder: Path) -> Result:
         except Exception:
             failures.append(traceback.format_exc())
         result.events = [event for site in sites for event in site.workload.history.events()]
-    result.checks.append(Check(
-        "recovery", "The faults took effect, and the cluster recovered from each.", failures))
+    result.checks.append(
+        Check("recovery", "The faults took effect, and the cluster recovered from each.", failures)
+    )
     if plan.minutes >= ROUND_MINUTES and not failures:
         result.checks += _intensity(result)
     return result
@@ -187,7 +190,8 @@ async def _attempt(scenario: Scenario, site: Site, start_s: float) -> str:
 
 def _faults_since(site: Site, start_s: float) -> list[Fault]:
     return [
-        fault for one in (site, *site.peers) for fault in one.faults if fault.start_s >= start_s]
+        fault for one in (site, *site.peers) for fault in one.faults if fault.start_s >= start_s
+    ]
 
 
 async def _drain(sites: list[Site]) -> None:
@@ -202,9 +206,11 @@ async def _drain(sites: list[Site]) -> None:
 
 async def _judge(site: Site, result: Result) -> None:
     wrong_clocks = [
-        (one.start_s, one.end_s) for one in _faults_since(site, 0) if one.kind == WRONG_CLOCK]
+        (one.start_s, one.end_s) for one in _faults_since(site, 0) if one.kind == WRONG_CLOCK
+    ]
     events = site.workload.history.events() + [
-        event for peer in site.peers for event in owed(peer.workload.history.events())]
+        event for peer in site.peers for event in owed(peer.workload.history.events())
+    ]
     checks = check(events, site.workload.consumers, wrong_clocks)
     where = f" at {site.cluster.name}" if site.peers else ""
     result.checks += [replace(one, name=one.name + where) for one in checks]
@@ -213,7 +219,8 @@ async def _judge(site: Site, result: Result) -> None:
     claim = "`fsck` is clean: {intact_copies} of {copies} copies of {ledgers} ledgers are intact."
     complete = counts["intact_copies"] == counts["copies"] > 0
     result.checks.append(
-        Check("copies" + where, claim.format(**counts), [] if complete else [output]))
+        Check("copies" + where, claim.format(**counts), [] if complete else [output])
+    )
     await site.until_clean("cluster", "health")
 
 
@@ -222,8 +229,12 @@ def _intensity(result: Result) -> Iterator[Check]:
     onsets = {int(fault.start_s) for fault in result.faults}  # a wipe and its kill count once
     pause_s, share = result.seconds / len(onsets), result.available_share
     yield Check(
-        "fault rate", f"There was a fault at least every {FAULT_EVERY_S:g} s on average.",
-        [f"one in {pause_s:.1f} s"] if pause_s > FAULT_EVERY_S else [])
+        "fault rate",
+        f"There was a fault at least every {FAULT_EVERY_S:g} s on average.",
+        [f"one in {pause_s:.1f} s"] if pause_s > FAULT_EVERY_S else [],
+    )
     yield Check(
-        "availability", f"Messages were confirmed in {AVAILABLE_SHARE:.0%} of the seconds or more.",
-        [f"{share:.0%}"] if share < AVAILABLE_SHARE else [])
+        "availability",
+        f"Messages were confirmed in {AVAILABLE_SHARE:.0%} of the seconds or more.",
+        [f"{share:.0%}"] if share < AVAILABLE_SHARE else [],
+    )

@@ -78,13 +78,16 @@ class Site:
 
     def url(self, *brokers: Node) -> str:
         return "magnetar://" + ",".join(
-            f"{node.host}:{node.port}" for node in brokers or self.brokers)
+            f"{node.host}:{node.port}" for node in brokers or self.brokers
+        )
 
     def client(self, *brokers: Node, timeout_s: float = LIMIT_S) -> Client:
         token = self.cluster.token
         return Client(
-            self.url(*brokers), operation_timeout_seconds=timeout_s,
-            authentication=AuthenticationToken(token) if token else None)
+            self.url(*brokers),
+            operation_timeout_seconds=timeout_s,
+            authentication=AuthenticationToken(token) if token else None,
+        )
 
     async def replicate(self, *topics: str) -> None:
         names = ",".join(one.cluster.name for one in (self, *self.peers))
@@ -95,6 +98,7 @@ class Site:
     async def observe(self, what: str, question: Callable[[Admin], Awaitable[Any]]) -> Any:
         """Ask the unharmed brokers until the answer is true."""
         async with self.client(*self.unharmed(self.brokers), timeout_s=ASK_TIMEOUT_S) as client:
+
             async def answer() -> Any:
                 with suppress(MagnetarError):
                     return await question(client.admin)
@@ -122,6 +126,7 @@ class Site:
 
     async def metric(self, node: Node, name: str) -> float:
         """The value of `magnetar_ROLE_NAME`."""
+
         async def find() -> re.Match[str] | None:
             await probes.require_running(node)
             text = await probes.page(node, "/metrics", self.cluster.token)
@@ -139,7 +144,8 @@ class Site:
         """An unharmed bookie that is being written to."""
         before = {
             node: await self.metric(node, "adds_total")
-            for node in self.shuffled(self.unharmed(self.bookies))}
+            for node in self.shuffled(self.unharmed(self.bookies))
+        }
         await asyncio.sleep(0.3)
 
         async def find() -> Node | None:

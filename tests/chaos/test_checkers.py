@@ -6,8 +6,14 @@ from tests.chaos.workload.checkers import CHECKERS, check
 from tests.chaos.workload.history import Event, Kind, message_in, payload_of
 
 KINDS = {
-    "s": Kind.SENT, "c": Kind.CONFIRMED, "x": Kind.REFUSED, "r": Kind.RECEIVED,
-    "a": Kind.ACKNOWLEDGED, "L": Kind.STORED, "e": Kind.ERROR}
+    "s": Kind.SENT,
+    "c": Kind.CONFIRMED,
+    "x": Kind.REFUSED,
+    "r": Kind.RECEIVED,
+    "a": Kind.ACKNOWLEDGED,
+    "L": Kind.STORED,
+    "e": Kind.ERROR,
+}
 CASES = [
     ("ordered", "s0 c0 r0 a0 L0", ""),
     ("ordered", "s0 s1 c1 r1 L1", ""),  # the outcome of 0 is unknown
@@ -36,9 +42,17 @@ CASES = [
 def history(topic, text):
     """Each word is a kind and a message, 0.1 s apart; `@` gives another entry than its number."""
     return [
-        Event(index / 10, KINDS[word[0]], topic, f"p {word[1]}",
-              () if word[0] in "sxe" else (1, int(word[-1]), 0), "s", "consumer")
-        for index, word in enumerate(text.split())]
+        Event(
+            index / 10,
+            KINDS[word[0]],
+            topic,
+            f"p {word[1]}",
+            () if word[0] in "sxe" else (1, int(word[-1]), 0),
+            "s",
+            "consumer",
+        )
+        for index, word in enumerate(text.split())
+    ]
 
 
 def violated(*arguments):

@@ -42,9 +42,15 @@ async def test_the_other_site_goes_on_and_both_end_with_the_same_messages(tmp_pa
             await west.admin.clusters.rename("west")
             await east.admin.clusters.create("west", other.service_url)
             await west.admin.clusters.create("east", lost.service_url)
-            await east.admin.policies.set({
-                "replication_clusters": "east,west", "replicate_subscriptions": True,
-                "active_cluster": "east", "retention_minutes": -1}, namespace=NAMESPACE)
+            await east.admin.policies.set(
+                {
+                    "replication_clusters": "east,west",
+                    "replicate_subscriptions": True,
+                    "active_cluster": "east",
+                    "retention_minutes": -1,
+                },
+                namespace=NAMESPACE,
+            )
             await lose_and_return(lost, other, east, west)
 
 
@@ -62,7 +68,8 @@ async def lose_and_return(
     async def acknowledgements_crossed():
         origins = (await west.admin.topics.stats("t")).origins
         return not (await link()).pending_acknowledgements and any(
-            one.complete_until_ms > consumed_ms for one in origins)
+            one.complete_until_ms > consumed_ms for one in origins
+        )
 
     async def west_is_behind():
         return (await link()).backlog_messages > 2_000
@@ -109,7 +116,8 @@ async def lose_and_return(
     in_east = await stored(east, "t")
     of_east = [b"east %d" % number for number in range(len(in_east) - len(of_west))]
     assert in_east == of_east + of_west and len(of_east) >= len(acknowledged_ms)
-    assert await stored(west, "t") == crossed + of_west + of_east[len(crossed):]
+    assert await stored(west, "t") == crossed + of_west + of_east[len(crossed) :]
     print(
         f"{len(acknowledged_ms)} acknowledged, lag {lag}, {len(promised)} promised, {len(crossed)}"
-        f" crossed; in the end {len(in_east)} at both sites")
+        f" crossed; in the end {len(in_east)} at both sites"
+    )

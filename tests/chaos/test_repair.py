@@ -23,7 +23,10 @@ async def publishing(ensemble, folder, bookies, *settings):
     for setting in ("check_interval_s=0.3", "audit_interval_s=3", *settings):
         options += ["--set", f"repair.{setting}"]
     with ProcessCluster(
-        folder, bookies=bookies, brokers=1, metadata_url=f"zk://{ensemble.hosts}/{folder.name}",
+        folder,
+        bookies=bookies,
+        brokers=1,
+        metadata_url=f"zk://{ensemble.hosts}/{folder.name}",
         bookie_options=options,
     ) as cluster:
         traffic = Traffic(cluster.service_url, TOPIC)
@@ -50,8 +53,14 @@ async def publishing(ensemble, folder, bookies, *settings):
 async def tool(cluster, *arguments, check=True):
     where = {"MAGNETAR_METADATA": cluster.metadata_url, "MAGNETAR_SERVICE_URL": cluster.service_url}
     done = await asyncio.to_thread(
-        subprocess.run, magnetar(*arguments), env={**os.environ, **tree_environment(), **where},
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
+        subprocess.run,
+        magnetar(*arguments),
+        env={**os.environ, **tree_environment(), **where},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=120,
+    )
     print(*arguments, "->", done.stdout)
     assert not (check and done.returncode), done.stdout
     return done
@@ -102,7 +111,8 @@ async def test_a_flipped_byte_is_found_by_the_scrub_and_replaced(ensemble, tmp_p
 async def test_the_copies_of_a_dead_bookie_move_to_a_spare(ensemble, tmp_path):
     async with publishing(ensemble, tmp_path, 4, "lost_after_s=1") as (cluster, finish):
         [spare] = [
-            name for name in cluster.bookie_names if not files_with(cluster, name, b"traffic 100")]
+            name for name in cluster.bookie_names if not files_with(cluster, name, b"traffic 100")
+        ]
 
         cluster.kill(holder(cluster))
 

@@ -15,13 +15,18 @@ from tests.zookeeper_server import missing_for_zookeeper
 
 pytestmark = [
     pytest.mark.skipif(bool(missing_for_zookeeper()), reason=f"{MISSING}ZooKeeper"),
-    pytest.mark.timeout(600)]
+    pytest.mark.timeout(600),
+]
 
 
 def chaos(folder, *options):
     return subprocess.run(
-        [sys.executable, "-m", "tests.chaos", f"--folder={folder}", *options], cwd=ROOT, text=True,
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        [sys.executable, "-m", "tests.chaos", f"--folder={folder}", *options],
+        cwd=ROOT,
+        text=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
 
 
 def test_a_short_round_kills_an_owner_and_two_bookies(tmp_path):

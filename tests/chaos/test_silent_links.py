@@ -29,8 +29,16 @@ IDLE_S = 5.5
 async def test_a_broker_that_hangs_is_left_after_some_intervals(tmp_path: Path) -> None:
     port = free_port()
     with subprocess.Popen(
-        [sys.executable, "-m", "tests.chaos.hanging_standalone", str(tmp_path / "data"),
-         str(port), str(HANGS_S)], stdout=subprocess.PIPE, text=True,
+        [
+            sys.executable,
+            "-m",
+            "tests.chaos.hanging_standalone",
+            str(tmp_path / "data"),
+            str(port),
+            str(HANGS_S),
+        ],
+        stdout=subprocess.PIPE,
+        text=True,
     ) as broker:
         try:
             assert broker.stdout is not None
@@ -50,7 +58,9 @@ async def test_a_broker_that_hangs_is_left_after_some_intervals(tmp_path: Path) 
 
                 await producer.send(b"after")
                 assert [(await consumer.receive(20_000)).data for _ in range(2)] == [
-                    b"before", b"after"]
+                    b"before",
+                    b"after",
+                ]
         finally:
             broker.kill()
 
@@ -86,8 +96,8 @@ class Firewall:
             onward = await asyncio.open_connection(LOOPBACK, target)
             self._writers += [writer, onward[1]]
             await asyncio.gather(
-                self._pass(connection, reader, onward[1]),
-                self._pass(connection, onward[0], writer))
+                self._pass(connection, reader, onward[1]), self._pass(connection, onward[0], writer)
+            )
 
         async with await asyncio.start_server(accept, LOOPBACK, port):
             try:
@@ -110,13 +120,18 @@ async def test_a_link_to_a_bookie_that_a_firewall_forgot_costs_a_publish_little(
 ) -> None:
     port = free_port()
     cluster = ProcessCluster(
-        tmp_path, bookies=1, brokers=1, bookie_options=["--advertised", f"{LOOPBACK}:{port}"],
-        policies={"ensemble_size": "1", "write_quorum": "1", "ack_quorum": "1"})
+        tmp_path,
+        bookies=1,
+        brokers=1,
+        bookie_options=["--advertised", f"{LOOPBACK}:{port}"],
+        policies={"ensemble_size": "1", "write_quorum": "1", "ack_quorum": "1"},
+    )
     await asyncio.to_thread(cluster.start)
     try:
         firewall = Firewall()
         async with (
-            firewall.before(port, cluster.ports["bookie-1"]), Client(cluster.service_url) as client
+            firewall.before(port, cluster.ports["bookie-1"]),
+            Client(cluster.service_url) as client,
         ):
             producer = await client.create_producer("t")
             await producer.send(b"before")

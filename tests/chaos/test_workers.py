@@ -30,9 +30,19 @@ class Worker:
         self, url: str, how: str, seconds: float = 0.0, keep_alive_s: float = 10.0
     ) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "tests.chaos.worker", url, TOPIC, how, str(seconds),
-             str(keep_alive_s)],
-            stdout=subprocess.PIPE, text=True)
+            [
+                sys.executable,
+                "-m",
+                "tests.chaos.worker",
+                url,
+                TOPIC,
+                how,
+                str(seconds),
+                str(keep_alive_s),
+            ],
+            stdout=subprocess.PIPE,
+            text=True,
+        )
         self.lines: list[tuple[str, str]] = []
 
     def said(self, lines: int) -> None:
@@ -123,8 +133,9 @@ async def test_long_jobs_behind_a_proxy_are_done_by_a_worker_that_is_killed_twic
             worker = Worker(f"magnetar://127.0.0.1:{proxy.port}", "one_by_one", 1.0, keep_alive_s)
             lives.append(worker)
             if begun is None:
-                left = len(jobs) - len([1 for life in lives for what, _ in life.lines
-                                        if what == "done"])
+                left = len(jobs) - len(
+                    [1 for life in lives for what, _ in life.lines if what == "done"]
+                )
                 await asyncio.to_thread(worker.said, 2 * left)
             else:
                 await asyncio.to_thread(worker.said, 2 * begun + 1)  # in the middle of a job

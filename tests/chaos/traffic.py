@@ -24,8 +24,9 @@ async def read_log(url: str, topic: str) -> list[bytes]:
         await client.create_reader(topic, InitialPosition.Earliest) as reader,
     ):
         while await reader.has_message_available():
-            found += [message.data for message in await reader.read_many(
-                READ_TOGETHER, READ_LIMIT_MS)]
+            found += [
+                message.data for message in await reader.read_many(READ_TOGETHER, READ_LIMIT_MS)
+            ]
     return found
 
 

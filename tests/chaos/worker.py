@@ -1,6 +1,6 @@
 """A worker for tests that kill it: says what it begins and what it has done.
 
-    python -m tests.chaos.worker URL TOPIC HOW SECONDS_A_JOB KEEP_ALIVE_S
+python -m tests.chaos.worker URL TOPIC HOW SECONDS_A_JOB KEEP_ALIVE_S
 """
 
 from __future__ import annotations
@@ -41,13 +41,14 @@ async def many_at_once(consumer: Consumer, _seconds: float) -> None:
 
 async def main(url: str, topic: str, how: str, seconds: str, keep_alive_s: str) -> None:
     work = {"one_by_one": one_by_one, "many_at_once": many_at_once}[how]
-    async with magnetar.Client(
-        url, keep_alive_interval_seconds=float(keep_alive_s)
-    ) as client:
+    async with magnetar.Client(url, keep_alive_interval_seconds=float(keep_alive_s)) as client:
         consumer = await client.subscribe(
-            topic, "workers", consumer_type=ConsumerType.Shared,
+            topic,
+            "workers",
+            consumer_type=ConsumerType.Shared,
             initial_position=InitialPosition.Earliest,
-            dead_letter_policy=DeadLetterPolicy(MAX_DELIVERIES))
+            dead_letter_policy=DeadLetterPolicy(MAX_DELIVERIES),
+        )
         await work(consumer, float(seconds))
 
 

@@ -83,7 +83,8 @@ class MemoryTopic:
         last = self.last_sequence_id(header.producer_name)
         known = self.sources.setdefault(header.producer_name, {})
         receipt = pb.Receipt(
-            first_sequence_id=header.first_sequence_id, count=header.count, ledger_id=LEDGER_ID)
+            first_sequence_id=header.first_sequence_id, count=header.count, ledger_id=LEDGER_ID
+        )
         if header.flags & Flag.DELIVER_AT:
             receipt.error.CopyFrom(to_error(NotSupported("no delayed delivery here")))
         elif header.first_sequence_id <= last < header.last_sequence_id:
@@ -155,13 +156,19 @@ class MemoryBroker:
         self._links: set[asyncio.Event] = set()
         self._sessions: set[MemorySession] = set()
         self._server = grpc.aio.server(options=options)
-        self._server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(
-            "magnetar.v1.Broker", {
-                "Hello": grpc.unary_unary_rpc_method_handler(self.hello),
-                "Lookup": grpc.unary_unary_rpc_method_handler(self.look_up),
-                "Produce": grpc.stream_stream_rpc_method_handler(self.produce),
-                "Consume": grpc.stream_stream_rpc_method_handler(self.consume),
-            }),))
+        self._server.add_generic_rpc_handlers(
+            (
+                grpc.method_handlers_generic_handler(
+                    "magnetar.v1.Broker",
+                    {
+                        "Hello": grpc.unary_unary_rpc_method_handler(self.hello),
+                        "Lookup": grpc.unary_unary_rpc_method_handler(self.look_up),
+                        "Produce": grpc.stream_stream_rpc_method_handler(self.produce),
+                        "Consume": grpc.stream_stream_rpc_method_handler(self.consume),
+                    },
+                ),
+            )
+        )
 
     async def start(self, credentials: grpc.ServerCredentials | None = None) -> None:
         if credentials is None:
@@ -192,7 +199,8 @@ class MemoryBroker:
                 cluster.owner = self.address
         relay = bool(cluster.relay_only and asked.unreachable_address)
         return pb.LookupReply(
-            owner_address=cluster.owner, topic=asked.topic, relay=relay).SerializeToString()
+            owner_address=cluster.owner, topic=asked.topic, relay=relay
+        ).SerializeToString()
 
     async def produce(
         self, frames: AsyncIterator[bytes], context: grpc.aio.ServicerContext[bytes, bytes]
@@ -203,11 +211,16 @@ class MemoryBroker:
         topic = self.cluster.topic(opening.topic)
         name = opening.producer_name or f"auto-{len(topic.epochs)}"
         topic.epochs[name] = opening.producer_epoch or topic.epochs.get(name, 0) + 1
-        yield pb.ProduceReply(opened=pb.ProducerOpened(
-            producer_name=name, producer_epoch=topic.epochs[name], topic=topic.name,
-            last_sequence_id=topic.last_sequence_id(name),
-            max_message_size_bytes=self.cluster.max_message_bytes,
-            keep_alive_ms=self.cluster.keep_alive_ms)).SerializeToString()
+        yield pb.ProduceReply(
+            opened=pb.ProducerOpened(
+                producer_name=name,
+                producer_epoch=topic.epochs[name],
+                topic=topic.name,
+                last_sequence_id=topic.last_sequence_id(name),
+                max_message_size_bytes=self.cluster.max_message_bytes,
+                keep_alive_ms=self.cluster.keep_alive_ms,
+            )
+        ).SerializeToString()
         dropped = asyncio.Event()
         self._links.add(dropped)
         try:
@@ -280,10 +293,13 @@ class MemoryBroker:
 
         listening = asyncio.create_task(listen())
         try:
-            yield pb.ConsumeReply(opened=pb.ConsumerOpened(
-                topic=topic.name, consumer_name=opening.consumer_name or "given",
-                keep_alive_ms=self.cluster.keep_alive_ms,
-            )).SerializeToString()
+            yield pb.ConsumeReply(
+                opened=pb.ConsumerOpened(
+                    topic=topic.name,
+                    consumer_name=opening.consumer_name or "given",
+                    keep_alive_ms=self.cluster.keep_alive_ms,
+                )
+            ).SerializeToString()
             subscription = session.subscription
             if subscription.kind == pb.FAILOVER and subscription.active is session:
                 subscription.tell_active()

@@ -59,7 +59,8 @@ class MemorySubscription:
             raise ConsumerBusy("the subscription has its consumer")
         self.kind = opening.type
         self.hold = opening.hold_failed_keys == pb.HOLD or (
-            opening.hold_failed_keys == pb.HOLD_DEFAULT and opening.type == pb.KEY_SHARED)
+            opening.hold_failed_keys == pb.HOLD_DEFAULT and opening.type == pb.KEY_SHARED
+        )
         self.max_deliveries = opening.max_deliveries
         self.dead_letter_topic = opening.dead_letter_topic
         self.sessions.append(session)
@@ -141,8 +142,7 @@ class MemorySubscription:
     def _unacknowledged(self, entry: int) -> list[Place]:
         done = self.acknowledged.get(entry, 0)
         return [
-            (entry, index) for index in range(self.topic.view(entry).count)
-            if not done >> index & 1
+            (entry, index) for index in range(self.topic.view(entry).count) if not done >> index & 1
         ]
 
     def _session_for(self, place: Place, overdraw: int = -1) -> MemorySession | None:
@@ -152,7 +152,7 @@ class MemorySubscription:
             return None
         if self.kind == pb.KEY_SHARED:
             number = crc32((key or str(place)).encode()) % max(len(self.sessions), 1)
-            chosen = self.sessions[number:number + 1]
+            chosen = self.sessions[number : number + 1]
         elif self.kind == pb.SHARED:
             turn = self.turn % max(len(self.sessions), 1)
             chosen = [*self.sessions[turn:], *self.sessions[:turn]]
@@ -207,12 +207,13 @@ class MemorySubscription:
                 if self.in_flight.get(place) is session:
                     self.reasons[place] = asked.reason
                     self.back(
-                        place, counted=not asked.uncounted, failed=not asked.uncounted,
-                        delay_ms=asked.delay_ms)
+                        place,
+                        counted=not asked.uncounted,
+                        failed=not asked.uncounted,
+                        delay_ms=asked.delay_ms,
+                    )
 
-    def back(
-        self, place: Place, *, counted: bool, failed: bool = False, delay_ms: int = 0
-    ) -> None:
+    def back(self, place: Place, *, counted: bool, failed: bool = False, delay_ms: int = 0) -> None:
         del self.in_flight[place]
         if counted:
             self.counts[place] = self.counts.get(place, 0) + 1
@@ -224,7 +225,8 @@ class MemorySubscription:
             self.failed.setdefault(key, set()).add(place)
         if delay_ms:
             self.delayed[place] = asyncio.get_running_loop().call_later(
-                delay_ms / 1000, self._due, place)
+                delay_ms / 1000, self._due, place
+            )
         else:
             self.waiting.add(place)
 
@@ -252,7 +254,8 @@ class MemorySubscription:
             bits = -1 if position.batch_index < 0 else 1 << position.batch_index
         return [
             (position.entry_id, index)
-            for index in range(self.topic.view(position.entry_id).count) if bits >> index & 1
+            for index in range(self.topic.view(position.entry_id).count)
+            if bits >> index & 1
         ]
 
     def seek(self, seek: pb.Seek) -> None:
@@ -322,8 +325,9 @@ class MemorySession:
                 self.corrupt_deliveries -= 1
                 body = body[:-1] + bytes([body[-1] ^ 1])
             bitmap = skip.to_bytes((count + 7) // 8, "little") if skip else b""
-            found.append(Delivered(
-                LEDGER_ID, entry, body, bitmap, redelivered, self.subscription.epoch))
+            found.append(
+                Delivered(LEDGER_ID, entry, body, bitmap, redelivered, self.subscription.epoch)
+            )
         if found:
             self.out.put_nowait(encode_deliveries(found))
 
@@ -345,14 +349,20 @@ class MemorySession:
             end.empty = not self.topic.entries
             if self.topic.entries:
                 last = len(self.topic.entries) - 1
-                end.position.CopyFrom(pb.Position(
-                    ledger_id=LEDGER_ID, entry_id=last,
-                    batch_index=self.topic.view(last).count - 1))
+                end.position.CopyFrom(
+                    pb.Position(
+                        ledger_id=LEDGER_ID,
+                        entry_id=last,
+                        batch_index=self.topic.view(last).count - 1,
+                    )
+                )
             reply.last_message_id.CopyFrom(end)
         if request.unsubscribe:
             self.topic.subscriptions = {
-                name: known for name, known in self.topic.subscriptions.items()
-                if known is not subscription}
+                name: known
+                for name, known in self.topic.subscriptions.items()
+                if known is not subscription
+            }
         reply.closed = request.close or request.unsubscribe
         if reply.closed:
             subscription.detach(self)  # free for the next before the reply says so
@@ -374,4 +384,3 @@ class MemorySession:
             broker.cluster.lose_acknowledge_replies -= 1
             raise LinkDropped
         reply.done.add(request_id=asked.request_id)
-

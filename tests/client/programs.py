@@ -13,7 +13,11 @@ LIMIT_S = 30.0
 def run(program: str, url: str, *, limit_s: float = LIMIT_S, **environment: str) -> list[str]:
     """The lines that it prints; fails when it does, or does not end."""
     done = subprocess.run(
-        [sys.executable, "-X", "faulthandler", "-c", program], capture_output=True, text=True,
-        timeout=limit_s, env={**os.environ, "MAGNETAR_SERVICE_URL": url, **environment})
+        [sys.executable, "-X", "faulthandler", "-c", program],
+        capture_output=True,
+        text=True,
+        timeout=limit_s,
+        env={**os.environ, "MAGNETAR_SERVICE_URL": url, **environment},
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout.splitlines()

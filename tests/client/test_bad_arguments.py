@@ -15,19 +15,22 @@ def _choices(name: str, given: dict[str, Any]) -> str:
     return rf"{name} takes one of \w+\.\w+, .*; not '{given[name]}'"
 
 
-@pytest.mark.parametrize("given", [
-    {"access_mode": "exclusive"}, {"compression_type": "zstd"},
-    {"message_routing_mode": "single_partition"}, {"hashing_scheme": "murmur3"},
-])
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"access_mode": "exclusive"},
+        {"compression_type": "zstd"},
+        {"message_routing_mode": "single_partition"},
+        {"hashing_scheme": "murmur3"},
+    ],
+)
 async def test_a_producers_choices(client: Client, given: dict[str, Any]) -> None:
     [name] = given
     with pytest.raises(InvalidArgument, match=_choices(name, given)):
         await client.create_producer("t", **given)
 
 
-@pytest.mark.parametrize("given", [
-    {"consumer_type": "shared"}, {"initial_position": "earliest"},
-])
+@pytest.mark.parametrize("given", [{"consumer_type": "shared"}, {"initial_position": "earliest"}])
 async def test_a_consumers_choices(client: Client, given: dict[str, Any]) -> None:
     [name] = given
     with pytest.raises(InvalidArgument, match=_choices(name, given)):

@@ -101,7 +101,8 @@ def test_a_blocking_program_need_not_close_what_it_has(url: str) -> None:
     with Client(url) as client, client.create_producer("t") as producer:
         producer.send_many([b"1", b"2", b"3"]).result()
 
-    run("""
+    run(
+        """
 import magnetar.sync
 from magnetar import InitialPosition
 
@@ -111,9 +112,12 @@ consumer = client.subscribe(
     initial_position=InitialPosition.Earliest)
 consumer.acknowledge(consumer.receive())
 client.create_producer("t").send_async(b"4", lambda *_: None)
-""", url)
+""",
+        url,
+    )
 
-    with Client(url) as client, client.subscribe(
-        "t", "s", consumer_type=ConsumerType.Shared
-    ) as consumer:
+    with (
+        Client(url) as client,
+        client.subscribe("t", "s", consumer_type=ConsumerType.Shared) as consumer,
+    ):
         assert {consumer.receive(5000).data for _ in range(3)} == {b"2", b"3", b"4"}

@@ -102,8 +102,7 @@ async def test_producers_tell_of_each_message_and_of_its_end(cluster: MemoryClus
     async with Client(cluster.url, interceptors=[first]) as client:
         async with await client.create_producer("t", interceptors=[second]) as producer:
             one = await producer.send(b"one", {"by": "me:"}, tag="kept")
-            await producer.send_many(
-                [b"two", b"three"], ordering_key="k", event_timestamp=99)
+            await producer.send_many([b"two", b"three"], ordering_key="k", event_timestamp=99)
         reader = await client.create_reader("t")
         messages = [await reader.read_next(5000) for _ in range(3)]
 
@@ -111,8 +110,7 @@ async def test_producers_tell_of_each_message_and_of_its_end(cluster: MemoryClus
     assert messages[0].tag == "kept"
     assert {(one.ordering_key, one.event_timestamp) for one in messages[1:]} == {("k", 99)}
     assert [content for _, content, _, _, _ in first.told] == [b"one", b"two", b"three"]
-    assert first.told[0] == (
-        "persistent://public/default/t", b"one", {"by": "me:ab"}, one, None)
+    assert first.told[0] == ("persistent://public/default/t", b"one", {"by": "me:ab"}, one, None)
     assert first.told == second.told
 
 
@@ -120,8 +118,7 @@ async def test_a_message_that_failed_is_told_and_flush_still_raises(
     client: Client, cluster: MemoryCluster
 ) -> None:
     stamp = Stamp("a")
-    producer = await client.create_producer(
-        "t", interceptors=[stamp], send_timeout_millis=30)
+    producer = await client.create_producer("t", interceptors=[stamp], send_timeout_millis=30)
     cluster.hold_receipts = asyncio.Event()
     producer.send(b"x")
     with pytest.raises(OperationTimeout):
@@ -151,8 +148,13 @@ async def test_consumers_tell_what_becomes_of_messages(client: Client) -> None:
     async with await client.create_producer("t") as producer:
         await producer.send_many([b"%d" % number for number in range(8)])
     consumer = await client.subscribe(
-        "t", "s", initial_position=EARLIEST, interceptors=[stamp],
-        unacked_messages_timeout_ms=60, negative_ack_redelivery_delay_ms=60_000)
+        "t",
+        "s",
+        initial_position=EARLIEST,
+        interceptors=[stamp],
+        unacked_messages_timeout_ms=60,
+        negative_ack_redelivery_delay_ms=60_000,
+    )
     assert isinstance(consumer, InterceptedConsumer)
 
     one = await consumer.receive(5000)
@@ -169,9 +171,15 @@ async def test_consumers_tell_what_becomes_of_messages(client: Client) -> None:
 
     assert stamp.told[:8] == [("receive", b"%d" % number) for number in range(8)]
     assert stamp.told[8:] == [
-        ("acknowledge", b"0", False), ("acknowledge", b"1", False), ("acknowledge", b"2", False),
-        ("acknowledge", b"id", True), ("negative", b"4", "why"), ("acknowledge", b"6", False),
-        ("acknowledge", b"7", False), ("negative", b"5", "acknowledgement timeout")]
+        ("acknowledge", b"0", False),
+        ("acknowledge", b"1", False),
+        ("acknowledge", b"2", False),
+        ("acknowledge", b"id", True),
+        ("negative", b"4", "why"),
+        ("acknowledge", b"6", False),
+        ("acknowledge", b"7", False),
+        ("negative", b"5", "acknowledgement timeout"),
+    ]
 
 
 async def test_a_message_may_be_replaced_and_is_acknowledged_all_the_same(
@@ -179,8 +187,7 @@ async def test_a_message_may_be_replaced_and_is_acknowledged_all_the_same(
 ) -> None:
     async with await client.create_producer("t") as producer:
         await producer.send(b"quiet")
-    consumer = await client.subscribe(
-        "t", "s", initial_position=EARLIEST, interceptors=[Shout()])
+    consumer = await client.subscribe("t", "s", initial_position=EARLIEST, interceptors=[Shout()])
 
     [message] = await consumer.batch_receive()
     await consumer.acknowledge(message)
@@ -204,7 +211,11 @@ async def test_one_that_fails_is_passed_over_and_logged(
 
     assert message.properties == {"by": "a"}
     assert [told[0] for told in stamp.told] == [
-        "persistent://public/default/t", "receive", "acknowledge", "negative"]
+        "persistent://public/default/t",
+        "receive",
+        "acknowledge",
+        "negative",
+    ]
     assert type(other).__name__ in caplog.text
 
 
@@ -214,7 +225,8 @@ async def test_without_any_nothing_stands_between(client: Client) -> None:
 
     assert type(producer) is Producer and type(consumer) is TopicConsumer
     assert type(await client.create_producer("t", interceptors=[Stamp("a")])) is (
-        InterceptedProducer)
+        InterceptedProducer
+    )
     for wrong in ("x", Stamp):
         with pytest.raises(InvalidArgument, match="interceptor"):
             await client.create_producer("t", interceptors=[wrong])

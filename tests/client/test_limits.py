@@ -38,8 +38,11 @@ async def test_pauses_between_attempts_double_up_to_the_maximum(
     await cluster.stop()
 
     async with Client(
-        url, clock=clock, operation_timeout_seconds=150,
-        initial_backoff_interval_ms=first_s * 1000, max_backoff_interval_ms=30_000,
+        url,
+        clock=clock,
+        operation_timeout_seconds=150,
+        initial_backoff_interval_ms=first_s * 1000,
+        max_backoff_interval_ms=30_000,
     ) as client:
         with pytest.raises(ConnectionFailed):
             await client.create_producer("t")

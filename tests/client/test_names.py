@@ -16,22 +16,41 @@ from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 
 
-@pytest.mark.parametrize("text, full", [
-    ("t", "persistent://public/default/t"),
-    ("a/b/t", "persistent://a/b/t"),
-    ("persistent://a/b/t", "persistent://a/b/t"),
-    ("non-persistent://a/b/t", "non-persistent://a/b/t"),
-    ("größe", "persistent://public/default/größe"),
-])
+@pytest.mark.parametrize(
+    "text, full",
+    [
+        ("t", "persistent://public/default/t"),
+        ("a/b/t", "persistent://a/b/t"),
+        ("persistent://a/b/t", "persistent://a/b/t"),
+        ("non-persistent://a/b/t", "non-persistent://a/b/t"),
+        ("größe", "persistent://public/default/größe"),
+    ],
+)
 def test_topic_names(text: str, full: str) -> None:
     assert TopicName.parse(text).full == full
     assert TopicName.parse(full) == TopicName.parse(text)
 
 
-@pytest.mark.parametrize("text", [
-    "", "a/b", "a/b/c/d", "kafka://a/b/t", "persistent://t", "persistent://a//t", "a/b/", "..",
-    "a b", "t\n", "x" * 256, "a!/b/t", "../b/t", "persistent://", "\ud800",
-])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        "a/b",
+        "a/b/c/d",
+        "kafka://a/b/t",
+        "persistent://t",
+        "persistent://a//t",
+        "a/b/",
+        "..",
+        "a b",
+        "t\n",
+        "x" * 256,
+        "a!/b/t",
+        "../b/t",
+        "persistent://",
+        "\ud800",
+    ],
+)
 def test_what_is_no_topic_name(text: str) -> None:
     with pytest.raises(InvalidTopicName):
         TopicName.parse(text)
@@ -62,7 +81,8 @@ def test_message_ids() -> None:
 
 def test_service_urls(monkeypatch: pytest.MonkeyPatch) -> None:
     assert ServiceUrl.parse("magnetar://a:1,b,[::1]:3") == ServiceUrl(
-        ("a:1", "b:6650", "[::1]:3"), False)
+        ("a:1", "b:6650", "[::1]:3"), False
+    )
     assert ServiceUrl.parse("magnetar+tls://a:1").tls
     monkeypatch.setenv("MAGNETAR_SERVICE_URL", "magnetar://x:5")
     assert ServiceUrl.default().addresses == ("x:5",)
@@ -73,10 +93,15 @@ def test_service_urls(monkeypatch: pytest.MonkeyPatch) -> None:
             ServiceUrl.parse(text)
 
 
-@pytest.mark.parametrize(("text", "meant"), [
-    ("127.0.0.1:6650", "magnetar://127.0.0.1:6650"), ("pulsar://a:1,b:2/", "magnetar://a:1,b:2"),
-    ("http://", "magnetar://host:port"), ("", "magnetar://host:port"),
-])
+@pytest.mark.parametrize(
+    ("text", "meant"),
+    [
+        ("127.0.0.1:6650", "magnetar://127.0.0.1:6650"),
+        ("pulsar://a:1,b:2/", "magnetar://a:1,b:2"),
+        ("http://", "magnetar://host:port"),
+        ("", "magnetar://host:port"),
+    ],
+)
 def test_what_is_no_service_url_is_corrected(text: str, meant: str) -> None:
     with pytest.raises(InvalidArgument, match=f"write {meant}$"):
         ServiceUrl.parse(text)
@@ -90,16 +115,22 @@ def test_the_package_exports_the_sdk() -> None:
     assert (Path(magnetar.__file__).parent / "py.typed").exists()
 
 
-@pytest.mark.parametrize("module, absent", [
-    ("magnetar", "grpc crc32c google typer"),
-    ("magnetar.sending.producer_core", "grpc google uvloop typer"),
-    ("magnetar.entry", "grpc google lz4 zstandard"),
-    ("magnetar.cli.app", "grpc google rich.table crc32c"),
-])
+@pytest.mark.parametrize(
+    "module, absent",
+    [
+        ("magnetar", "grpc crc32c google typer"),
+        ("magnetar.sending.producer_core", "grpc google uvloop typer"),
+        ("magnetar.entry", "grpc google lz4 zstandard"),
+        ("magnetar.cli.app", "grpc google rich.table crc32c"),
+    ],
+)
 def test_imports_stay_light(module: str, absent: str) -> None:
     code = f"import sys, {module}; print([m for m in {absent.split()} if m in sys.modules])"
     found = subprocess.run(
-        [sys.executable, "-c", code], check=True, capture_output=True, text=True,
+        [sys.executable, "-c", code],
+        check=True,
+        capture_output=True,
+        text=True,
         env={**os.environ, "PYTHONPATH": str(Path(magnetar.__file__).parent.parent)},
     )
 

@@ -33,13 +33,17 @@ async def test_an_encoded_batch_is_judged_by_its_largest_message_before_compress
     await producer.send_batch(batch(1, limit))
 
 
-@pytest.mark.parametrize(("option", "value", "problem"), [
-    ("time_to_live", 10**18, "time_to_live must be at most .*, not 1000000000000000000;"),
-    ("deliver_after", 10**18, "deliver_after is too long: 1000000000000000000;"),
-    ("deliver_after", -10**18, "too far in the past: -1000000000000000000;"),
-    ("deliver_after", 10**400, "too long"),
-    ("time_to_live", 1e308, "not a duration"),
-], ids=lambda value: str(value)[:20])
+@pytest.mark.parametrize(
+    ("option", "value", "problem"),
+    [
+        ("time_to_live", 10**18, "time_to_live must be at most .*, not 1000000000000000000;"),
+        ("deliver_after", 10**18, "deliver_after is too long: 1000000000000000000;"),
+        ("deliver_after", -(10**18), "too far in the past: -1000000000000000000;"),
+        ("deliver_after", 10**400, "too long"),
+        ("time_to_live", 1e308, "not a duration"),
+    ],
+    ids=lambda value: str(value)[:20],
+)
 async def test_a_duration_out_of_range_is_named_as_it_was_given(client, option, value, problem):
     producer = await client.create_producer("t")
 

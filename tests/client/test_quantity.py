@@ -15,32 +15,61 @@ from magnetar.quantity import count_of, span_ms, unit_of
 HOUR_MS = 3_600_000
 
 
-@pytest.mark.parametrize(("text", "meant_ms"), [
-    ("500ms", 500), ("90s", 90_000), ("90 s", 90_000), ("1.5h", 5_400_000), ("1H", HOUR_MS),
-    ("1h30m", 5_400_000), ("5 min 20 sec", 320_000), ("2 Days", 48 * HOUR_MS),
-    ("1w", 168 * HOUR_MS), (" 7d ", 168 * HOUR_MS), ("0", 0),
-])
+@pytest.mark.parametrize(
+    ("text", "meant_ms"),
+    [
+        ("500ms", 500),
+        ("90s", 90_000),
+        ("90 s", 90_000),
+        ("1.5h", 5_400_000),
+        ("1H", HOUR_MS),
+        ("1h30m", 5_400_000),
+        ("5 min 20 sec", 320_000),
+        ("2 Days", 48 * HOUR_MS),
+        ("1w", 168 * HOUR_MS),
+        (" 7d ", 168 * HOUR_MS),
+        ("0", 0),
+    ],
+)
 def test_spans_are_read_as_people_write_them(text: str, meant_ms: int) -> None:
     assert span_ms(text) == meant_ms
 
 
-@pytest.mark.parametrize(("text", "told"), [
-    ("60", "write 60s, 60m, 60h or 60d"), ("1x", "write a span"), ("h", "write a span"),
-    ("-1s", "write a span"), ("1,5h", "write a span"), ("", "write a span"),
-    ("3M", "minutes or months"), ("0.1ms", "too little"), ("9" * 100 + "d", "write a span"),
-])
+@pytest.mark.parametrize(
+    ("text", "told"),
+    [
+        ("60", "write 60s, 60m, 60h or 60d"),
+        ("1x", "write a span"),
+        ("h", "write a span"),
+        ("-1s", "write a span"),
+        ("1,5h", "write a span"),
+        ("", "write a span"),
+        ("3M", "minutes or months"),
+        ("0.1ms", "too little"),
+        ("9" * 100 + "d", "write a span"),
+    ],
+)
 def test_what_is_no_span_or_lacks_its_unit_is_refused(text: str, told: str) -> None:
     with pytest.raises(InvalidArgument, match=told):
         span_ms(text)
 
 
-@pytest.mark.parametrize(("name", "text", "number"), [
-    ("retention_bytes", "10MB", 10 << 20), ("retention_bytes", "10 MiB", 10 << 20),
-    ("retention_bytes", "10m", 10 << 20), ("retention_bytes", "1.5 GB", 3 << 29),
-    ("retention_bytes", "4096", 4096), ("retention_bytes", "-1", -1),
-    ("retention_minutes", "1h", 60), ("retention_minutes", "60", 60),
-    ("message_ttl_ms", "5s", 5_000), ("timeout_s", "500ms", 0.5), ("timeout_s", "1.5", 1.5),
-])
+@pytest.mark.parametrize(
+    ("name", "text", "number"),
+    [
+        ("retention_bytes", "10MB", 10 << 20),
+        ("retention_bytes", "10 MiB", 10 << 20),
+        ("retention_bytes", "10m", 10 << 20),
+        ("retention_bytes", "1.5 GB", 3 << 29),
+        ("retention_bytes", "4096", 4096),
+        ("retention_bytes", "-1", -1),
+        ("retention_minutes", "1h", 60),
+        ("retention_minutes", "60", 60),
+        ("message_ttl_ms", "5s", 5_000),
+        ("timeout_s", "500ms", 0.5),
+        ("timeout_s", "1.5", 1.5),
+    ],
+)
 def test_a_plain_number_is_in_the_unit_of_the_name(name: str, text: str, number: float) -> None:
     unit = unit_of(name)
 
@@ -57,9 +86,10 @@ def test_an_option_takes_its_own_unit_and_others(given: Any, taken: int) -> None
     assert in_unit("wait_ms", 0)(given) == taken
 
 
-@pytest.mark.parametrize(("given", "told"), [
-    ("-1", "from 0 to 60000"), ("2m", "from 0 to 60000"), ("0.5", "whole"), ("5MB", "write"),
-])
+@pytest.mark.parametrize(
+    ("given", "told"),
+    [("-1", "from 0 to 60000"), ("2m", "from 0 to 60000"), ("0.5", "whole"), ("5MB", "write")],
+)
 def test_an_option_says_what_it_takes(given: str, told: str) -> None:
     with pytest.raises(typer.BadParameter, match=told):
         in_unit("wait_ms", 0, 60_000)(given)

@@ -49,15 +49,18 @@ def key() -> Key:
     return Key("HS256", b"k" * 32)
 
 
-@pytest.mark.parametrize("claims, says", [
-    ({"sub": "a", "exp": 1}, "expired; get a new one"),
-    ({"sub": "a", "nbf": time.time() + 900}, "not valid yet"),
-    ({"sub": "a", "aud": "other", "iss": "us"}, "not for the audience 'here' but for 'other'"),
-    ({"sub": "a", "iss": "us"}, "no claim `aud`"),
-    ({"sub": "a", "aud": "here", "iss": "them"}, "not from the issuer 'us'"),
-    ({"aud": "here", "iss": "us"}, "no claim `sub`"),
-    ({"sub": "", "aud": "here", "iss": "us"}, "names no role"),
-])
+@pytest.mark.parametrize(
+    "claims, says",
+    [
+        ({"sub": "a", "exp": 1}, "expired; get a new one"),
+        ({"sub": "a", "nbf": time.time() + 900}, "not valid yet"),
+        ({"sub": "a", "aud": "other", "iss": "us"}, "not for the audience 'here' but for 'other'"),
+        ({"sub": "a", "iss": "us"}, "no claim `aud`"),
+        ({"sub": "a", "aud": "here", "iss": "them"}, "not from the issuer 'us'"),
+        ({"aud": "here", "iss": "us"}, "no claim `sub`"),
+        ({"sub": "", "aud": "here", "iss": "us"}, "names no role"),
+    ],
+)
 def test_claims_that_do_not_count(key: Key, claims: dict[str, Any], says: str) -> None:
     with pytest.raises(Unauthorized, match=says):
         Verifier("here", "us").identity(key.sign(claims), [key])
@@ -80,7 +83,8 @@ def test_signatures_that_do_not_count(key: Key, tmp_path: Path) -> None:
         (f"{head}.{other_claims}.{signature}", "was changed"),
         (unsigned({"sub": "app"}), "not signed with HS256"),
         (Key("HS512", b"k" * 64).sign({"sub": "app"}), "not signed with HS256"),
-        ("a.b.c", "no JSON Web Token"), (good * 400, "above 32768"),
+        ("a.b.c", "no JSON Web Token"),
+        (good * 400, "above 32768"),
     ):
         with pytest.raises(Unauthorized, match=says) as refused:
             Verifier().identity(token, [key])
@@ -89,6 +93,7 @@ def test_signatures_that_do_not_count(key: Key, tmp_path: Path) -> None:
 
 def signed_by_hand(secret: bytes) -> str:
     """With HS256; PyJWT refuses to do so with a public key."""
+
     def encoded(part: bytes) -> str:
         return base64.urlsafe_b64encode(part).rstrip(b"=").decode()
 
@@ -123,8 +128,13 @@ def test_a_public_key_is_recognised_however_it_is_saved(tmp_path: Path) -> None:
     pem = new_key("ES256")[1].decode()
     body, file = "".join(pem.splitlines()[1:-1]), tmp_path / "key"
     for content in (
-        pem.encode("utf-8-sig"), pem.encode("utf-16"), f"# ours\r\n{pem}".encode(), body.encode(),
-        base64.b64decode(body), pem.replace("\n", "\r").encode(), pem.encode("utf-16-le"),
+        pem.encode("utf-8-sig"),
+        pem.encode("utf-16"),
+        f"# ours\r\n{pem}".encode(),
+        body.encode(),
+        base64.b64decode(body),
+        pem.replace("\n", "\r").encode(),
+        pem.encode("utf-16-le"),
         f"# Zürich\n{pem}".encode("utf-16"),
     ):
         file.write_bytes(content)

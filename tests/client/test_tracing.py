@@ -54,7 +54,11 @@ async def test_the_receiver_continues_the_trace_with_its_baggage(traced: Traced)
     spans = await traced.spans(5)
     names = {span.context.span_id: name for name, span in spans.items()}
     assert {name: names[span.parent.span_id] for name, span in spans.items() if span.parent} == {
-        "send": "checkout", "receive": "send", "process": "send", "ship": "process"}
+        "send": "checkout",
+        "receive": "send",
+        "process": "send",
+        "ship": "process",
+    }
     assert spans["send"].attributes["messaging.message.id"] == str(message_id)
     assert spans["receive"].attributes["messaging.destination.subscription.name"] == "s"
     assert message.properties["own"] == "kept"

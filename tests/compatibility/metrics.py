@@ -28,11 +28,18 @@ async def metrics(folder: Path) -> dict[str, list[str]]:
         enter = cluster.enter_async_context
         await enter(parts.serve_metadata(folder / "metadata", addresses[0], addresses[1]))
         await initialize_metadata(
-            url, Security(), ["ensemble_size=1", "write_quorum=1", "ack_quorum=1"])
-        await enter(parts.serve_bookie(parts.Bookie(
-            url, 6.0, folder / "bookie", addresses[2], addresses[3])))
-        await enter(parts.serve_broker(parts.Broker(
-            url, 6.0, addresses[4], addresses[5], settings={"metrics.topics": 1})))
+            url, Security(), ["ensemble_size=1", "write_quorum=1", "ack_quorum=1"]
+        )
+        await enter(
+            parts.serve_bookie(
+                parts.Bookie(url, 6.0, folder / "bookie", addresses[2], addresses[3])
+            )
+        )
+        await enter(
+            parts.serve_broker(
+                parts.Broker(url, 6.0, addresses[4], addresses[5], settings={"metrics.topics": 1})
+            )
+        )
         client = await enter(Client(f"magnetar://{addresses[4]}"))
         consumer = await client.subscribe("t", "s", initial_position=InitialPosition.Earliest)
         await (await client.create_producer("t")).send(b"one")
@@ -56,7 +63,8 @@ async def _replicate(stack: AsyncExitStack, client: Client, address: Address) ->
     for one in (client, peer.client):
         await one.admin.policies.set(
             {"replication_clusters": "standalone,peer", "replicate_subscriptions": True},
-            namespace="public/default")
+            namespace="public/default",
+        )
 
     async def both_ways() -> bool:
         stats = await client.admin.topics.stats("t")

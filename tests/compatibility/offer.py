@@ -20,12 +20,25 @@ from typing import Any
 from tests.compatibility.metrics import metrics
 
 MODULES = (
-    "magnetar", "magnetar.sync", "magnetar.errors", "magnetar.admin.admin",
-    "magnetar.admin.cluster", "magnetar.admin.messages", "magnetar.admin.schedule",
-    "magnetar.admin.schedule_values", "magnetar.admin.subscriptions", "magnetar.admin.tenants",
-    "magnetar.admin.topic_values", "magnetar.admin.topics", "magnetar.admin.values",
-    "magnetar.admin.access", "magnetar.admin.clusters", "magnetar.admin.ledgers",
-    "magnetar.admin.permissions", "magnetar.identity", "magnetar.tracing",
+    "magnetar",
+    "magnetar.sync",
+    "magnetar.errors",
+    "magnetar.admin.admin",
+    "magnetar.admin.cluster",
+    "magnetar.admin.messages",
+    "magnetar.admin.schedule",
+    "magnetar.admin.schedule_values",
+    "magnetar.admin.subscriptions",
+    "magnetar.admin.tenants",
+    "magnetar.admin.topic_values",
+    "magnetar.admin.topics",
+    "magnetar.admin.values",
+    "magnetar.admin.access",
+    "magnetar.admin.clusters",
+    "magnetar.admin.ledgers",
+    "magnetar.admin.permissions",
+    "magnetar.identity",
+    "magnetar.tracing",
 )
 SPECIAL = ("__init__", "__aenter__", "__enter__", "__aiter__", "__iter__", "__await__")
 
@@ -36,7 +49,8 @@ def python_names() -> dict[str, Any]:
     for path in MODULES:
         module = importlib.import_module(path)
         names = getattr(module, "__all__", None) or [
-            name for name, value in vars(module).items()
+            name
+            for name, value in vars(module).items()
             if not name.startswith("_") and getattr(value, "__module__", None) == path
         ]
         for name in names:
@@ -52,8 +66,9 @@ def python_names() -> dict[str, Any]:
 def _bases(value: type) -> list[str]:
     """By which other classes of ours it can be caught or recognised."""
     return sorted(
-        base.__name__ for base in value.__mro__[1:] if base.__module__.startswith("magnetar")
-        and not base.__name__.startswith("_")
+        base.__name__
+        for base in value.__mro__[1:]
+        if base.__module__.startswith("magnetar") and not base.__name__.startswith("_")
     )
 
 
@@ -96,16 +111,21 @@ def commands() -> dict[str, Any]:
     def walk(path: str, command: Any) -> None:
         found[path] = {
             "options": sorted(
-                flag for one in command.params if one.param_type_name == "option"
+                flag
+                for one in command.params
+                if one.param_type_name == "option"
                 for flag in (*one.opts, *one.secondary_opts)
             ),
             "arguments": [
-                [one.name, one.required] for one in command.params
+                [one.name, one.required]
+                for one in command.params
                 if one.param_type_name == "argument"
             ],
             "switches": sorted(
-                flag for one in command.params
-                if one.param_type_name == "option" and one.is_flag for flag in one.opts
+                flag
+                for one in command.params
+                if one.param_type_name == "option" and one.is_flag
+                for flag in one.opts
             ),
         }
         for name, part in getattr(command, "commands", {}).items():
@@ -118,7 +138,8 @@ def commands() -> dict[str, Any]:
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as folder:
         offer = {
-            "python": python_names(), "commands": commands(),
+            "python": python_names(),
+            "commands": commands(),
             "metrics": asyncio.run(metrics(Path(folder))),
         }
     print(json.dumps(offer, indent=0, sort_keys=True))

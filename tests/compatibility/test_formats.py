@@ -31,8 +31,14 @@ def schema(parent, path=""):
         yield from ((path, enum.name, one.name, one.number) for one in enum.value)
     for service in getattr(parent, "service", ()):
         for one in service.method:
-            yield (service.name, one.name, one.input_type, one.output_type, one.client_streaming,
-                   one.server_streaming)
+            yield (
+                service.name,
+                one.name,
+                one.input_type,
+                one.output_type,
+                one.client_streaming,
+                one.server_streaming,
+            )
     for message in parent.nested_type if path else parent.message_type:
         yield from schema(message, f"{path}.{message.name}")
 
@@ -42,7 +48,8 @@ def test_the_grpc_schema_of_a_release_is_only_added_to(name):
     released = FileDescriptorSet.FromString((HERE / f"{name}.binpb").read_bytes()).file
     today = [
         FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)
-        for module in (broker_pb2, admin_pb2)]
+        for module in (broker_pb2, admin_pb2)
+    ]
 
     before, now = ({one for file in files for one in schema(file)} for files in (released, today))
 
@@ -54,12 +61,15 @@ def binary_formats():
     challenge = server.receive(memoryview(client.hello())).reply
     proof = client.receive(memoryview(challenge)).reply
     return {
-        "handshake: hello": client.hello(), "handshake: challenge": challenge,
-        "handshake: proof": proof, "handshake: welcome": server.receive(memoryview(proof)).reply,
+        "handshake: hello": client.hello(),
+        "handshake: challenge": challenge,
+        "handshake: proof": proof,
+        "handshake: welcome": server.receive(memoryview(proof)).reply,
         "handshake: error": encode_error(Status.UNAUTHORIZED, "no"),
         "metadata login": served_login._proof(Login("user", "password"), "client", KEY),
         "message id": MessageId(1, 2, 3, 4).serialize(),
-        "scheduled id": ScheduledId(1, 2, 3, 4).serialize()}
+        "scheduled id": ScheduledId(1, 2, 3, 4).serialize(),
+    }
 
 
 def records():
@@ -67,16 +77,47 @@ def records():
         "cluster in a key rotation": cluster.encode_cluster(ROTATING),
         "key confirmation": key_rotation._confirmation(ROTATING, "bookie b1").encode(),
         "restorations": restorations.encode_restorations(
-            restorations.RestorationsRecord((restorations.Restoration(1, 2, 3),))),
-        "ledger under repair": ledgers.encode_ledger(ledgers.LedgerMetadata(
-            1, 1, 1, 1, ledgers.LedgerState.OPEN, (ledgers.Fragment(0, ("b1",), True),),
-            close_requested=True)),
-        "bookie, all fields": bookies.encode_bookie(bookies.BookieRegistration(
-            "b1", ADDRESS, None, read_only=True, level=2, read_only_because="full",
-            takes_state=True, limbo=True, free_bytes=9), 7),
-        "broker, all fields": brokers.encode_broker(brokers.BrokerRegistration(
-            "b1", "i", ADDRESS, level=2, machine="m", more_addresses={"grpc+tls": ADDRESS},
-            listeners={"external": ADDRESS}, draining=True), 7)}
+            restorations.RestorationsRecord((restorations.Restoration(1, 2, 3),))
+        ),
+        "ledger under repair": ledgers.encode_ledger(
+            ledgers.LedgerMetadata(
+                1,
+                1,
+                1,
+                1,
+                ledgers.LedgerState.OPEN,
+                (ledgers.Fragment(0, ("b1",), True),),
+                close_requested=True,
+            )
+        ),
+        "bookie, all fields": bookies.encode_bookie(
+            bookies.BookieRegistration(
+                "b1",
+                ADDRESS,
+                None,
+                read_only=True,
+                level=2,
+                read_only_because="full",
+                takes_state=True,
+                limbo=True,
+                free_bytes=9,
+            ),
+            7,
+        ),
+        "broker, all fields": brokers.encode_broker(
+            brokers.BrokerRegistration(
+                "b1",
+                "i",
+                ADDRESS,
+                level=2,
+                machine="m",
+                more_addresses={"grpc+tls": ADDRESS},
+                listeners={"external": ADDRESS},
+                draining=True,
+            ),
+            7,
+        ),
+    }
 
 
 async def nodes():

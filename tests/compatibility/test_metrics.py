@@ -16,7 +16,7 @@ LABEL = re.compile(r"(\w+)[=!]~?\"|by \(([^)]+)\)")
 
 
 def test_the_page_lists_exactly_the_metrics_that_exist(
-    cluster_metrics: dict[str, list[str]]
+    cluster_metrics: dict[str, list[str]],
 ) -> None:
     page = (REPOSITORY / "docs/operating/metrics.md").read_text()
     listed = re.findall(r"^\| `(\w+)(?:\{([\w,]+)\})?` \| (\w+)", page, re.MULTILINE)
@@ -28,11 +28,12 @@ def test_the_page_lists_exactly_the_metrics_that_exist(
             expected[name + ending] = sorted(labels + more)
 
     assert expected == {
-        name: labels for name, labels in cluster_metrics.items() if not name.startswith("process_")}
+        name: labels for name, labels in cluster_metrics.items() if not name.startswith("process_")
+    }
 
 
 def test_alerts_and_dashboards_use_metrics_and_labels_that_exist(
-    cluster_metrics: dict[str, list[str]]
+    cluster_metrics: dict[str, list[str]],
 ) -> None:
     alerts = [rule["expr"] for group in RULES for rule in group["rules"]]
 

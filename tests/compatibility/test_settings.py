@@ -54,7 +54,8 @@ def test_every_key_sets_its_setting(process, source, tmp_path):
         arguments = [f"--set={key}={value}" for key, value in values.items()]
 
     result = CliRunner().invoke(
-        app, ["config", "show", process, "--json", *arguments], env=environment)
+        app, ["config", "show", process, "--json", *arguments], env=environment
+    )
 
     assert result.exit_code == 0, result.output
     shown, current = json.loads(result.stdout), current_settings(process)

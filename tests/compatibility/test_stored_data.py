@@ -75,10 +75,12 @@ async def test_what_was_acknowledged_stays_so_and_nothing_else_does(client: Clie
     holes = await client.subscribe("orders", "holes", consumer_type=ConsumerType.Shared)
     even = await client.subscribe("orders", "even", tags="even")
 
-    assert [int(message.properties["number"]) for message in await holes.receive_many(26, 10_000)] \
-        == [number for number in range(40) if number % 3]
-    assert [int(message.properties["number"]) for message in await even.receive_many(20, 10_000)] \
-        == list(range(0, 40, 2))
+    assert [
+        int(message.properties["number"]) for message in await holes.receive_many(26, 10_000)
+    ] == [number for number in range(40) if number % 3]
+    assert [
+        int(message.properties["number"]) for message in await even.receive_many(20, 10_000)
+    ] == list(range(0, 40, 2))
 
 
 @pytest.mark.parametrize(("member", "acknowledged"), [("web-1", 5), ("web-2", 12)])
@@ -86,23 +88,25 @@ async def test_each_member_of_a_broadcast_group_goes_on(
     client: Client, member: str, acknowledged: int
 ):
     consumer = await client.subscribe(
-        "orders", "caches", consumer_type=ConsumerType.Broadcast, consumer_name=member)
+        "orders", "caches", consumer_type=ConsumerType.Broadcast, consumer_name=member
+    )
 
     assert (await consumer.receive(10_000)).data == b"order %d" % acknowledged
 
 
-async def test_what_is_scheduled_waits_and_can_be_changed(
-    client: Client, expected: dict[str, Any]
-):
+async def test_what_is_scheduled_waits_and_can_be_changed(client: Client, expected: dict[str, Any]):
     producer = await client.create_producer("reminders")
     listed = await client.admin.schedule.list("reminders", page_size=1000)
 
     assert [one.deliver_at_ms - YEAR_2100_MS for one in listed.messages] == [
-        *(number for number in range(300) if number not in (7, 8)), 1_000_000]
+        *(number for number in range(300) if number not in (7, 8)),
+        1_000_000,
+    ]
     assert str(listed.messages[-1].scheduled_id) == expected["moved"]
     assert await producer.cancel(listed.messages[0].scheduled_id) is ScheduleOutcome.CANCELLED
     assert await producer.cancel(ScheduledId.parse(expected["cancelled"])) is (
-        ScheduleOutcome.CANCELLED)
+        ScheduleOutcome.CANCELLED
+    )
 
 
 async def test_failures_and_dead_letters(client: Client, expected: dict[str, Any]):
@@ -121,8 +125,7 @@ async def test_failures_and_dead_letters(client: Client, expected: dict[str, Any
 
 async def test_what_is_sent_again_is_recognised(client: Client, expected: dict[str, Any]):
     last = expected["orders_sequence_id"]
-    producer = await client.create_producer(
-        "orders", "till-1", initial_sequence_id=last - 1)
+    producer = await client.create_producer("orders", "till-1", initial_sequence_id=last - 1)
     again = await producer.send(b"order 39")
 
     assert await read(client, "orders") == [b"order %d" % number for number in range(40)]
@@ -132,7 +135,8 @@ async def test_what_is_sent_again_is_recognised(client: Client, expected: dict[s
 
 async def test_an_exclusive_producer_gets_a_higher_epoch(client: Client, expected: dict[str, Any]):
     leader = await client.create_producer(
-        "changelog", access_mode=ProducerAccessMode.ExclusiveWithFencing)
+        "changelog", access_mode=ProducerAccessMode.ExclusiveWithFencing
+    )
     following = await leader.send(b"second")
 
     assert leader.topic_epoch > expected["topic_epoch"]
@@ -146,8 +150,7 @@ async def test_tenants_policies_and_an_ended_topic(client: Client):
 
     assert (tenant.admin_roles, dict(tenant.properties)) == (("ops",), {"plan": "gold"})
     assert await admin.policies.get() == {"max_message_size_bytes": 2_000_000}
-    assert await admin.policies.get(namespace="acme/shop") == {
-        "message_ttl_ms": 4_000_000_000_000}
+    assert await admin.policies.get(namespace="acme/shop") == {"message_ttl_ms": 4_000_000_000_000}
     assert await admin.policies.get(topic="acme/shop/rolled") == {"max_ledger_entries": 3}
     assert await read(client, "ended") == [b"the last"]
     with pytest.raises(TopicTerminated):

@@ -46,12 +46,17 @@ async def test_subscriptions_keep_their_options_filters_and_backlogs(client: Cli
 
     assert await subscriptions.list(PARTS) == ("assembly", "paint", "qa-large", "unused")
     assert (assembly.max_deliveries, assembly.dead_letter_topic, assembly.hold_failed_keys) == (
-        5, "persistent://acme/plant/rejects", True)
+        5,
+        "persistent://acme/plant/rejects",
+        True,
+    )
     assert (large.filter, large.tags) == ("number >= 20", "even")
     assert await consumed(client, PARTS, "assembly", 20, **ASSEMBLY) == [
-        number for number in range(30) if number % 3]
+        number for number in range(30) if number % 3
+    ]
     assert await consumed(client, PARTS, "qa-large", 5, filter="number >= 20", tags="even") == [
-        *range(20, 30, 2)]
+        *range(20, 30, 2)
+    ]
     assert await consumed(client, PARTS, "unused", 30) == [*range(30)]
 
 
@@ -65,7 +70,8 @@ async def test_old_subscriptions_cover_partitions_that_are_added_now(client: Cli
 
     assert await consumed(client, PARTS, "unused", 60) == [*range(60)]
     assert await consumed(client, PARTS, "qa-large", 20, filter="number >= 20", tags="even") == [
-        *range(20, 60, 2)]
+        *range(20, 60, 2)
+    ]
 
 
 async def test_delayed_messages_and_dead_letters_reach_their_subscription(client: Client):
@@ -77,7 +83,9 @@ async def test_delayed_messages_and_dead_letters_reach_their_subscription(client
 
     assert (len(listed.messages), report.moved) == (6, 6)
     assert await consumed(client, PARTS, "paint", 12, consumer_type=ConsumerType.Shared) == [
-        *range(6), *range(100, 106)]
+        *range(6),
+        *range(100, 106),
+    ]
 
 
 async def test_grants_and_policies(client: Client):

@@ -92,14 +92,18 @@ async def test_the_standby_goes_on_alone_and_gets_the_rest_when_the_other_return
         await send_numbers(west, ORDERS, range(60, 70))
 
         assert await backlog(west, ORDERS, "billing") == [
-            *(number for number in range(30) if number % 3), *range(60, 70)]
+            *(number for number in range(30) if number % 3),
+            *range(60, 70),
+        ]
         assert await west.admin.permissions.list(namespace=SHOP) == (
-            Permission("till", ("produce",)),)
+            Permission("till", ("produce",)),
+        )
 
         async with start("east") as east:
             for client in (east, west):
                 await eventually(
-                    partial(backlog, client, ORDERS, "billing"), [*UNBILLED, *range(60, 70)])
+                    partial(backlog, client, ORDERS, "billing"), [*UNBILLED, *range(60, 70)]
+                )
                 await eventually(partial(stored, client, ORDERS), [*range(70)])
 
 

@@ -36,11 +36,14 @@ SMALL = replace(BrokerLimits(), schedule_memory_bytes=4_000)
 RUNS_WRITTEN_S = 2.0
 PARTS, GROWN = "acme/plant/parts", "acme/plant/grown"
 ASSEMBLY = {
-    "consumer_type": ConsumerType.KeyShared, "hold_failed_keys": True,
+    "consumer_type": ConsumerType.KeyShared,
+    "hold_failed_keys": True,
     "dead_letter_policy": DeadLetterPolicy(5, "acme/plant/rejects"),
 }
 AWAY = {
-    "consumer_type": ConsumerType.Shared, "tags": "even", "dead_letter_policy": DeadLetterPolicy(4),
+    "consumer_type": ConsumerType.Shared,
+    "tags": "even",
+    "dead_letter_policy": DeadLetterPolicy(4),
 }
 
 
@@ -57,15 +60,18 @@ async def write_first(client: Client, expected: dict[str, Any]) -> None:
     ) as producer:
         for number in range(40):
             producer.send(
-                f"order {number}".encode(), partition_key=f"customer-{number % 4}",
-                properties={"number": str(number)}, event_timestamp=1_700_000_000_000 + number,
+                f"order {number}".encode(),
+                partition_key=f"customer-{number % 4}",
+                properties={"number": str(number)},
+                event_timestamp=1_700_000_000_000 + number,
                 tag="even" if number % 2 == 0 else "odd",
             )
             if number % 10 == 9:
                 await producer.flush()
         expected["orders_sequence_id"] = producer.last_sequence_id
     holes = await client.subscribe(
-        "orders", "holes", consumer_type=ConsumerType.Shared, initial_position=EARLIEST)
+        "orders", "holes", consumer_type=ConsumerType.Shared, initial_position=EARLIEST
+    )
     for message in await holes.receive_many(40, 10_000):
         if int(message.properties["number"]) % 3 == 0:
             await holes.acknowledge(message)
@@ -82,8 +88,12 @@ async def write_first(client: Client, expected: dict[str, Any]) -> None:
 
     for member, count in (("web-1", 5), ("web-2", 12)):
         consumer = await client.subscribe(
-            "orders", "caches", consumer_type=ConsumerType.Broadcast, consumer_name=member,
-            initial_position=EARLIEST)
+            "orders",
+            "caches",
+            consumer_type=ConsumerType.Broadcast,
+            consumer_name=member,
+            initial_position=EARLIEST,
+        )
         for message in (await consumer.receive_many(40, 10_000))[:count]:
             await consumer.acknowledge(message)
         await consumer.close()
@@ -115,8 +125,12 @@ async def write_partitioned(client: Client) -> None:
     await send_numbers(client, PARTS, range(100, 106), deliver_at=YEAR_2100_MS)
 
     paint = await client.subscribe(
-        PARTS, "paint", consumer_type=ConsumerType.Shared, initial_position=EARLIEST,
-        dead_letter_policy=DeadLetterPolicy(1))
+        PARTS,
+        "paint",
+        consumer_type=ConsumerType.Shared,
+        initial_position=EARLIEST,
+        dead_letter_policy=DeadLetterPolicy(1),
+    )
     for _ in range(30):
         message = await paint.receive(10_000)
         if int(message.data) < 6:
@@ -137,11 +151,18 @@ async def write_partitioned(client: Client) -> None:
 async def send_numbers(client: Client, topic: str, numbers: range, **options: Any) -> None:
     """Each with a key of its own, so that all partitions get some."""
     async with await client.create_producer(topic) as producer:
-        await asyncio.gather(*(
-            producer.send(
-                b"%d" % number, {"number": str(number)}, partition_key=f"key-{number}",
-                tag="odd" if number % 2 else "even", **options)
-            for number in numbers))
+        await asyncio.gather(
+            *(
+                producer.send(
+                    b"%d" % number,
+                    {"number": str(number)},
+                    partition_key=f"key-{number}",
+                    tag="odd" if number % 2 else "even",
+                    **options,
+                )
+                for number in numbers
+            )
+        )
 
 
 async def write_then(client: Client, expected: dict[str, Any]) -> None:
@@ -159,8 +180,13 @@ async def write_then(client: Client, expected: dict[str, Any]) -> None:
     async with await client.create_producer("jobs") as producer:
         await (await producer.send_many([b"good", b"bad", b"slow"]))
     workers = await client.subscribe(
-        "jobs", "workers", consumer_type=ConsumerType.Shared, initial_position=EARLIEST,
-        redelivery_backoff=[0.01], dead_letter_policy=DeadLetterPolicy(max_deliveries=2))
+        "jobs",
+        "workers",
+        consumer_type=ConsumerType.Shared,
+        initial_position=EARLIEST,
+        redelivery_backoff=[0.01],
+        dead_letter_policy=DeadLetterPolicy(max_deliveries=2),
+    )
     buried = 0
     while buried < 2:
         message = await workers.receive(10_000)
@@ -175,7 +201,8 @@ async def write_then(client: Client, expected: dict[str, Any]) -> None:
     await workers.close()
 
     leader = await client.create_producer(
-        "changelog", "leader", access_mode=ProducerAccessMode.Exclusive)
+        "changelog", "leader", access_mode=ProducerAccessMode.Exclusive
+    )
     expected["changelog_id"] = str(await leader.send(b"first"))
     expected["topic_epoch"] = leader.topic_epoch
 

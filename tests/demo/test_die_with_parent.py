@@ -22,8 +22,18 @@ PARENT = "import subprocess, sys; subprocess.run(sys.argv[1:])"
 @pytest.mark.parametrize("platform", sorted({sys.platform, "darwin"}))
 def test_a_child_ends_when_its_parent_is_killed(platform):
     command = [
-        sys.executable, "-c", PARENT, sys.executable, "-c", WRAPPER, platform,
-        die_with_parent.__file__, "sh", "-c", "echo started; exec sleep 100"]
+        sys.executable,
+        "-c",
+        PARENT,
+        sys.executable,
+        "-c",
+        WRAPPER,
+        platform,
+        die_with_parent.__file__,
+        "sh",
+        "-c",
+        "echo started; exec sleep 100",
+    ]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as parent:
         assert parent.stdout.readline() == b"started\n"
 

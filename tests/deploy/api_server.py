@@ -25,15 +25,27 @@ def _discovery() -> dict[str, Object]:
     pages: dict[str, Object] = {
         "/version": {"major": "1", "minor": "34", "gitVersion": "v1.34.0"},
         "/api": {"kind": "APIVersions", "versions": ["v1"]},
-        "/apis": {"kind": "APIGroupList", "groups": [
-            {"name": one.partition("/")[0], "versions": [{"groupVersion": one, "version": "v1"}]}
-            for one in KINDS if "/" in one]},
+        "/apis": {
+            "kind": "APIGroupList",
+            "groups": [
+                {
+                    "name": one.partition("/")[0],
+                    "versions": [{"groupVersion": one, "version": "v1"}],
+                }
+                for one in KINDS
+                if "/" in one
+            ],
+        },
     }
     for version, kinds in KINDS.items():
         pages[f"/apis/{version}" if "/" in version else f"/api/{version}"] = {
-            "kind": "APIResourceList", "groupVersion": version, "resources": [
+            "kind": "APIResourceList",
+            "groupVersion": version,
+            "resources": [
                 {"name": name, "kind": kind, "namespaced": True, "verbs": ["get"]}
-                for name, kind in kinds.items()]}
+                for name, kind in kinds.items()
+            ],
+        }
     return pages
 
 
@@ -42,7 +54,8 @@ def api_server(stateful_sets: list[Object], folder: Path) -> Iterator[Path]:
     """Serve the StatefulSets in the namespace `space`, and yield a kubeconfig file."""
     pages = _discovery() | {
         f"/apis/apps/v1/namespaces/space/statefulsets/{one['metadata']['name']}": one
-        for one in stateful_sets}
+        for one in stateful_sets
+    }
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -58,12 +71,22 @@ def api_server(stateful_sets: list[Object], folder: Path) -> Iterator[Path]:
     with ThreadingHTTPServer((LOOPBACK, 0), Handler) as server:
         kubeconfig = folder / "kubeconfig"
         kubeconfig.touch(0o600)
-        kubeconfig.write_text(json.dumps({
-            "apiVersion": "v1", "kind": "Config", "current-context": "mock",
-            "contexts": [{"name": "mock", "context": {"cluster": "mock"}}],
-            "clusters": [
-                {"name": "mock", "cluster": {"server": f"http://{LOOPBACK}:{server.server_port}"}}],
-        }))
+        kubeconfig.write_text(
+            json.dumps(
+                {
+                    "apiVersion": "v1",
+                    "kind": "Config",
+                    "current-context": "mock",
+                    "contexts": [{"name": "mock", "context": {"cluster": "mock"}}],
+                    "clusters": [
+                        {
+                            "name": "mock",
+                            "cluster": {"server": f"http://{LOOPBACK}:{server.server_port}"},
+                        }
+                    ],
+                }
+            )
+        )
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         try:

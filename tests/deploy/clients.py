@@ -14,8 +14,11 @@ PATIENCE_S: Final = 120
 
 def connect(url: str, token: str = "", listener: str = "") -> Client:
     return Client(
-        url, operation_timeout_seconds=PATIENCE_S, listener_name=listener,
-        authentication=AuthenticationToken(token) if token else None)
+        url,
+        operation_timeout_seconds=PATIENCE_S,
+        listener_name=listener,
+        authentication=AuthenticationToken(token) if token else None,
+    )
 
 
 def numbered(start: int, stop: int) -> list[bytes]:

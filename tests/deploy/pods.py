@@ -25,18 +25,23 @@ def as_compose_file(objects: list[Object], namespace: str, secrets: Path) -> Obj
             host = f"{pod}.{group['spec']['serviceName']}.{namespace}.svc.cluster.local"
             before = {
                 f"{pod}-{one['name']}": _service(pod, spec, one, secrets)
-                for one in spec.get("initContainers", [])}
+                for one in spec.get("initContainers", [])
+            }
             [container] = spec["containers"]
             services |= before
             services[pod] = _service(pod, spec, container, secrets) | {
-                "networks": {"default": {"aliases": [host]}}, "restart": "always",
+                "networks": {"default": {"aliases": [host]}},
+                "restart": "always",
                 "healthcheck": _healthcheck(container["readinessProbe"]),
                 "depends_on": {
-                    name: {"condition": "service_completed_successfully"} for name in before}}
+                    name: {"condition": "service_completed_successfully"} for name in before
+                },
+            }
     for spec in (one["spec"] for one in of_kind(objects, "Service")):
         if spec.get("type") == "NodePort":
             services[spec["selector"]["statefulset.kubernetes.io/pod-name"]]["ports"] = [
-                f"127.0.0.1:{port['nodePort']}:{port['port']}" for port in spec["ports"]]
+                f"127.0.0.1:{port['nodePort']}:{port['port']}" for port in spec["ports"]
+            ]
     return {"services": services}
 
 
@@ -47,23 +52,34 @@ def _service(pod: str, spec: Object, container: Object, secrets: Path) -> Object
 
     folders = {
         one["name"]: secrets / one["secret"]["secretName"]
-        for one in spec["volumes"] if "secret" in one}
+        for one in spec["volumes"]
+        if "secret" in one
+    }
     return {
-        "image": container["image"], "read_only": True,
+        "image": container["image"],
+        "read_only": True,
         "environment": {
             one["name"]: expand(one["value"]) for one in container["env"] if "value" in one
-        } | {"POD": pod},
+        }
+        | {"POD": pod},
         "volumes": [
-            f"{folders[one['name']]}:{one['mountPath']}:ro" if one["name"] in folders
-            else one["mountPath"] for one in container["volumeMounts"]],
+            f"{folders[one['name']]}:{one['mountPath']}:ro"
+            if one["name"] in folders
+            else one["mountPath"]
+            for one in container["volumeMounts"]
+        ],
     } | {
         key: [*map(expand, container[field])]
         for key, field in {"entrypoint": "command", "command": "args"}.items()
-        if field in container}
+        if field in container
+    }
 
 
 def _healthcheck(probe: Object) -> Object:
     fetch = "import urllib.request as r; r.urlopen('http://127.0.0.1:{port}{path}')"
-    command = probe["exec"]["command"] if "exec" in probe else [
-        "python3", "-c", fetch.format(**probe["httpGet"])]
+    command = (
+        probe["exec"]["command"]
+        if "exec" in probe
+        else ["python3", "-c", fetch.format(**probe["httpGet"])]
+    )
     return {"test": ["CMD", *command], "interval": f"{probe['periodSeconds']}s"}

@@ -16,16 +16,23 @@ from tests.deploy.compose_file import DEPLOY
 
 LIMIT_S: Final = 600.0
 BASE_IMAGE: Final = os.environ.get("MAGNETAR_BASE_IMAGE") or "magnetar-debian:bookworm"
-COMPOSE_COMMAND: Final = ["docker-compose"] if shutil.which("docker-compose") else [
-    "docker", "compose"]
+COMPOSE_COMMAND: Final = (
+    ["docker-compose"] if shutil.which("docker-compose") else ["docker", "compose"]
+)
 SPARE_PORTS: Final = 50
 """The engine takes free ones among these."""
 
 
 def output_of(*command: str | Path, **variables: str) -> str:
     done = subprocess.run(
-        command, env=os.environ | variables, stdin=subprocess.DEVNULL, capture_output=True,
-        text=True, timeout=LIMIT_S, check=False)
+        command,
+        env=os.environ | variables,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=LIMIT_S,
+        check=False,
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -33,9 +40,10 @@ def output_of(*command: str | Path, **variables: str) -> str:
 def engine_problem() -> str:
     """Why there is no Docker engine with Compose; empty if there is one."""
     for command in (["docker", "info"], [*COMPOSE_COMMAND, "version"]):
-        if not shutil.which(command[0]) or subprocess.run(
-            command, capture_output=True, check=False
-        ).returncode:
+        if (
+            not shutil.which(command[0])
+            or subprocess.run(command, capture_output=True, check=False).returncode
+        ):
             return f"needs Docker with Compose, but `{' '.join(command)}` fails"
     return ""
 
@@ -55,13 +63,20 @@ class Project:
         self.files = files
         lowest = free_port()
         self.variables = {
-            "MAGNETAR_PORTS": f"{lowest}-{lowest + SPARE_PORTS}", "MAGNETAR_BASE_IMAGE": BASE_IMAGE,
-            **{f"MAGNETAR_{site}HTTP_PORT": "0" for site in ("", "EAST_", "WEST_")}, **variables}
+            "MAGNETAR_PORTS": f"{lowest}-{lowest + SPARE_PORTS}",
+            "MAGNETAR_BASE_IMAGE": BASE_IMAGE,
+            **{f"MAGNETAR_{site}HTTP_PORT": "0" for site in ("", "EAST_", "WEST_")},
+            **variables,
+        }
 
     def compose(self, *arguments: str) -> str:
         return output_of(
-            *COMPOSE_COMMAND, *(f"--file={file}" for file in self.files),
-            f"--project-name={self.name}", *arguments, **self.variables)
+            *COMPOSE_COMMAND,
+            *(f"--file={file}" for file in self.files),
+            f"--project-name={self.name}",
+            *arguments,
+            **self.variables,
+        )
 
     def published(self, service: str, port: int, replica: int = 1) -> str:
         return self.compose("port", f"--index={replica}", service, str(port)).strip()

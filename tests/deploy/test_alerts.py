@@ -33,11 +33,18 @@ SITUATIONS = {
     "all are gone": (cluster([GONE] * 2, [GONE] * 3), {"NoBrokers", "NoBookies"}),
     "a broker is gone": (cluster([ALWAYS, GONE]), {"ProcessMissing"}),
     "a bookie is gone": (
-        cluster(bookies=[ALWAYS, ALWAYS, GONE]), {"ProcessMissing", "TooFewBookies"}),
+        cluster(bookies=[ALWAYS, ALWAYS, GONE]),
+        {"ProcessMissing", "TooFewBookies"},
+    ),
     "a broker has a new address": (cluster([ALWAYS, GONE, "_x37 1x23"]), set()),
-    "a topic with old drops arrives": (cluster() | {
-        'magnetar_replication_dropped_messages{namespace="a/b",peer="west"}': "0x55 7x4",
-        DISCARDED: "0x60"}, set()),
+    "a topic with old drops arrives": (
+        cluster()
+        | {
+            'magnetar_replication_dropped_messages{namespace="a/b",peer="west"}': "0x55 7x4",
+            DISCARDED: "0x60",
+        },
+        set(),
+    ),
     "more drops": (cluster() | {DISCARDED: "2x55 7x4"}, DROPS),
     "drops before the first scrape": (cluster() | {DISCARDED: "_x55 7x5"}, DROPS),
     "old drops after a gap in scrapes": (cluster() | {DISCARDED: "7x20 _x35 7x4"}, set()),
@@ -47,14 +54,31 @@ SITUATIONS = {
 @needs("promtool")
 @pytest.mark.parametrize(("series", "firing"), SITUATIONS.values(), ids=SITUATIONS)
 def test_exactly_the_right_alerts_fire(series, firing, tmp_path):
-    (tmp_path / "test.yml").write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": [{
-        "interval": "1m",
-        "input_series": [{"series": name, "values": values} for name, values in series.items()],
-        "promql_expr_test": [{
-            "expr": 'group by (alertname) (ALERTS{alertstate="firing"})', "eval_time": "60m",
-            "exp_samples": [
-                {"labels": f'{{alertname="Magnetar{name}"}}', "value": 1} for name in firing]}],
-    }]}))
+    (tmp_path / "test.yml").write_text(
+        yaml.safe_dump(
+            {
+                "rule_files": [str(RULES)],
+                "tests": [
+                    {
+                        "interval": "1m",
+                        "input_series": [
+                            {"series": name, "values": values} for name, values in series.items()
+                        ],
+                        "promql_expr_test": [
+                            {
+                                "expr": 'group by (alertname) (ALERTS{alertstate="firing"})',
+                                "eval_time": "60m",
+                                "exp_samples": [
+                                    {"labels": f'{{alertname="Magnetar{name}"}}', "value": 1}
+                                    for name in firing
+                                ],
+                            }
+                        ],
+                    }
+                ],
+            }
+        )
+    )
 
     output_of("promtool", "test", "rules", tmp_path / "test.yml")
 
@@ -64,4 +88,5 @@ def test_the_page_lists_all_alerts():
     groups = yaml.safe_load(RULES.read_text())["groups"]
 
     assert {*re.findall(r"^\| `(Magnetar\w+)` \|", page, re.MULTILINE)} == {
-        rule["alert"] for group in groups for rule in group["rules"]}
+        rule["alert"] for group in groups for rule in group["rules"]
+    }

@@ -49,9 +49,12 @@ def test_the_commands_of_the_readme_build_a_cluster_that_serves_the_host() -> No
     project, port = Project(COMPOSE, MAGNETAR_TAG="readme"), str(free_port())
     try:
         shown = output_of(
-            "sh", "-ec", f"cd '{DEPLOY.parent}'\n{commands.replace('8080', port)}",
-            **project.variables | {
-                "COMPOSE_PROJECT_NAME": project.name, "MAGNETAR_HTTP_PORT": port})
+            "sh",
+            "-ec",
+            f"cd '{DEPLOY.parent}'\n{commands.replace('8080', port)}",
+            **project.variables
+            | {"COMPOSE_PROJECT_NAME": project.name, "MAGNETAR_HTTP_PORT": port},
+        )
     finally:
         project.remove()
         output_of("docker", "rmi", "--force", "magnetar:readme", "magnetar-zookeeper:readme")
@@ -69,15 +72,20 @@ def test_a_replaced_container_continues_with_the_disk_of_the_removed_one(project
     wait_until_healthy(project, 3 + 3 + 2)
     with connect(project.url(), project.token()) as client:
         assert [one.bookie_id for one in client.admin.bookies.list()] == [
-            "bookie-1", "bookie-2", "bookie-3"]
+            "bookie-1",
+            "bookie-2",
+            "bookie-3",
+        ]
 
 
 def test_nothing_is_lost_when_a_bookie_and_a_zookeeper_are_killed(project: Project) -> None:
     token, sent = project.token(), numbered(0, 20_000)
     victims = [project.compose("ps", "-q", name).split()[0] for name in ("bookie", "zookeeper-2")]
     with (
-        connect(project.url(), token) as first, connect(project.url(replica=2), token) as second,
-        second.subscribe("orders", "s") as consumer, ThreadPoolExecutor() as threads,
+        connect(project.url(), token) as first,
+        connect(project.url(replica=2), token) as second,
+        second.subscribe("orders", "s") as consumer,
+        ThreadPoolExecutor() as threads,
     ):
         publish(first, "orders", sent[:10_000])
         killing = threads.submit(output_of, "docker", "kill", *victims)
@@ -122,7 +130,8 @@ def test_a_bookie_that_lost_its_disk_returns_once_the_loss_is_accepted(project: 
     [lost] = output_of("docker", "ps", "-aq", f"--filter=name={project.name}.bookie.2").split()
     output_of("docker", "stop", lost)
     once = project.compose(
-        "run", "--detach", "--no-deps", "-e", "REPLICA=2", "bookie", "--accept-loss").strip()
+        "run", "--detach", "--no-deps", "-e", "REPLICA=2", "bookie", "--accept-loss"
+    ).strip()
     wait_until(lambda: "bookie-2 ready" in output_of("sh", "-c", f"docker logs {once} 2>&1"))
     output_of("docker", "rm", "--force", once)
     output_of("docker", "start", lost)
@@ -133,8 +142,10 @@ def test_a_bookie_that_lost_its_disk_returns_once_the_loss_is_accepted(project: 
 def test_prometheus_scrapes_every_replica(project: Project) -> None:
     build_images(DEPLOY / "build-prometheus-image.sh")
     project.variables |= {
-        "COMPOSE_PROFILES": "monitoring", "MAGNETAR_PROMETHEUS_IMAGE": "magnetar-prometheus:latest",
-        "MAGNETAR_PROMETHEUS_PORT": str(free_port())}
+        "COMPOSE_PROFILES": "monitoring",
+        "MAGNETAR_PROMETHEUS_IMAGE": "magnetar-prometheus:latest",
+        "MAGNETAR_PROMETHEUS_PORT": str(free_port()),
+    }
 
     project.compose("up", "--detach", "prometheus")
 

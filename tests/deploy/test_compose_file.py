@@ -38,7 +38,8 @@ def test_each_image_is_built_by_one_service_and_never_pulled(file: str) -> None:
     own = [one for one in services if one["image"].startswith("magnetar")]
 
     assert sorted(one["image"] for one in own if "build" in one) == sorted(
-        {one["image"] for one in own})
+        {one["image"] for one in own}
+    )
     assert {one["pull_policy"] for one in own} == {"never"}
 
 
@@ -53,8 +54,12 @@ def test_every_broker_has_a_port() -> None:
 
 def test_data_is_in_named_volumes() -> None:
     """Which `down` keeps, and `down --volumes` deletes; nameless ones would be left behind."""
-    mounted = [volume.partition(":")[0] for service in SERVICES.values()
-               for volume in service.get("volumes", []) if not volume.startswith("./")]
+    mounted = [
+        volume.partition(":")[0]
+        for service in SERVICES.values()
+        for volume in service.get("volumes", [])
+        if not volume.startswith("./")
+    ]
 
     assert set(mounted) == set(FILE["volumes"])
     assert all(name.endswith("secrets") for name in mounted if mounted.count(name) > 1)

@@ -29,7 +29,8 @@ EVERYTHING = (
     "broker.volumes[0].configMap.name=ca,broker.volumeMounts[0].name=ca,"
     "broker.volumeMounts[0].mountPath=/ca,bookie.topologySpreadConstraints[0].maxSkew=1,"
     "bookie.topologySpreadConstraints[0].topologyKey=zone,"
-    "bookie.topologySpreadConstraints[0].whenUnsatisfiable=DoNotSchedule")
+    "bookie.topologySpreadConstraints[0].whenUnsatisfiable=DoNotSchedule"
+)
 
 pytestmark = [pytest.mark.slow, needs("helm")]
 
@@ -39,11 +40,17 @@ def render(values: str) -> list[Object]:
     return [one for one in yaml.safe_load_all(text) if one]
 
 
-@pytest.mark.parametrize(("options", "restricted"), [
-    ("", True), ("--is-upgrade", False), ("--is-upgrade --set=restrictAccess=true", True),
-    ("--set=restrictAccess=false", False), ("--set=podMonitor.tokenSecret=scrape", True),
-    ("--set=podMonitor.tokenSecret=scrape,existingSecret=own", False),
-])
+@pytest.mark.parametrize(
+    ("options", "restricted"),
+    [
+        ("", True),
+        ("--is-upgrade", False),
+        ("--is-upgrade --set=restrictAccess=true", True),
+        ("--set=restrictAccess=false", False),
+        ("--set=podMonitor.tokenSecret=scrape", True),
+        ("--set=podMonitor.tokenSecret=scrape,existingSecret=own", False),
+    ],
+)
 def test_only_new_releases_restrict_access_unasked(options: str, restricted: bool) -> None:
     text = output_of("helm", "template", "demo", CHART, *options.split())
 
@@ -65,8 +72,16 @@ def test_the_objects_match_the_schemas_of_kubernetes(values: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "value", ["zookeeper.replicas=2", "bookie.replicas=2", "broker.replica=3", "brokers=3",
-              "runAsUser=0", "broker.env[0].value=nameless"])
+    "value",
+    [
+        "zookeeper.replicas=2",
+        "bookie.replicas=2",
+        "broker.replica=3",
+        "brokers=3",
+        "runAsUser=0",
+        "broker.env[0].value=nameless",
+    ],
+)
 def test_a_wrong_value_is_refused(value: str) -> None:
     with pytest.raises(AssertionError, match="specifications of the schema"):
         render(value)
@@ -79,13 +94,15 @@ def test_the_chart_has_the_version_of_the_package() -> None:
 def pods_of(values: str) -> dict[str, Object]:
     return {
         one["metadata"]["name"].removeprefix("demo-"): one["spec"]["template"]
-        for one in of_kind(render(values), "StatefulSet")}
+        for one in of_kind(render(values), "StatefulSet")
+    }
 
 
 @pytest.mark.parametrize(("values", "tag"), [("", __version__), ("image.tag=latest", "latest")])
 def test_images_have_the_version_of_the_chart_by_default(values: str, tag: str) -> None:
     assert {
-        one["image"] for pod in pods_of(values).values()
+        one["image"]
+        for pod in pods_of(values).values()
         for one in pod["spec"]["containers"] + pod["spec"].get("initContainers", [])
     } == {f"magnetar:{tag}", f"magnetar-zookeeper:{tag}"}
 
@@ -117,8 +134,9 @@ def test_values_reach_the_pods_of_their_role_only() -> None:
         assert "--superuser=admin" not in container["args"]
 
 
-@pytest.mark.parametrize(("values", "user"), [
-    ("", 1000), ("runAsUser=1000660000", 1000660000), ("runAsUser=auto", None)])
+@pytest.mark.parametrize(
+    ("values", "user"), [("", 1000), ("runAsUser=1000660000", 1000660000), ("runAsUser=auto", None)]
+)
 def test_the_user_can_be_chosen_or_left_to_the_platform(values: str, user: int | None) -> None:
     for pod in pods_of(values).values():
         context = pod["spec"]["securityContext"]
@@ -136,31 +154,49 @@ def test_values_that_an_older_release_lacks_have_their_defaults() -> None:
 def upgrade(running: list[Object], values: str, folder: Path) -> None:
     with api_server(of_kind(running, "StatefulSet"), folder) as kubeconfig:
         output_of(
-            "helm", "template", "demo", CHART, "--namespace=space", f"--set={values}",
-            "--dry-run=server", "--is-upgrade", "--disable-openapi-validation",
-            f"--kubeconfig={kubeconfig}")
+            "helm",
+            "template",
+            "demo",
+            CHART,
+            "--namespace=space",
+            f"--set={values}",
+            "--dry-run=server",
+            "--is-upgrade",
+            "--disable-openapi-validation",
+            f"--kubeconfig={kubeconfig}",
+        )
 
 
-@pytest.mark.parametrize(("before", "after", "error"), [
-    ("", "bookie.storage.size=200Gi", "bookie.storage.size cannot change from 100Gi to 200Gi"),
-    ("", "zookeeper.storage.size=10G", "zookeeper.storage.size cannot change from 10Gi to 10G"),
-    ("", "bookie.storage.className=fast", 'className cannot change from "" to "fast"'),
-    ("", "zookeeper.replicas=1", "zookeeper.replicas cannot change from 3 to 1"),
-    ("", "tlsSecret=tls", "cannot turn TLS on"),
-    ("tlsSecret=tls", "", "cannot turn TLS off"),
-])
+@pytest.mark.parametrize(
+    ("before", "after", "error"),
+    [
+        ("", "bookie.storage.size=200Gi", "bookie.storage.size cannot change from 100Gi to 200Gi"),
+        ("", "zookeeper.storage.size=10G", "zookeeper.storage.size cannot change from 10Gi to 10G"),
+        ("", "bookie.storage.className=fast", 'className cannot change from "" to "fast"'),
+        ("", "zookeeper.replicas=1", "zookeeper.replicas cannot change from 3 to 1"),
+        ("", "tlsSecret=tls", "cannot turn TLS on"),
+        ("tlsSecret=tls", "", "cannot turn TLS off"),
+    ],
+)
 def test_a_harmful_upgrade_is_refused(before: str, after: str, error: str, tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match=error):
         upgrade(render(before), after, tmp_path)
 
 
-@pytest.mark.parametrize(("before", "after"), [
-    (EVERYTHING, f"{EVERYTHING},bookie.replicas=4,tlsSecret=renewed,image.tag=next"),
-    ("bookie.storage.size=1Ti", "bookie.storage.size=1024Gi"),
-    ("", "tlsSecret=tls,bookie.options={--tls-mode=permissive},"
-         "broker.options={--tls-mode,permissive,--tls-port=6651}"),
-    ("broker.replicas=0", "broker.replicas=0,tlsSecret=tls"),
-], ids=["other values", "the same size", "permissive TLS", "TLS without brokers"])
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (EVERYTHING, f"{EVERYTHING},bookie.replicas=4,tlsSecret=renewed,image.tag=next"),
+        ("bookie.storage.size=1Ti", "bookie.storage.size=1024Gi"),
+        (
+            "",
+            "tlsSecret=tls,bookie.options={--tls-mode=permissive},"
+            "broker.options={--tls-mode,permissive,--tls-port=6651}",
+        ),
+        ("broker.replicas=0", "broker.replicas=0,tlsSecret=tls"),
+    ],
+    ids=["other values", "the same size", "permissive TLS", "TLS without brokers"],
+)
 def test_a_harmless_upgrade_is_accepted(before: str, after: str, tmp_path: Path) -> None:
     upgrade(render(before), after, tmp_path)
 
@@ -174,7 +210,8 @@ def test_a_disk_can_grow_once_its_stateful_set_is_deleted(tmp_path: Path) -> Non
 def write_secrets(folder: Path, generated: Object) -> None:
     authority = trustme.CA()
     certificate = authority.issue_cert(
-        LOOPBACK, *(f"*.demo-{role}.space.svc.cluster.local" for role in ("bookie", "broker")))
+        LOOPBACK, *(f"*.demo-{role}.space.svc.cluster.local" for role in ("bookie", "broker"))
+    )
     files = {
         "tls/ca.crt": authority.cert_pem.bytes(),
         "tls/tls.crt": certificate.cert_chain_pems[0].bytes(),
@@ -193,7 +230,8 @@ def test_the_pods_serve_an_external_client_with_tls(
     port, sent = free_port(), numbered(0, 10)
     objects = render(
         f"tlsSecret=tls,externalAccess.host={LOOPBACK},externalAccess.firstNodePort={port},"
-        "broker.options={--set=relays=1},image.tag=latest")
+        "broker.options={--set=relays=1},image.tag=latest"
+    )
     write_secrets(tmp_path, *of_kind(objects, "Secret"))
     (tmp_path / "pods.yml").write_text(yaml.safe_dump(as_compose_file(objects, "space", tmp_path)))
     monkeypatch.setenv("MAGNETAR_TLS_TRUST_CERTS", str(tmp_path / "tls/ca.crt"))

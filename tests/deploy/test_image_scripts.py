@@ -23,14 +23,25 @@ def program(folder, name, text):
 def run(folder, *command, **variables):
     """Programs in the folder replace those of the system."""
     return subprocess.run(
-        command, env={"PATH": f"{folder}:{os.environ['PATH']}", **variables}, text=True,
-        capture_output=True, timeout=60, check=False)
+        command,
+        env={"PATH": f"{folder}:{os.environ['PATH']}", **variables},
+        text=True,
+        capture_output=True,
+        timeout=60,
+        check=False,
+    )
 
 
 @needs("flock")
-@pytest.mark.parametrize(("container", "in_use", "expected"), [
-    (2, "13", "2 --id=bookie-2"), (4, "123", "more/4 --id=bookie-4"), (4, "23", "1 --id=bookie-1"),
-    (1, "123", "")])
+@pytest.mark.parametrize(
+    ("container", "in_use", "expected"),
+    [
+        (2, "13", "2 --id=bookie-2"),
+        (4, "123", "more/4 --id=bookie-4"),
+        (4, "23", "1 --id=bookie-1"),
+        (1, "123", ""),
+    ],
+)
 def test_a_bookie_takes_its_own_disk_or_that_of_a_removed_container(
     tmp_path, request, container, in_use, expected
 ):
@@ -44,8 +55,12 @@ def test_a_bookie_takes_its_own_disk_or_that_of_a_removed_container(
     program(tmp_path, "magnetar", 'printf %s "${MAGNETAR_BOOKIE_DATA#"$DISKS"/} $2"')
 
     done = run(
-        tmp_path, DEPLOY / "image/start-replica", "bookie", DISKS=str(tmp_path),
-        UNUSED_DISK_WAIT_S="0")
+        tmp_path,
+        DEPLOY / "image/start-replica",
+        "bookie",
+        DISKS=str(tmp_path),
+        UNUSED_DISK_WAIT_S="0",
+    )
 
     assert (done.stdout, done.returncode) == (expected, 0 if expected else 1), done.stderr
 
@@ -60,12 +75,15 @@ def test_zookeeper_knows_every_login_of_the_file(tmp_path):
 
     done = run(tmp_path, "sh", tmp_path / "start", ZOOKEEPER_LOGIN=str(tmp_path / "login"))
 
-    sections = dict(re.findall(r"(?s)(\w+) { \S+ required (.*?); };", (
-        tmp_path / "jaas.conf").read_text()))
+    sections = dict(
+        re.findall(r"(?s)(\w+) { \S+ required (.*?); };", (tmp_path / "jaas.conf").read_text())
+    )
     new = r'"a\"b\\c=$d:e"'
     assert sections == {
-        "Server": f'user_new={new}\nuser_old="secret"', "QuorumServer": sections["Server"],
-        "QuorumLearner": f'username="new" password={new}'}
+        "Server": f'user_new={new}\nuser_old="secret"',
+        "QuorumServer": sections["Server"],
+        "QuorumLearner": f'username="new" password={new}',
+    }
     assert "-Dzookeeper.fips-mode=false" in done.stdout
 
 
@@ -76,7 +94,8 @@ def test_building_the_images_needs_only_docker(tmp_path):
 
     assert re.findall(r"^build .*BASE=(\S+) .*--tag (\S+)", done.stdout, re.MULTILINE) == [
         ("debian:bookworm-slim", "magnetar:latest"),
-        ("debian:bookworm-slim", "magnetar-zookeeper:latest")]
+        ("debian:bookworm-slim", "magnetar-zookeeper:latest"),
+    ]
 
 
 def test_a_jar_with_another_checksum_is_refused_and_changes_nothing(tmp_path):
@@ -99,6 +118,7 @@ def test_a_jar_with_another_checksum_is_refused_and_changes_nothing(tmp_path):
 @needs("git")
 def test_scripts_keep_their_line_ends_in_any_checkout():
     shown = subprocess.check_output(
-        ["git", "check-attr", "eol", "image/probe", "../scripts/setup"], cwd=DEPLOY, text=True)
+        ["git", "check-attr", "eol", "image/probe", "../scripts/setup"], cwd=DEPLOY, text=True
+    )
 
     assert shown.count("eol: lf") == 2

@@ -19,10 +19,7 @@ from magnetar import Client, MessageId
 from tests.deploy.dashboards import DEPLOY, dashboard_queries
 from tests.programs import needs
 
-pytestmark = [
-    pytest.mark.slow,
-    needs("prometheus"),
-]
+pytestmark = [pytest.mark.slow, needs("prometheus")]
 
 ROUNDS = 60
 PULSAR_QUERIES = (
@@ -43,7 +40,8 @@ def configuration(cluster: ProcessCluster) -> str:
         shipped["scrape_configs"], (cluster.broker_names, cluster.bookie_names), strict=True
     ):
         job["static_configs"] = [
-            {"targets": [f"{LOOPBACK}:{cluster.admin_ports[name]}" for name in names]}]
+            {"targets": [f"{LOOPBACK}:{cluster.admin_ports[name]}" for name in names]}
+        ]
     return yaml.safe_dump(shipped)
 
 
@@ -79,16 +77,22 @@ async def without_data(client: Client, http: aiohttp.ClientSession, wanted: list
 
 async def test_every_panel_has_data_and_every_rule_evaluates(tmp_path: Path) -> None:
     address = f"{LOOPBACK}:{free_port()}"
-    wanted = [
-        *dashboard_queries(), *PULSAR_QUERIES, 'ALERTS{alertname="MagnetarRateLimitReached"}']
+    wanted = [*dashboard_queries(), *PULSAR_QUERIES, 'ALERTS{alertname="MagnetarRateLimitReached"}']
     with ProcessCluster(
         tmp_path / "cluster", brokers=1, broker_options=["--set", "metrics.topics=10"]
     ) as cluster:
         (tmp_path / "prometheus.yml").write_text(configuration(cluster))
-        prometheus = start("prometheus", [
-            "prometheus", f"--config.file={tmp_path}/prometheus.yml",
-            f"--storage.tsdb.path={tmp_path}/series", f"--web.listen-address={address}",
-        ], tmp_path / "prometheus.log", {})
+        prometheus = start(
+            "prometheus",
+            [
+                "prometheus",
+                f"--config.file={tmp_path}/prometheus.yml",
+                f"--storage.tsdb.path={tmp_path}/series",
+                f"--web.listen-address={address}",
+            ],
+            tmp_path / "prometheus.log",
+            {},
+        )
         try:
             prometheus.wait_until_ready("ready to receive web requests")
             async with (

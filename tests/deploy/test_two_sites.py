@@ -21,7 +21,8 @@ def wait_until_joined(project: Project) -> None:
 def has_crossed(client: Client) -> bool:
     return any(
         one.connected and not one.backlog_messages and not one.pending_acknowledgements
-        for one in client.admin.topics.stats("orders").replication)
+        for one in client.admin.topics.stats("orders").replication
+    )
 
 
 def test_a_subscription_moves_west_when_east_dies_and_then_back() -> None:

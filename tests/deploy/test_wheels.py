@@ -20,14 +20,25 @@ def test_every_library_of_the_image_resolves_as_an_arm64_wheel(tmp_path):
     pinned = f"--constraint={DEPLOY.parent / 'constraints.txt'}"
     # It is published as source only, but is pure Python.
     subprocess.run(
-        [*pip, "wheel", "--no-deps", pinned, f"--wheel-dir={tmp_path}", "pure-sasl"], check=True)
+        [*pip, "wheel", "--no-deps", pinned, f"--wheel-dir={tmp_path}", "pure-sasl"], check=True
+    )
     platforms = ["manylinux2014", *(f"manylinux_2_{n}" for n in range(17, GLIBC_MINOR + 1))]
 
-    subprocess.run([
-        *pip, "download", pinned, f"--dest={tmp_path}", f"--find-links={tmp_path}",
-        "--only-binary=:all:", "--python-version=3.11",
-        *(f"--platform={name}_aarch64" for name in platforms),
-        *project["dependencies"], *project["optional-dependencies"]["server"]], check=True)
+    subprocess.run(
+        [
+            *pip,
+            "download",
+            pinned,
+            f"--dest={tmp_path}",
+            f"--find-links={tmp_path}",
+            "--only-binary=:all:",
+            "--python-version=3.11",
+            *(f"--platform={name}_aarch64" for name in platforms),
+            *project["dependencies"],
+            *project["optional-dependencies"]["server"],
+        ],
+        check=True,
+    )
 
     names = [wheel.name for wheel in tmp_path.iterdir()]
     assert any(name.startswith("rocksdict") for name in names)

@@ -48,7 +48,8 @@ class Nodes:
     def port_of(self, kind: str) -> Address:
         """Of "bookie", "broker" or "metadata"."""
         ports = {
-            "bookie": self.bookie.address, "broker": self.broker.address,
+            "bookie": self.bookie.address,
+            "broker": self.broker.address,
             "metadata": self.metadata,
         }
         return ports[kind]
@@ -107,12 +108,22 @@ async def nodes() -> AsyncIterator[Nodes]:
     key = (await read_cluster(session)).cluster_key
     served = MetadataServer(embedded, network)
     bookie = BookieNode(
-        BookieSettings(BOOKIE, listen=ANY_PORT, limits=LIMITS), session, network, MemoryDisk(),
-        MemoryIndex(), clock, chance, on_fatal=lambda _: None,
+        BookieSettings(BOOKIE, listen=ANY_PORT, limits=LIMITS),
+        session,
+        network,
+        MemoryDisk(),
+        MemoryIndex(),
+        clock,
+        chance,
+        on_fatal=lambda _: None,
     )
     broker = BrokerNode(
-        BrokerSettings(broker_id=BrokerId("b1"), listen=ANY_PORT), session, network, clock,
-        chance, defaults=POLICIES,
+        BrokerSettings(broker_id=BrokerId("b1"), listen=ANY_PORT),
+        session,
+        network,
+        clock,
+        chance,
+        defaults=POLICIES,
     )
     try:
         metadata = await served.start(ANY_PORT)

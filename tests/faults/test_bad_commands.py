@@ -46,14 +46,16 @@ def taken_port() -> Iterator[int]:
     ids=lambda value: " ".join(value[:3]) if isinstance(value, tuple) else None,
 )
 def test_a_bad_order_is_told_in_words(
-    order: tuple[str, ...], expected: str, tmp_path: Path, taken_port: int,
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str],
+    order: tuple[str, ...],
+    expected: str,
+    tmp_path: Path,
+    taken_port: int,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     (tmp_path / "file").write_text("no folder")
     meant = {"DATA": str(tmp_path / "data"), "TAKEN": str(taken_port)}
-    words = [
-        meant.get(word, word.replace("FILE", str(tmp_path / "file"))) for word in order
-    ]
+    words = [meant.get(word, word.replace("FILE", str(tmp_path / "file"))) for word in order]
     monkeypatch.setattr(sys, "argv", ["magnetar", *words])
     interval_s = sys.getswitchinterval()
 
@@ -88,9 +90,7 @@ def test_a_data_folder_of_another_is_refused_and_left_alone(
 ) -> None:
     cookie = tmp_path / "bookie" / "log" / "cookie.json"
     cookie.parent.mkdir(parents=True)
-    cookie.write_text(
-        '{"v": 1, "bookie_id": "other", "cluster_id": "elsewhere", "instance": "1"}'
-    )
+    cookie.write_text('{"v": 1, "bookie_id": "other", "cluster_id": "elsewhere", "instance": "1"}')
     assert "belongs to bookie other of cluster elsewhere" in start_in_vain(tmp_path, capsys)
     cookie.write_text("rubbish")
     assert "not a cookie" in start_in_vain(tmp_path, capsys)
@@ -105,8 +105,16 @@ def test_a_data_folder_of_another_is_refused_and_left_alone(
 
 def test_a_broker_whose_port_is_taken_says_so_and_ends(tmp_path: Path, taken_port: int) -> None:
     command = [
-        sys.executable, "-m", "magnetar", "standalone", "--data", str(tmp_path),
-        "--port", str(taken_port), "--admin-port", "0",
+        sys.executable,
+        "-m",
+        "magnetar",
+        "standalone",
+        "--data",
+        str(tmp_path),
+        "--port",
+        str(taken_port),
+        "--admin-port",
+        "0",
     ]
 
     done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)

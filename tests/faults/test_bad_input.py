@@ -128,7 +128,11 @@ async def test_a_metadata_session_at_a_wrong_port_fails_in_time(kind: str) -> No
 @asynccontextmanager
 async def bookie_client(address: Address, key: bytes) -> AsyncIterator[FramedBookieClient]:
     client = FramedBookieClient(
-        TcpNetwork(), lambda _: address, ClusterKeys(key), SystemClock(), random.Random(3),
+        TcpNetwork(),
+        lambda _: address,
+        ClusterKeys(key),
+        SystemClock(),
+        random.Random(3),
         BookieClientLimits(connect_timeout_s=0.5, add_timeout_s=1.0, read_timeout_s=1.0),
     )
     try:
@@ -140,10 +144,7 @@ async def bookie_client(address: Address, key: bytes) -> AsyncIterator[FramedBoo
 @pytest.mark.parametrize("kind", ["broker", "metadata"])
 async def test_a_bookie_client_at_a_wrong_port_knows_nothing(kind: str) -> None:
     add = AddRequest.make(LEDGER, EntryId(0), EntryId(-1), b"body")
-    async with (
-        undisturbed() as made,
-        bookie_client(made.port_of(kind), made.cluster_key) as client,
-    ):
+    async with undisturbed() as made, bookie_client(made.port_of(kind), made.cluster_key) as client:
         assert await client.add(BOOKIE, add) is Status.UNKNOWN
         read = ReadRequest(LEDGER, EntryId(0), 1, 100)
         assert (await client.read(BOOKIE, read)).status is Status.UNKNOWN
@@ -222,7 +223,7 @@ def with_header(entry: bytes, index: int, value: int) -> bytes:
     """A header field replaced, the checksum made to hold."""
     fields = list(HEADER.unpack_from(entry))
     fields[index] = value
-    return sealed(HEADER.pack(*fields) + entry[HEADER.size:])
+    return sealed(HEADER.pack(*fields) + entry[HEADER.size :])
 
 
 VERSION, CODEC, FLAGS, FIRST, LAST, COUNT = 1, 2, 3, 4, 5, 6
@@ -278,10 +279,32 @@ async def test_a_message_over_the_limit_is_refused_on_both_ways() -> None:
 
 
 BAD_TOPICS = [
-    "", " ", "a b", "a/b", "a/b/c/d", "persistent://", "persistent://a", "persistent://a/b",
-    "persistent://a/b/", "persistent:///b/c", "http://a/b/c", "a//b", "/", "///", ".", "..",
-    "public/default/..", "public/../x", "x" * 256, "tab\t", "new\nline", "nul\x00", "\u2028",
-    "\ud800", "persistent://public/default/a/../../b", "t\u00e9nant/default/x",
+    "",
+    " ",
+    "a b",
+    "a/b",
+    "a/b/c/d",
+    "persistent://",
+    "persistent://a",
+    "persistent://a/b",
+    "persistent://a/b/",
+    "persistent:///b/c",
+    "http://a/b/c",
+    "a//b",
+    "/",
+    "///",
+    ".",
+    "..",
+    "public/default/..",
+    "public/../x",
+    "x" * 256,
+    "tab\t",
+    "new\nline",
+    "nul\x00",
+    "\u2028",
+    "\ud800",
+    "persistent://public/default/a/../../b",
+    "t\u00e9nant/default/x",
 ]
 
 
@@ -306,7 +329,8 @@ async def test_a_payload_that_cannot_be_opened_is_told_and_the_rest_is_delivered
     """The broker does not decompress, so the consumer meets it; it must not block the topic."""
     lie = with_header(
         encode_batch("bad", 0, [b"a" * 500] * 2, publish_time_ms=1, codec=Codec.ZSTD),
-        UNCOMPRESSED, 1 << 20,
+        UNCOMPRESSED,
+        1 << 20,
     )
     async with undisturbed() as made, raw(made) as channel, Client(made.url) as client:
         consumer = await client.subscribe(
@@ -343,7 +367,8 @@ def mutations(valid: bytes) -> st.SearchStrategy[bytes]:
         return bytes(changed)
 
     return st.one_of(
-        st.binary(max_size=80), flips.map(flipped),
+        st.binary(max_size=80),
+        flips.map(flipped),
         st.integers(0, len(valid)).map(lambda end: valid[:end]),
     )
 

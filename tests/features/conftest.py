@@ -105,9 +105,12 @@ def options() -> Options:
     return Options()
 
 
-@pytest.fixture(params=[
-    "embedded", pytest.param("processes", marks=[pytest.mark.slow, pytest.mark.timeout(300)]),
-])
+@pytest.fixture(
+    params=[
+        "embedded",
+        pytest.param("processes", marks=[pytest.mark.slow, pytest.mark.timeout(300)]),
+    ]
+)
 async def cluster(
     request: pytest.FixtureRequest, tmp_path: Path, options: Options
 ) -> AsyncIterator[FeatureCluster]:

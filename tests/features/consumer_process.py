@@ -34,8 +34,7 @@ class ConsumerProcess:
 
     def taken(self) -> list[int]:
         """The numbers it was given, in order; none is acknowledged before it is told here."""
-        return [
-            int(line.removeprefix(TAKEN)) for line in self._lines() if line.startswith(TAKEN)]
+        return [int(line.removeprefix(TAKEN)) for line in self._lines() if line.startswith(TAKEN)]
 
     async def until_taken(self, count: int) -> None:
         """Until it has so many; raises TimeoutError, or AssertionError when it has ended."""
@@ -69,8 +68,8 @@ def consumer_process(
 async def _consume(url: str, topic: str, count: int, spare: int) -> None:
     async with Client(url, operation_timeout_seconds=60) as client:
         consumer = await client.subscribe(
-            topic, "s", consumer_type=ConsumerType.Shared,
-            initial_position=InitialPosition.Earliest)
+            topic, "s", consumer_type=ConsumerType.Shared, initial_position=InitialPosition.Earliest
+        )
         acknowledged = []
         for _ in range(count):
             message = await consumer.receive()

@@ -43,11 +43,10 @@ class Options:
     """What a test wants otherwise than a cluster has it by itself."""
 
     policies: TopicPolicies = field(default_factory=TopicPolicies)
-    limits: BrokerLimits = field(
-        default_factory=lambda: BrokerLimits(maintenance_interval_s=0.5))
+    limits: BrokerLimits = field(default_factory=lambda: BrokerLimits(maintenance_interval_s=0.5))
     bookie: BookieSettings = field(
-        default_factory=lambda: BookieSettings(
-            BookieId("any"), gc_interval_s=1.0, absent_for_s=1.0))
+        default_factory=lambda: BookieSettings(BookieId("any"), gc_interval_s=1.0, absent_for_s=1.0)
+    )
 
 
 class EmbeddedCluster:
@@ -70,8 +69,7 @@ class EmbeddedCluster:
     async def __aenter__(self) -> EmbeddedCluster:
         self.metadata = EmbeddedStore.open(None, self.clock)
         session = self.metadata.open_session()
-        await initialize_cluster(
-            session, random_bytes=self._chance.randbytes, clock=self.clock)
+        await initialize_cluster(session, random_bytes=self._chance.randbytes, clock=self.clock)
         await session.close()
         for name in (*BOOKIES, *BROKERS):
             await self.restart(name)
@@ -144,18 +142,32 @@ class EmbeddedCluster:
         self._stacks[name].callback(index.close)
         node = self.bookies[name] = BookieNode(
             replace(
-                self._options.bookie, bookie_id=BookieId(name),
-                listen=Address(LOOPBACK, self._ports[name])),
-            session, self._network, disk, index, self.clock, self._chance, on_fatal=_never,
+                self._options.bookie,
+                bookie_id=BookieId(name),
+                listen=Address(LOOPBACK, self._ports[name]),
+            ),
+            session,
+            self._network,
+            disk,
+            index,
+            self.clock,
+            self._chance,
+            on_fatal=_never,
         )
         await node.start()
 
     async def _start_broker(self, name: str, session: EmbeddedSession) -> None:
         node = self.brokers[name] = BrokerNode(
             BrokerSettings(
-                BrokerId(name), listen=Address(LOOPBACK, self._ports[name]),
-                limits=self._options.limits),
-            session, self._network, self.clock, self._chance, defaults=self._options.policies,
+                BrokerId(name),
+                listen=Address(LOOPBACK, self._ports[name]),
+                limits=self._options.limits,
+            ),
+            session,
+            self._network,
+            self.clock,
+            self._chance,
+            defaults=self._options.policies,
         )
         await node.start()
 
@@ -163,9 +175,7 @@ class EmbeddedCluster:
         return {name: folder_bytes(self._directory / name / "log") for name in BOOKIES}
 
     async def live_bytes(self) -> dict[str, int]:
-        return {
-            name: node.storage.files.usage.total_bytes for name, node in self.bookies.items()
-        }
+        return {name: node.storage.files.usage.total_bytes for name, node in self.bookies.items()}
 
     def resident_bytes(self, name: str) -> int:
         return resident_bytes_of(os.getpid())

@@ -10,7 +10,10 @@ from tests.features.cluster import FeatureCluster
 
 
 async def kill_at_random(
-    cluster: FeatureCluster, seed: int, rounds: int, progress: Callable[[], Awaitable[None]],
+    cluster: FeatureCluster,
+    seed: int,
+    rounds: int,
+    progress: Callable[[], Awaitable[None]],
     kinds: tuple[str, ...] = ("bookie", "broker"),
 ) -> list[str]:
     """In each round one part of each kind is killed, `progress` is awaited, and they are started

@@ -40,7 +40,8 @@ class RawConsumer:
 
     def _payloads(self) -> list[bytes]:
         return [
-            bytes(payload) for delivery in self._given
+            bytes(payload)
+            for delivery in self._given
             for payload in EntryView(parse_prefix(delivery.entry)[1]).payloads()
         ]
 
@@ -76,8 +77,12 @@ async def raw_consumer(
     async with grpc.aio.insecure_channel(address) as channel:
         call: Any = BrokerStub(channel).Consume()
         opening = pb.OpenConsumer(
-            topic=topic, subscription="s", type=subscription_type, durable=True,
-            initial_position=pb.EARLIEST)
+            topic=topic,
+            subscription="s",
+            type=subscription_type,
+            durable=True,
+            initial_position=pb.EARLIEST,
+        )
         await call.write(pb.ConsumeRequest(open=opening))
         reply = await call.read()
         assert reply.HasField("opened"), reply

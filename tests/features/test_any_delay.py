@@ -24,8 +24,7 @@ async def test_ten_years_ahead_and_not_a_second_sooner(
         EmbeddedCluster(tmp_path, options) as cluster,
         Client(cluster.service_url, clock=cluster.clock) as client,
     ):
-        consumer = await client.subscribe(
-            topic, "s", initial_position=InitialPosition.Earliest)
+        consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         producer = await client.create_producer(topic)
         due_ms = cluster.clock.wall_ms() + 10 * YEAR_MS
         scheduled_id = await producer.send(b"ten years", deliver_at=due_ms)
@@ -49,8 +48,7 @@ async def test_milliseconds_count(
 ) -> None:
     seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
     async with client_of(cluster) as client:
-        consumer = await client.subscribe(
-            topic, "s", initial_position=InitialPosition.Earliest)
+        consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         producer = await client.create_producer(topic)
 
         sent_s = time.time()

@@ -28,13 +28,14 @@ async def test_everything_is_durable_long_before_slow_consumers_are_done(
     async with client_of(cluster) as client:
         consumers = [
             await client.subscribe(
-                topic, f"slow-{number}", initial_position=InitialPosition.Earliest)
+                topic, f"slow-{number}", initial_position=InitialPosition.Earliest
+            )
             for number in range(SLOW_CONSUMERS)
         ]
         done: list[list[bytes]] = [[] for _ in consumers]
         working = [
-            asyncio.create_task(_work_slowly(consumer, its)) for consumer, its in zip(
-                consumers, done, strict=True)
+            asyncio.create_task(_work_slowly(consumer, its))
+            for consumer, its in zip(consumers, done, strict=True)
         ]
         producer = await client.create_producer(topic)
 

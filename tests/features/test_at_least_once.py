@@ -24,12 +24,13 @@ async def test_every_message_is_seen_although_everything_is_killed(
     seen: set[int] = set()
     async with client_of(cluster) as client:
         first = await client.subscribe(
-            topic, "s", consumer_type=ConsumerType.Shared,
-            initial_position=InitialPosition.Earliest)
+            topic, "s", consumer_type=ConsumerType.Shared, initial_position=InitialPosition.Earliest
+        )
         await first.close()
         producer = await client.create_producer(topic)
         sending = asyncio.ensure_future(
-            producer.send_many([b"%d" % number for number in range(MESSAGES)]))
+            producer.send_many([b"%d" % number for number in range(MESSAGES)])
+        )
         logs = (tmp_path / f"consumer-{number}.log" for number in count())
 
         async def consume_and_be_killed() -> None:

@@ -17,13 +17,13 @@ async def test_a_backlog_is_kept_exactly_and_drained_in_order(
     cluster: FeatureCluster, topic: str
 ) -> None:
     async with client_of(cluster) as client:
-        consumer = await client.subscribe(
-            topic, "s", initial_position=InitialPosition.Earliest)
+        consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         await consumer.close()
         producer = await client.create_producer(topic)
         for first in range(0, BACKLOG, 10_000):
             await producer.send_many(
-                [b"%0100d" % number for number in range(first, first + 10_000)])
+                [b"%0100d" % number for number in range(first, first + 10_000)]
+            )
         await producer.flush()
         backlog = (await client.admin.subscriptions.stats(topic, "s")).backlog_messages
 

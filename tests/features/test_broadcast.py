@@ -27,10 +27,15 @@ async def test_each_member_gets_everything_and_goes_on_where_it_was(
     cluster: FeatureCluster, topic: str
 ) -> None:
     async with client_of(cluster) as client:
+
         async def member(name: str) -> Consumer:
             return await client.subscribe(
-                topic, "caches", consumer_type=ConsumerType.Broadcast, consumer_name=name,
-                initial_position=InitialPosition.Earliest)
+                topic,
+                "caches",
+                consumer_type=ConsumerType.Broadcast,
+                consumer_name=name,
+                initial_position=InitialPosition.Earliest,
+            )
 
         first, second = await member("web-1"), await member("web-2")
         producer = await client.create_producer(topic)
@@ -59,8 +64,12 @@ async def test_in_a_cluster_each_message_goes_to_one_member(
     async with client_of(cluster) as client:
         members = [
             await client.subscribe(
-                topic, "workers", consumer_type=ConsumerType.Shared, receiver_queue_size=1,
-                initial_position=InitialPosition.Earliest)
+                topic,
+                "workers",
+                consumer_type=ConsumerType.Shared,
+                receiver_queue_size=1,
+                initial_position=InitialPosition.Earliest,
+            )
             for _ in range(2)
         ]
         producer = await client.create_producer(topic, batching_enabled=False)

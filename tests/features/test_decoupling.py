@@ -26,7 +26,8 @@ async def test_five_services_each_get_everything_once_and_in_order(
     async with client_of(cluster) as client:
         consumers = [
             await client.subscribe(
-                topic, f"service-{number}", initial_position=InitialPosition.Earliest)
+                topic, f"service-{number}", initial_position=InitialPosition.Earliest
+            )
             for number in range(SUBSCRIPTIONS)
         ]
         producer = await client.create_producer(topic)

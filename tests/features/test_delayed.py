@@ -19,12 +19,9 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-async def test_each_comes_once_and_not_before_its_time(
-    cluster: FeatureCluster, topic: str
-) -> None:
+async def test_each_comes_once_and_not_before_its_time(cluster: FeatureCluster, topic: str) -> None:
     async with client_of(cluster) as client:
-        consumer = await client.subscribe(
-            topic, "s", initial_position=InitialPosition.Earliest)
+        consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         producer = await client.create_producer(topic)
         start_ms = now_ms() + 500
         due_ms = [start_ms + number * 7919 % SPREAD_MS for number in range(MESSAGES)]
@@ -45,12 +42,12 @@ async def test_each_comes_once_and_not_before_its_time(
 
 async def test_the_schedule_outlives_its_owner(cluster: FeatureCluster, topic: str) -> None:
     async with client_of(cluster) as client:
-        consumer = await client.subscribe(
-            topic, "s", initial_position=InitialPosition.Earliest)
+        consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         producer = await client.create_producer(topic, "p")
         due_ms = now_ms() + 2_000
-        tickets = [producer.send(b"%d" % number, deliver_at=due_ms + number)
-                   for number in range(100)]
+        tickets = [
+            producer.send(b"%d" % number, deliver_at=due_ms + number) for number in range(100)
+        ]
         for ticket in tickets:
             await ticket
 
@@ -88,8 +85,7 @@ async def test_it_fires_though_nobody_asks_for_its_topic(
     asked_ms = now_ms()
 
     async with client_of(cluster) as client:
-        consumer = await client.subscribe(
-            topic, "s", initial_position=InitialPosition.Earliest)
+        consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         message = await consumer.receive(30_000)
         stored = await client.admin.messages.get(topic, message.message_id)
     for name in () if restarted else killed:
@@ -101,8 +97,7 @@ async def test_a_producer_may_mix_them_with_others_while_its_owner_dies(
     cluster: FeatureCluster, topic: str
 ) -> None:
     async with client_of(cluster) as client:
-        consumer = await client.subscribe(
-            topic, "s", initial_position=InitialPosition.Earliest)
+        consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         producer = await client.create_producer(topic, "p")
         due_ms = now_ms() + 1_000
         tickets = []
@@ -110,8 +105,9 @@ async def test_a_producer_may_mix_them_with_others_while_its_owner_dies(
         for number in range(300):
             if number == 150:
                 killed = await kill_owner(cluster, topic)
-            tickets.append(producer.send(
-                b"%d" % number, deliver_at=None if number % 3 else due_ms + number))
+            tickets.append(
+                producer.send(b"%d" % number, deliver_at=None if number % 3 else due_ms + number)
+            )
         for ticket in tickets:
             await ticket
         received = [int((await consumer.receive(30_000)).data) for _ in range(300)]

@@ -23,14 +23,20 @@ async def test_every_type_of_subscription_gets_them_when_due(
 ) -> None:
     async with client_of(cluster) as client:
         consumer = await client.subscribe(
-            topic, "s", consumer_type=kind, consumer_name="one",
-            initial_position=InitialPosition.Earliest)
+            topic,
+            "s",
+            consumer_type=kind,
+            consumer_name="one",
+            initial_position=InitialPosition.Earliest,
+        )
         producer = await client.create_producer(topic)
         start_ms = now_ms() + 400
         for number in range(MESSAGES):
             producer.send(
-                b"%d" % (start_ms + number * 10), partition_key=f"{number % 3}",
-                deliver_at=start_ms + number * 10)
+                b"%d" % (start_ms + number * 10),
+                partition_key=f"{number % 3}",
+                deliver_at=start_ms + number * 10,
+            )
         await producer.flush()
 
         received = []
@@ -41,7 +47,8 @@ async def test_every_type_of_subscription_gets_them_when_due(
 
     assert all(at_ms >= due_ms for due_ms, at_ms in received)
     assert sorted(due_ms for due_ms, _ in received) == [
-        start_ms + number * 10 for number in range(MESSAGES)]
+        start_ms + number * 10 for number in range(MESSAGES)
+    ]
 
 
 async def test_what_waits_is_listed_counted_cancelled_and_moved(
@@ -49,12 +56,12 @@ async def test_what_waits_is_listed_counted_cancelled_and_moved(
 ) -> None:
     hour_ms = 3_600_000
     async with client_of(cluster) as client:
-        consumer = await client.subscribe(
-            topic, "s", initial_position=InitialPosition.Earliest)
+        consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         producer = await client.create_producer(topic)
         due_ms = now_ms() + hour_ms
-        ids = [await producer.send(b"%d" % number, deliver_at=due_ms + number)
-               for number in range(4)]
+        ids = [
+            await producer.send(b"%d" % number, deliver_at=due_ms + number) for number in range(4)
+        ]
 
         counted = await client.admin.schedule.count(topic)
         page = await client.admin.schedule.list(topic)
@@ -71,8 +78,11 @@ async def test_what_waits_is_listed_counted_cancelled_and_moved(
     assert [one.scheduled_id for one in page.messages] == ids
     assert (early.data, early.scheduled_id) == (b"1", ids[1])
     assert (cancelled, again, moved, too_late) == (
-        ScheduleOutcome.CANCELLED, ScheduleOutcome.CANCELLED, ScheduleOutcome.MOVED,
-        ScheduleOutcome.DELIVERED)
+        ScheduleOutcome.CANCELLED,
+        ScheduleOutcome.CANCELLED,
+        ScheduleOutcome.MOVED,
+        ScheduleOutcome.DELIVERED,
+    )
 
 
 @pytest.mark.parametrize("partitions", [0, 2])
@@ -81,11 +91,12 @@ async def test_a_producer_cancels_and_moves_its_own_across_a_loss_of_the_owner(
 ) -> None:
     async with client_of(cluster) as client:
         await client.admin.topics.create(topic, partitions)
-        consumer = await client.subscribe(
-            topic, "s", initial_position=InitialPosition.Earliest)
+        consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         producer = await client.create_producer(topic, "p")
-        ids = [await producer.send(b"%d" % number, partition_key="k", deliver_after=3600)
-               for number in range(3)]
+        ids = [
+            await producer.send(b"%d" % number, partition_key="k", deliver_after=3600)
+            for number in range(3)
+        ]
         assert all(isinstance(one, ScheduledId) for one in ids)
 
         cancelled = await producer.cancel(ids[0])
@@ -99,7 +110,10 @@ async def test_a_producer_cancels_and_moves_its_own_across_a_loss_of_the_owner(
         await cluster.restart(killed)
 
     assert (cancelled, again, moved, too_late) == (
-        ScheduleOutcome.CANCELLED, ScheduleOutcome.CANCELLED, ScheduleOutcome.MOVED,
-        ScheduleOutcome.DELIVERED)
+        ScheduleOutcome.CANCELLED,
+        ScheduleOutcome.CANCELLED,
+        ScheduleOutcome.MOVED,
+        ScheduleOutcome.DELIVERED,
+    )
     assert (early.data, early.scheduled_id) == (b"1", ids[1])
     assert [one.scheduled_id for one in left.messages] == [ids[2]]

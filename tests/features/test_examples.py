@@ -24,7 +24,8 @@ PRINTED = {
     "event_driven": ["3 orders paid, 3 parcels sent"],
     "log_collection": ["1000 lines shipped", "200 errors seen, and nothing else"],
     "activity_tracking": [
-        "150 clicks by 3 trackers", "30 of 30 visitors from home to paid, in order",
+        "150 clicks by 3 trackers",
+        "30 of 30 visitors from home to paid, in order",
     ],
     "metrics_rollup": ["720 points of 12 series rolled up to 60"],
     "stream_processing": ["30 times 'the' in 30 lines"],
@@ -38,11 +39,18 @@ def test_every_example_is_run() -> None:
 @pytest.mark.parametrize("name", PRINTED)
 async def test_example_runs(cluster: FeatureCluster, name: str, tmp_path: Path) -> None:
     program = tmp_path / f"{name}.py"
-    program.write_text((EXAMPLES / f"{name}.py").read_text().replace(
-        "magnetar://127.0.0.1:6650", cluster.service_url))
+    program.write_text(
+        (EXAMPLES / f"{name}.py")
+        .read_text()
+        .replace("magnetar://127.0.0.1:6650", cluster.service_url)
+    )
 
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-W", "error", str(program), stdout=asyncio.subprocess.PIPE,
+        sys.executable,
+        "-W",
+        "error",
+        str(program),
+        stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
         env={**os.environ, "MAGNETAR_SERVICE_URL": cluster.service_url},
     )

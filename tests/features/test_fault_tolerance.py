@@ -20,7 +20,10 @@ SHRUNK = 10
 
 
 async def _handle(
-    consumer: Consumer, broken: bool, tries: dict[int, list[float]], done: Counter[int],
+    consumer: Consumer,
+    broken: bool,
+    tries: dict[int, list[float]],
+    done: Counter[int],
     quiet_ms: int,
 ) -> None:
     while True:
@@ -43,19 +46,23 @@ async def test_refunds_succeed_in_the_end(cluster: FeatureCluster, topic: str) -
     tries: dict[int, list[float]] = {}
     done: Counter[int] = Counter()
     async with client_of(cluster) as client:
+
         async def subscribed() -> Consumer:
             return await client.subscribe(
-                topic, "refunds", consumer_type=ConsumerType.Shared,
-                initial_position=InitialPosition.Earliest, redelivery_backoff=backoff_s,
-                dead_letter_policy=DeadLetterPolicy(max_deliveries=DELIVERIES))
+                topic,
+                "refunds",
+                consumer_type=ConsumerType.Shared,
+                initial_position=InitialPosition.Earliest,
+                redelivery_backoff=backoff_s,
+                dead_letter_policy=DeadLetterPolicy(max_deliveries=DELIVERIES),
+            )
 
         consumer = await subscribed()
         producer = await client.create_producer(topic)
         await (await producer.send_many([b"%d" % number for number in range(ORDERS)]))
         await _handle(consumer, True, tries, done, quiet_ms)
         given_up = set(tries)
-        dead = await client.create_reader(
-            f"{topic}-refunds-dead", InitialPosition.Earliest)
+        dead = await client.create_reader(f"{topic}-refunds-dead", InitialPosition.Earliest)
         letters = []
         while await dead.has_message_available():
             letters += await dead.read_many(timeout_millis=30_000)
@@ -70,7 +77,8 @@ async def test_refunds_succeed_in_the_end(cluster: FeatureCluster, topic: str) -
         assert all(gap >= wanted for gap, wanted in zip(gaps, backoff_s, strict=True)), gaps
     assert {int(letter.data) for letter in letters} == given_up
     assert {letter.properties["dead_letter.reason"] for letter in letters} == {
-        "refund: the bank says no"}
+        "refund: the bank says no"
+    }
     assert report.moved == POISONED
     assert done == Counter(range(ORDERS))
 
@@ -80,8 +88,12 @@ async def test_a_poison_message_does_not_hold_up_the_others(
 ) -> None:
     async with client_of(cluster) as client:
         consumer = await client.subscribe(
-            topic, "s", consumer_type=ConsumerType.KeyShared,
-            initial_position=InitialPosition.Earliest, redelivery_backoff=[60])
+            topic,
+            "s",
+            consumer_type=ConsumerType.KeyShared,
+            initial_position=InitialPosition.Earliest,
+            redelivery_backoff=[60],
+        )
         producer = await client.create_producer(topic)
         for number in range(50):
             producer.send(b"%d" % number, partition_key=f"key-{number % 5}")

@@ -21,8 +21,12 @@ async def _work(client: Client, topic: str, seen: dict[str, list[int]], most: in
     """One member that leaves after so many messages; each is noted when it is acknowledged."""
     chance = random.Random(most)
     consumer = await client.subscribe(
-        topic, "s", consumer_type=ConsumerType.KeyShared, receiver_queue_size=20,
-        initial_position=InitialPosition.Earliest)
+        topic,
+        "s",
+        consumer_type=ConsumerType.KeyShared,
+        receiver_queue_size=20,
+        initial_position=InitialPosition.Earliest,
+    )
     for _ in range(most):
         try:
             message = await consumer.receive(2_000)
@@ -39,16 +43,21 @@ async def test_order_within_a_group_of_messages(cluster: FeatureCluster, topic: 
     seen: dict[str, list[int]] = defaultdict(list)
     async with client_of(cluster) as client:
         first = await client.subscribe(
-            topic, "s", consumer_type=ConsumerType.KeyShared,
-            initial_position=InitialPosition.Earliest)
+            topic,
+            "s",
+            consumer_type=ConsumerType.KeyShared,
+            initial_position=InitialPosition.Earliest,
+        )
         await first.close()
         producer = await client.create_producer(
-            topic, "p", batching_max_allowed_size_in_bytes=1_000)
+            topic, "p", batching_max_allowed_size_in_bytes=1_000
+        )
         for number in range(EACH):
             for group in range(GROUPS):
                 await producer.ready()
                 producer.send(
-                    b"%d" % number, ordering_key=f"order-{group}", partition_key=f"{number}")
+                    b"%d" % number, ordering_key=f"order-{group}", partition_key=f"{number}"
+                )
         await producer.flush()
 
         members = [

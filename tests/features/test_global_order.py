@@ -43,7 +43,8 @@ async def _produce(
 
 async def _consume(client: Client, topic: str, subscription: str) -> list[tuple[MessageId, bytes]]:
     consumer = await client.subscribe(
-        topic, subscription, initial_position=InitialPosition.Earliest)
+        topic, subscription, initial_position=InitialPosition.Earliest
+    )
     found: list[tuple[MessageId, bytes]] = []
     while len(found) < PRODUCERS * MESSAGES_EACH:
         message = await consumer.receive(60_000)

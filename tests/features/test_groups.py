@@ -11,8 +11,12 @@ from tests.features.cluster import FeatureCluster, client_of
 
 async def _join(client: Client, topics: list[str], filter_text: str) -> Consumer:
     return await client.subscribe(
-        topics, "group", consumer_type=ConsumerType.Shared, filter=filter_text,
-        initial_position=InitialPosition.Earliest)
+        topics,
+        "group",
+        consumer_type=ConsumerType.Shared,
+        filter=filter_text,
+        initial_position=InitialPosition.Earliest,
+    )
 
 
 async def test_members_of_a_group_give_one_filter_for_all_their_topics(

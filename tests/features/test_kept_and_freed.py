@@ -52,19 +52,21 @@ def options() -> Options:
     return Options(
         limits=BrokerLimits(maintenance_interval_s=0.5),
         bookie=BookieSettings(
-            BookieId("any"), gc_interval_s=1.0, absent_for_s=1.0,
-            limits=BookieLimits(file_bytes=SMALL.file_bytes)),
+            BookieId("any"),
+            gc_interval_s=1.0,
+            absent_for_s=1.0,
+            limits=BookieLimits(file_bytes=SMALL.file_bytes),
+        ),
     )
 
 
-async def _topic_with(
-    client: Client, topic: str, level: str, policies: Mapping[str, int]
-) -> str:
+async def _topic_with(client: Client, topic: str, level: str, policies: Mapping[str, int]) -> str:
     """A topic that has the policies of its namespace, or its own in one that keeps everything."""
     namespace = f"public/kept-{topic.rpartition('/')[2]}"
     name = f"persistent://{namespace}/t"
     await client.admin.namespaces.create(
-        namespace, policies if level == "namespace" else {"retention_minutes": -1})
+        namespace, policies if level == "namespace" else {"retention_minutes": -1}
+    )
     await client.admin.topics.create(name)
     if level == "topic":
         await client.admin.policies.set(policies, topic=name)
@@ -122,10 +124,16 @@ async def test_space_falls_to_the_policy_plus_one_ledger(
     most_bytes = retention_bytes + size.ledger_bytes
     before = await cluster.live_bytes()
     async with client_of(cluster) as client:
-        name = await _topic_with(client, topic, level, {
-            "max_ledger_bytes": size.ledger_bytes, "retention_bytes": retention_bytes,
-            "retention_minutes": -1 if kept_ledgers else 0,
-        })
+        name = await _topic_with(
+            client,
+            topic,
+            level,
+            {
+                "max_ledger_bytes": size.ledger_bytes,
+                "retention_bytes": retention_bytes,
+                "retention_minutes": -1 if kept_ledgers else 0,
+            },
+        )
         await client.admin.subscriptions.create(name, "s")
         await _publish(client, name, size.messages)
         published_bytes = await _topic_bytes(client, name)

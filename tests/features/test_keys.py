@@ -17,8 +17,7 @@ async def test_a_key_has_one_partition_and_its_order_survives_the_owner(
 ) -> None:
     async with client_of(cluster) as client:
         await client.admin.topics.create(topic, partitions=PARTITIONS)
-        consumer = await client.subscribe(
-            topic, "s", initial_position=InitialPosition.Earliest)
+        consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         producer = await client.create_producer(topic, "p")
         for number in range(EACH):
             if number == EACH // 2:
@@ -48,8 +47,6 @@ async def test_the_partition_is_the_one_that_pulsar_picks(
         await client.admin.topics.create(topic, partitions=PARTITIONS)
         producer = await client.create_producer(topic)
 
-        picked = {
-            key: (await producer.send(b"", partition_key=key)).partition for key in PULSAR
-        }
+        picked = {key: (await producer.send(b"", partition_key=key)).partition for key in PULSAR}
 
     assert picked == {key: value % PARTITIONS for key, value in PULSAR.items()}

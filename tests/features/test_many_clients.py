@@ -34,7 +34,8 @@ async def _opened(
     producing = await stack.enter_async_context(Client(url, operation_timeout_seconds=60))
     consuming = await stack.enter_async_context(Client(url, operation_timeout_seconds=60))
     consumer = await consuming.subscribe(
-        name, f"s-{number}", initial_position=InitialPosition.Earliest)
+        name, f"s-{number}", initial_position=InitialPosition.Earliest
+    )
     return await producing.create_producer(name), consumer
 
 
@@ -63,12 +64,16 @@ async def test_two_thousand_clients_at_once(cluster: FeatureCluster, topic: str)
     async with AsyncExitStack() as stack:
         pairs: list[tuple[Producer, Consumer]] = []
         for first in range(0, count, OPENED_TOGETHER):
-            pairs += await asyncio.gather(*(
-                _opened(stack, cluster, topic, number)
-                for number in range(first, first + OPENED_TOGETHER)))
+            pairs += await asyncio.gather(
+                *(
+                    _opened(stack, cluster, topic, number)
+                    for number in range(first, first + OPENED_TOGETHER)
+                )
+            )
 
-        await asyncio.gather(*(
-            _send(producer, number) for number, (producer, _) in enumerate(pairs)))
+        await asyncio.gather(
+            *(_send(producer, number) for number, (producer, _) in enumerate(pairs))
+        )
         received = await asyncio.gather(*(_received(consumer, messages) for _, consumer in pairs))
 
     assert Counter(received) == {messages: count}

@@ -31,7 +31,8 @@ async def test_a_list_and_a_pattern_into_one_consumer_and_one_topic_to_many(
     async with client_of(cluster) as client:
         listed = await client.subscribe(names[:2], "listed", initial_position=EARLIEST)
         matching = await client.subscribe(
-            subscription_name="matching", pattern=f"{topic}-[abc]", initial_position=EARLIEST)
+            subscription_name="matching", pattern=f"{topic}-[abc]", initial_position=EARLIEST
+        )
         many = [
             await client.subscribe(names[0], f"s{number}", initial_position=EARLIEST)
             for number in range(5)
@@ -51,8 +52,7 @@ async def test_a_new_topic_that_matches_is_consumed_within_two_seconds(
 ) -> None:
     loop = asyncio.get_running_loop()
     async with client_of(cluster) as client, client_of(cluster) as elsewhere:
-        consumer = await client.subscribe(
-            subscription_name="s", pattern=f"{topic}-.*")
+        consumer = await client.subscribe(subscription_name="s", pattern=f"{topic}-.*")
         waits = []
         for number in range(5):
             begun_s = loop.time()  # the topic is there as soon as its producer is
@@ -73,7 +73,8 @@ async def test_deleted_topics_are_let_go_and_do_not_come_back_by_themselves(
         await topics.create(f"{topic}-plain")
         await topics.create(f"{topic}-many", partitions=3)
         consumer = await client.subscribe(
-            subscription_name="s", pattern=f"{topic}-.*", initial_position=EARLIEST)
+            subscription_name="s", pattern=f"{topic}-.*", initial_position=EARLIEST
+        )
         assert len(consumer.topics) == 4
 
         await topics.delete(f"{topic}-plain", force=True)
@@ -93,7 +94,8 @@ async def test_a_pattern_outlives_the_brokers_that_serve_it(
 ) -> None:
     async with client_of(cluster) as client:
         consumer = await client.subscribe(
-            subscription_name="s", pattern=f"{topic}-.*", initial_position=EARLIEST)
+            subscription_name="s", pattern=f"{topic}-.*", initial_position=EARLIEST
+        )
         for number in range(4):
             async with await client.create_producer(f"{topic}-{number}") as producer:
                 await producer.send(b"before")

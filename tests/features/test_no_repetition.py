@@ -30,8 +30,8 @@ async def test_individual_acknowledgements_survive_consumer_and_owner(
 
         killed = await kill_owner(cluster, topic)
         again = await client.subscribe(
-            topic, "s", consumer_type=ConsumerType.Shared,
-            initial_position=InitialPosition.Earliest)
+            topic, "s", consumer_type=ConsumerType.Shared, initial_position=InitialPosition.Earliest
+        )
         not_acknowledged = list(range(0, MESSAGES, SPARE))
         redelivered: list[int] = []
         while len(redelivered) < len(not_acknowledged):

@@ -44,10 +44,18 @@ async def test_nineteen_go_on_while_one_comes_and_goes(
 ) -> None:
     seen: Counter[int] = Counter()
     async with client_of(cluster) as client:
+
         async def join() -> Member:
-            return Member(await client.subscribe(
-                topic, "group", consumer_type=kind, receiver_queue_size=5,
-                initial_position=InitialPosition.Earliest), seen)
+            return Member(
+                await client.subscribe(
+                    topic,
+                    "group",
+                    consumer_type=kind,
+                    receiver_queue_size=5,
+                    initial_position=InitialPosition.Earliest,
+                ),
+                seen,
+            )
 
         others = [await join() for _ in range(GROUP - 1)]
         producer = await client.create_producer(topic, batching_enabled=False)

@@ -12,8 +12,7 @@ async def test_ids_grow_across_owners_and_a_subscription_goes_on_where_it_was(
     cluster: FeatureCluster, topic: str
 ) -> None:
     async with client_of(cluster) as client:
-        consumer = await client.subscribe(
-            topic, "s", initial_position=InitialPosition.Earliest)
+        consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         producer = await client.create_producer(topic, "p")
         ids = [await producer.send(b"%d" % number) for number in range(MESSAGES)]
         for number in range(MESSAGES // 2):

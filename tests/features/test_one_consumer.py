@@ -23,9 +23,7 @@ async def _consume(consumer: Consumer, seen: list[int]) -> None:
         seen.append(int(message.data))
 
 
-async def test_a_second_exclusive_consumer_is_refused(
-    cluster: FeatureCluster, topic: str
-) -> None:
+async def test_a_second_exclusive_consumer_is_refused(cluster: FeatureCluster, topic: str) -> None:
     async with client_of(cluster) as client:
         await client.subscribe(topic, "s")
         with pytest.raises(ConsumerBusy):
@@ -39,10 +37,15 @@ async def test_of_failover_consumers_one_is_active_and_the_next_goes_on_where_it
     async with client_of(cluster) as client:
         leaving = Client(cluster.service_url, operation_timeout_seconds=60)
         first = await leaving.subscribe(
-            topic, "s", consumer_type=ConsumerType.Failover, consumer_name="first",
-            initial_position=InitialPosition.Earliest)
+            topic,
+            "s",
+            consumer_type=ConsumerType.Failover,
+            consumer_name="first",
+            initial_position=InitialPosition.Earliest,
+        )
         second = await client.subscribe(
-            topic, "s", consumer_type=ConsumerType.Failover, consumer_name="second")
+            topic, "s", consumer_type=ConsumerType.Failover, consumer_name="second"
+        )
         tasks = [
             asyncio.create_task(_consume(first, seen["first"])),
             asyncio.create_task(_consume(second, seen["second"])),
@@ -71,11 +74,15 @@ async def test_of_failover_consumers_one_is_active_and_the_next_goes_on_where_it
     assert seen["second"] == list(range(MESSAGES // 2, MESSAGES))
 
 
-@pytest.mark.parametrize(("wire_type", "consumer_type"), [
-    (pb.EXCLUSIVE, ConsumerType.Exclusive), (pb.FAILOVER, ConsumerType.Failover),
-], ids=["exclusive", "failover"])
+@pytest.mark.parametrize(
+    ("wire_type", "consumer_type"),
+    [(pb.EXCLUSIVE, ConsumerType.Exclusive), (pb.FAILOVER, ConsumerType.Failover)],
+    ids=["exclusive", "failover"],
+)
 async def test_of_two_that_both_believe_to_be_active_only_the_new_owners_counts(
-    cluster: FeatureCluster, topic: str, wire_type: pb.SubscriptionType.ValueType,
+    cluster: FeatureCluster,
+    topic: str,
+    wire_type: pb.SubscriptionType.ValueType,
     consumer_type: ConsumerType,
 ) -> None:
     contents = [b"%d" % number for number in range(OVERLAPPING)]
@@ -86,8 +93,7 @@ async def test_of_two_that_both_believe_to_be_active_only_the_new_owners_counts(
     other = next(name for name in cluster.broker_names if name != old_owner)
     async with (
         raw_consumer(cluster.address_of(old_owner), topic, wire_type) as first,
-        Client(
-            f"magnetar://{cluster.address_of(other)}", operation_timeout_seconds=60) as client,
+        Client(f"magnetar://{cluster.address_of(other)}", operation_timeout_seconds=60) as client,
     ):
         given_to_first = await first.receive(OVERLAPPING)
         await cluster.silence(old_owner)

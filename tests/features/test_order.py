@@ -74,7 +74,8 @@ class Sender:
             await self._producer.ready()
             number = len(self._tickets)
             self._tickets.append(
-                self._producer.send(b"%d" % number, partition_key=f"key-{number % KEYS}"))
+                self._producer.send(b"%d" % number, partition_key=f"key-{number % KEYS}")
+            )
         await self._tickets[-TOGETHER // 2]
 
     async def ids(self) -> list[MessageId]:
@@ -85,8 +86,11 @@ class Sender:
 async def _subscribed(client: Client, topic: str, kind: ConsumerType, members: int) -> Log:
     log = Log()
     for _ in range(members):
-        log.add(await client.subscribe(
-            topic, kind.name, consumer_type=kind, initial_position=InitialPosition.Earliest))
+        log.add(
+            await client.subscribe(
+                topic, kind.name, consumer_type=kind, initial_position=InitialPosition.Earliest
+            )
+        )
     return log
 
 

@@ -20,14 +20,16 @@ async def test_a_burst_is_taken_while_the_consumer_keeps_its_pace(
 ) -> None:
     async with client_of(cluster) as client:
         consumer = await client.subscribe(
-            topic, "slow", initial_position=InitialPosition.Earliest, receiver_queue_size=RATE)
+            topic, "slow", initial_position=InitialPosition.Earliest, receiver_queue_size=RATE
+        )
         owner = await cluster.owner_of(topic)
         producer = await client.create_producer(topic)
         await (await producer.send_many([b"warm up".ljust(PAYLOAD_BYTES)] * 20_000))
         before_bytes = cluster.resident_bytes(owner)
 
         sending = asyncio.ensure_future(
-            producer.send_many([b"%099d" % number for number in range(BURST)]))
+            producer.send_many([b"%099d" % number for number in range(BURST)])
+        )
         paced = 0
         for _ in range(SECONDS):
             await asyncio.sleep(1)

@@ -17,7 +17,9 @@ async def test_producers_and_consumers_of_topics_many_to_many(
     names = [f"{topic}-{number}" for number in range(TOPICS)]
     expected = Counter(
         (name, b"%d %d" % (who, number))
-        for name in names for who in range(PRODUCERS) for number in range(EACH)
+        for name in names
+        for who in range(PRODUCERS)
+        for number in range(EACH)
     )
     received: Counter[tuple[str, bytes]] = Counter()
 
@@ -30,15 +32,18 @@ async def test_producers_and_consumers_of_topics_many_to_many(
     async def consume(consumer: Consumer) -> None:
         while received.total() < expected.total():
             messages = await consumer.receive_many(100)
-            received.update(
-                (message.topic_name, message.data) for message in messages)
+            received.update((message.topic_name, message.data) for message in messages)
             await consumer.acknowledge_many(messages)
 
     async with client_of(cluster) as client:
         consumers = [
             await client.subscribe(
-                names, "s", consumer_type=ConsumerType.Shared, receiver_queue_size=100,
-                initial_position=InitialPosition.Earliest)
+                names,
+                "s",
+                consumer_type=ConsumerType.Shared,
+                receiver_queue_size=100,
+                initial_position=InitialPosition.Earliest,
+            )
             for _ in range(CONSUMERS)
         ]
         tasks = [asyncio.create_task(consume(one)) for one in consumers]

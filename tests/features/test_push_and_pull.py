@@ -17,8 +17,12 @@ MESSAGES, WAIT_MS = 1_000, 700
 async def test_push_sends_no_more_than_was_asked_for(cluster: FeatureCluster, topic: str) -> None:
     async with client_of(cluster) as client:
         slow = await client.subscribe(
-            topic, "s", consumer_type=ConsumerType.Shared, receiver_queue_size=10,
-            initial_position=InitialPosition.Earliest)
+            topic,
+            "s",
+            consumer_type=ConsumerType.Shared,
+            receiver_queue_size=10,
+            initial_position=InitialPosition.Earliest,
+        )
         producer = await client.create_producer(topic)
         await (await producer.send_many([b"%d" % number for number in range(MESSAGES)]))
         await slow.receive(30_000)
@@ -36,8 +40,7 @@ async def test_pull_takes_at_most_what_it_asks_and_waits_as_long_as_it_says(
     cluster: FeatureCluster, topic: str
 ) -> None:
     async with client_of(cluster) as client:
-        puller = await client.create_puller(
-            topic, "s", initial_position=InitialPosition.Earliest)
+        puller = await client.create_puller(topic, "s", initial_position=InitialPosition.Earliest)
         began_s = time.monotonic()
         nothing = await puller.pull(10, WAIT_MS)
         waited_s = time.monotonic() - began_s
@@ -55,7 +58,8 @@ async def test_pull_takes_at_most_what_it_asks_and_waits_as_long_as_it_says(
     assert waited_s >= WAIT_MS / 1000
     assert max(map(len, pulled)) <= 10
     assert [int(one.data) for part in pulled for one in part] == list(range(25))[
-        :sum(map(len, pulled))]
+        : sum(map(len, pulled))
+    ]
 
 
 async def test_what_was_pulled_and_not_settled_comes_again(
@@ -63,7 +67,8 @@ async def test_what_was_pulled_and_not_settled_comes_again(
 ) -> None:
     async with client_of(cluster) as client:
         puller = await client.create_puller(
-            topic, "s", initial_position=InitialPosition.Earliest, lease_millis=300)
+            topic, "s", initial_position=InitialPosition.Earliest, lease_millis=300
+        )
         await (await client.create_producer(topic)).send(b"once more")
 
         first = await puller.pull(1, 30_000)

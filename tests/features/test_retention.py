@@ -36,11 +36,13 @@ STATE_BYTES = 128 * KIB
 FILE_BYTES, LEDGER_BYTES = 512 * KIB, 256 * KIB
 SMALL = Options(
     policies=TopicPolicies(
-        max_ledger_bytes=LEDGER_BYTES, roll_consumed_bytes=128 * KIB, roll_consumed_idle_ms=100,
+        max_ledger_bytes=LEDGER_BYTES, roll_consumed_bytes=128 * KIB, roll_consumed_idle_ms=100
     ),
     limits=BrokerLimits(maintenance_interval_s=0.25),
     bookie=BookieSettings(
-        BookieId("any"), gc_interval_s=0.5, absent_for_s=1.0,
+        BookieId("any"),
+        gc_interval_s=0.5,
+        absent_for_s=1.0,
         limits=BookieLimits(file_bytes=FILE_BYTES, read_only_below_bytes=MIB, reserve_bytes=KIB),
     ),
 )
@@ -101,9 +103,10 @@ async def test_a_consumed_topic_leaves_nothing_on_the_bookies(tmp_path: Path) ->
 
 async def test_retention_by_size_is_kept_to_one_ledger(tmp_path: Path) -> None:
     kept_bytes = MIB
-    options = replace(SMALL, policies=SMALL.policies.overlay(
-        {"retention_minutes": -1, "retention_bytes": kept_bytes}
-    ))
+    options = replace(
+        SMALL,
+        policies=SMALL.policies.overlay({"retention_minutes": -1, "retention_bytes": kept_bytes}),
+    )
     async with EmbeddedCluster(tmp_path, options) as cluster, Client(cluster.service_url) as client:
         await (await client.subscribe("orders", "s")).close()
         await publish(client, "orders", 4 * MIB)
@@ -121,9 +124,12 @@ async def test_retention_by_time_keeps_messages_until_then(tmp_path: Path) -> No
         await publish(client, "orders", 2 * MIB)
         await consume_all(client, "orders", 2 * KIB)
         rounds = {name: node.garbage.rounds for name, node in cluster.bookies.items()}
-        await holds_within(FREED_WITHIN_S, lambda: all(
-            node.garbage.rounds >= rounds[name] + 3 for name, node in cluster.bookies.items()
-        ))
+        await holds_within(
+            FREED_WITHIN_S,
+            lambda: all(
+                node.garbage.rounds >= rounds[name] + 3 for name, node in cluster.bookies.items()
+            ),
+        )
         assert max(live_bytes(cluster).values()) > 2 * MIB
         reader = await client.create_reader("orders")
         assert await reader.read_next(5_000)
@@ -166,9 +172,7 @@ async def test_a_slow_consumer_frees_what_it_has_while_it_goes_on(tmp_path: Path
             message = await consumer.receive(30_000)
         await consumer.acknowledge_cumulative(message)
 
-        await holds_within(
-            FREED_WITHIN_S, lambda: within(cluster, MIB, LEDGER_BYTES, FILE_BYTES)
-        )
+        await holds_within(FREED_WITHIN_S, lambda: within(cluster, MIB, LEDGER_BYTES, FILE_BYTES))
 
 
 async def test_a_deleted_topic_is_gone_from_the_bookies(tmp_path: Path) -> None:
@@ -184,10 +188,15 @@ async def test_a_deleted_topic_is_gone_from_the_bookies(tmp_path: Path) -> None:
 
         await broker.lifecycle.delete("orders", force=True)
 
-        await holds_within(FREED_WITHIN_S, lambda: not any(
-            set(ledgers) & set(node.storage.files.usage.ledgers())
-            for node in cluster.bookies.values()
-        ))
+        await holds_within(
+            FREED_WITHIN_S,
+            lambda: (
+                not any(
+                    set(ledgers) & set(node.storage.files.usage.ledgers())
+                    for node in cluster.bookies.values()
+                )
+            ),
+        )
         for node in cluster.bookies.values():
             assert not set(await node.storage.ledger_ids()) & set(ledgers)
 

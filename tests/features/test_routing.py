@@ -27,8 +27,12 @@ async def _consumed(
     ports = ports_of(cluster.service_url)
     async with client_of(cluster) as client:
         consumer = await client.subscribe(
-            topic, f"s-{tags}-{condition}", initial_position=InitialPosition.Earliest,
-            tags=tags, filter=condition)
+            topic,
+            f"s-{tags}-{condition}",
+            initial_position=InitialPosition.Earliest,
+            tags=tags,
+            filter=condition,
+        )
         before_bytes = received_bytes(ports)
         found: list[bytes] = []
         while len(found) < count:

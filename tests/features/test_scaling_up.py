@@ -50,10 +50,15 @@ async def test_three_more_workers_take_their_share_and_keep_the_order_of_keys(
 ) -> None:
     workers = Workers()
     async with client_of(cluster) as client:
+
         async def worker() -> Consumer:
             return await client.subscribe(
-                topic, "s", consumer_type=ConsumerType.KeyShared, receiver_queue_size=10,
-                initial_position=InitialPosition.Earliest)
+                topic,
+                "s",
+                consumer_type=ConsumerType.KeyShared,
+                receiver_queue_size=10,
+                initial_position=InitialPosition.Earliest,
+            )
 
         workers.add(await worker())
         producer = await client.create_producer(topic, batching_max_allowed_size_in_bytes=2_000)

@@ -28,15 +28,23 @@ async def _all(consumer: Consumer) -> list[Message]:
 
 async def test_all_types_on_one_topic_at_once(cluster: FeatureCluster, topic: str) -> None:
     members = {
-        ConsumerType.Exclusive: 1, ConsumerType.Failover: 2, ConsumerType.Shared: 3,
-        ConsumerType.KeyShared: 3, ConsumerType.Broadcast: 2,
+        ConsumerType.Exclusive: 1,
+        ConsumerType.Failover: 2,
+        ConsumerType.Shared: 3,
+        ConsumerType.KeyShared: 3,
+        ConsumerType.Broadcast: 2,
     }
     async with client_of(cluster) as client:
         consumers = {
             kind: [
                 await client.subscribe(
-                    topic, kind.value, consumer_type=kind, consumer_name=f"member-{number}",
-                    initial_position=InitialPosition.Earliest, receiver_queue_size=20)
+                    topic,
+                    kind.value,
+                    consumer_type=kind,
+                    consumer_name=f"member-{number}",
+                    initial_position=InitialPosition.Earliest,
+                    receiver_queue_size=20,
+                )
                 for number in range(count)
             ]
             for kind, count in members.items()
@@ -68,7 +76,9 @@ async def test_all_types_on_one_topic_at_once(cluster: FeatureCluster, topic: st
     for member, part in enumerate(by_key):
         assert all(
             [one for one in part if one % KEYS == key]
-            == sorted(one for one in part if one % KEYS == key) for key in range(KEYS))
+            == sorted(one for one in part if one % KEYS == key)
+            for key in range(KEYS)
+        )
         for one in part:
             owners[one % KEYS].add(member)
     assert all(len(who) == 1 for who in owners.values())

@@ -19,15 +19,18 @@ TAGS = ["TagA", "TagB", "TagC", "TagA", "TagA"]
 END = b"end"
 
 
-@pytest.mark.parametrize(("tags", "condition", "expected"), [
-    ("TagA || TagB", "", [0, 1, 3, 4]),
-    ("TagC", "", [2]),
-    ("*", "price > 100 AND region IN ('eu', 'us')", [0, 4]),
-    ("*", "price BETWEEN 80 AND 120", [0, 1, 4]),
-    ("*", "kind IS NULL OR kind LIKE 'f%'", [1, 2, 4]),
-    ("*", "NOT (region = 'eu')", [1, 3]),
-    ("TagA", "price >= 300", [3]),
-])
+@pytest.mark.parametrize(
+    ("tags", "condition", "expected"),
+    [
+        ("TagA || TagB", "", [0, 1, 3, 4]),
+        ("TagC", "", [2]),
+        ("*", "price > 100 AND region IN ('eu', 'us')", [0, 4]),
+        ("*", "price BETWEEN 80 AND 120", [0, 1, 4]),
+        ("*", "kind IS NULL OR kind LIKE 'f%'", [1, 2, 4]),
+        ("*", "NOT (region = 'eu')", [1, 3]),
+        ("TagA", "price >= 300", [3]),
+    ],
+)
 async def test_only_what_matches_is_received(
     cluster: FeatureCluster, topic: str, tags: str, condition: str, expected: list[int]
 ) -> None:
@@ -36,7 +39,8 @@ async def test_only_what_matches_is_received(
         for number, (properties, tag) in enumerate(zip(ORDERS, TAGS, strict=True)):
             await producer.send(b"%d" % number, properties, tag=tag)
         consumer = await client.subscribe(
-            topic, "s", initial_position=InitialPosition.Earliest, tags=tags, filter=condition)
+            topic, "s", initial_position=InitialPosition.Earliest, tags=tags, filter=condition
+        )
 
         wanted = expected[0]
         await producer.send(END, ORDERS[wanted], tag=TAGS[wanted])

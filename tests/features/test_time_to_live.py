@@ -56,8 +56,7 @@ async def test_a_delayed_message_lives_from_when_it_is_due(
     async with client_of(cluster) as client:
         await client.admin.topics.create(topic)
         await client.admin.policies.set({"message_ttl_ms": TTL_MS}, topic=topic)
-        consumer = await client.subscribe(
-            topic, "s", initial_position=InitialPosition.Earliest)
+        consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
         await (await client.create_producer(topic)).send(b"later", deliver_after=DELAY_S)
 
         received = await consumer.receive(30_000)
@@ -92,13 +91,15 @@ async def test_what_expired_goes_to_the_dead_letters_where_the_policy_says_so(
     async with client_of(cluster) as client:
         await client.admin.topics.create(topic)
         await client.admin.policies.set(
-            {"message_ttl_ms": TTL_MS, "dead_letter_expired": True}, topic=topic)
+            {"message_ttl_ms": TTL_MS, "dead_letter_expired": True}, topic=topic
+        )
         await client.admin.subscriptions.create(topic, "s")
         producer = await client.create_producer(topic)
         await producer.send(b"too late", {"order": "17"})
 
         dead = await client.subscribe(
-            f"{topic}-s-dead", "watch", initial_position=InitialPosition.Earliest)
+            f"{topic}-s-dead", "watch", initial_position=InitialPosition.Earliest
+        )
         received = await dead.receive(30_000)
 
     assert received.data == b"too late"

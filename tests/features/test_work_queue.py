@@ -37,9 +37,13 @@ async def test_four_workers_share_the_work_and_repeat_what_failed(
     async with client_of(cluster) as client:
         workers = [
             await client.subscribe(
-                topic, "work", consumer_type=ConsumerType.Shared, receiver_queue_size=100,
+                topic,
+                "work",
+                consumer_type=ConsumerType.Shared,
+                receiver_queue_size=100,
                 initial_position=InitialPosition.Earliest,
-                negative_ack_redelivery_delay_ms=REDELIVERY_DELAY_MS)
+                negative_ack_redelivery_delay_ms=REDELIVERY_DELAY_MS,
+            )
             for _ in range(WORKERS)
         ]
         producer = await client.create_producer(topic, batching_max_allowed_size_in_bytes=2_000)
@@ -49,5 +53,6 @@ async def test_four_workers_share_the_work_and_repeat_what_failed(
 
     assert done == Counter(range(MESSAGES))
     assert {number for number, times in deliveries.items() if times == 2} == set(
-        range(0, MESSAGES, FAILS_EACH))
+        range(0, MESSAGES, FAILS_EACH)
+    )
     assert max(deliveries.values()) == 2

@@ -41,8 +41,12 @@ class Environment:
     ) -> str:
         """What the program printed: its results, or what it said when it should fail."""
         done = subprocess.run(
-            [self.program(name), *arguments], cwd=self.folder, env=self.variables,
-            capture_output=True, text=True, timeout=limit_s,
+            [self.program(name), *arguments],
+            cwd=self.folder,
+            env=self.variables,
+            capture_output=True,
+            text=True,
+            timeout=limit_s,
         )
         assert bool(done.returncode) is fails, done.stdout + done.stderr
         return done.stderr if fails else done.stdout
@@ -55,8 +59,14 @@ class Environment:
     def standalone(self) -> Iterator[str]:
         """Runs `magnetar standalone` and gives its address; commands find it by themselves."""
         command = [
-            self.program("magnetar"), "standalone", "--data", "data", "--port", "0",
-            "--admin-port", "0",
+            self.program("magnetar"),
+            "standalone",
+            "--data",
+            "data",
+            "--port",
+            "0",
+            "--admin-port",
+            "0",
         ]
         with subprocess.Popen(
             command, cwd=self.folder, env=self.variables, stderr=subprocess.PIPE, text=True

@@ -23,7 +23,8 @@ from tests.installation.environment import INSTALLING_LIMIT_S, Environment
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 NOT_COMMITTED = shutil.ignore_patterns(
-    ".git", ".*cache*", ".venv", ".hypothesis", "__pycache__", "build", "dist", "*.egg-info")
+    ".git", ".*cache*", ".venv", ".hypothesis", "__pycache__", "build", "dist", "*.egg-info"
+)
 README = (REPOSITORY / "README.md").read_text()
 INSTALL_SERVERS, INSTALL_CLIENT = re.findall(r'^ +pip install "(magnetar.* @ git.+)"', README, re.M)
 HOST_IN_README = "https://git.example.com/"
@@ -60,7 +61,8 @@ def environment(tmp_path: Path) -> Environment:
 def readme_means_the_clone(environment: Environment, clone: Path) -> None:
     """Git takes this tree where the README names a host, and asks nobody on the network."""
     environment.variables |= {
-        "GIT_ALLOW_PROTOCOL": "file", "GIT_CONFIG_COUNT": "1",
+        "GIT_ALLOW_PROTOCOL": "file",
+        "GIT_CONFIG_COUNT": "1",
         "GIT_CONFIG_KEY_0": f"url.{clone.parent.as_uri()}/.insteadOf",
         "GIT_CONFIG_VALUE_0": HOST_IN_README,
     }
@@ -71,8 +73,17 @@ def packages(clone: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A folder with the wheels and the source package, built by `make packages`."""
     folder = tmp_path_factory.mktemp("packages")
     subprocess.run(
-        ["make", "--silent", "packages", f"python={sys.executable}", f"PACKAGES={folder}",
-         "installed="], cwd=clone, check=True, timeout=INSTALLING_LIMIT_S,
+        [
+            "make",
+            "--silent",
+            "packages",
+            f"python={sys.executable}",
+            f"PACKAGES={folder}",
+            "installed=",
+        ],
+        cwd=clone,
+        check=True,
+        timeout=INSTALLING_LIMIT_S,
     )
     return folder
 
@@ -114,8 +125,10 @@ def test_the_first_line_of_the_readme_gives_a_cluster(
         use(environment, url)
 
     with capsys.disabled():
-        print(f"\ninstalled in {installed_s - began_s:.1f} s, "
-              f"the first message durable {durable_s - installed_s:.1f} s later")
+        print(
+            f"\ninstalled in {installed_s - began_s:.1f} s, "
+            f"the first message durable {durable_s - installed_s:.1f} s later"
+        )
 
 
 @pytest.mark.usefixtures("readme_means_the_clone")
@@ -161,8 +174,19 @@ def test_the_source_package_builds_the_same_wheel(packages: Path, tmp_path: Path
         archive.extractall(tmp_path)
 
     subprocess.run(
-        [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir",
-         str(tmp_path), str(source)], check=True, timeout=INSTALLING_LIMIT_S,
+        [
+            sys.executable,
+            "-m",
+            "pip",
+            "wheel",
+            "--quiet",
+            "--no-deps",
+            "--wheel-dir",
+            str(tmp_path),
+            str(source),
+        ],
+        check=True,
+        timeout=INSTALLING_LIMIT_S,
     )
 
     with zipfile.ZipFile(wheel_of(packages)) as one, zipfile.ZipFile(wheel_of(tmp_path)) as other:
@@ -179,7 +203,8 @@ def test_an_upgrade_leaves_nothing_of_the_former_servers(
     (about / "METADATA").write_text(FORMER_METADATA)
     (about / "INSTALLER").write_text("pip\n")
     (about / "entry_points.txt").write_text(
-        "[magnetar.commands]\nserver = server.commands:register\n")
+        "[magnetar.commands]\nserver = server.commands:register\n"
+    )
     files = [f"{room}/__init__.py" for room in SERVER_PACKAGES]
     for file in files:
         (site / file).parent.mkdir()

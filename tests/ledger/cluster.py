@@ -25,8 +25,13 @@ from tests.ledger.memory_bookies import MemoryBookies
 
 TOPIC = "persistent://public/default/orders"
 LIMITS = LedgerLimits(
-    quarantine_min_s=0.01, quarantine_max_s=0.05, recovery_retry_s=0.001, recovery_attempts=2,
-    bookies_retry_s=0.05, metadata_retry_min_s=0.001, overload_pause_min_s=0.001,
+    quarantine_min_s=0.01,
+    quarantine_max_s=0.05,
+    recovery_retry_s=0.001,
+    recovery_attempts=2,
+    bookies_retry_s=0.05,
+    metadata_retry_min_s=0.001,
+    overload_pause_min_s=0.001,
 )
 WAIT_S = 30.0
 
@@ -53,14 +58,19 @@ class Cluster:
     async def register(self, name: str, incarnation: str = "1", read_only: bool = False) -> None:
         await self.repository.register(
             BookieRegistration(
-                BookieId(name), Address("127.0.0.1", 1), None, read_only=read_only,
+                BookieId(name),
+                Address("127.0.0.1", 1),
+                None,
+                read_only=read_only,
                 incarnation=incarnation,
             )
         )
-        await until(lambda: any(
-            one.bookie_id == name and one.incarnation == incarnation
-            for one in self.directory.all()
-        ))
+        await until(
+            lambda: any(
+                one.bookie_id == name and one.incarnation == incarnation
+                for one in self.directory.all()
+            )
+        )
 
     async def unregister(self, name: str) -> None:
         await self.repository.unregister(BookieId(name))
@@ -74,9 +84,14 @@ class Cluster:
     ) -> tuple[ManagedLog, list[LedgerError]]:
         fenced: list[LedgerError] = []
         log = await ManagedLog.open(
-            TOPIC, BrokerId(broker), f"{broker}-1", topics=self.topics,
-            ledgers=self.new_store(seed), clock=SystemClock(),
-            policy=policy or LogPolicy(Quorums(3, 3, 2)), on_fenced=fenced.append,
+            TOPIC,
+            BrokerId(broker),
+            f"{broker}-1",
+            topics=self.topics,
+            ledgers=self.new_store(seed),
+            clock=SystemClock(),
+            policy=policy or LogPolicy(Quorums(3, 3, 2)),
+            on_fenced=fenced.append,
         )
         return log, fenced
 
@@ -146,5 +161,13 @@ async def fill(writer: LedgerWriterHandle, count: int, start: int = 0) -> None:
 
 
 __all__ = [
-    "LIMITS", "TOPIC", "Cluster", "Results", "append", "cluster", "fill", "read_all", "until",
+    "LIMITS",
+    "TOPIC",
+    "Cluster",
+    "Results",
+    "append",
+    "cluster",
+    "fill",
+    "read_all",
+    "until",
 ]

@@ -24,12 +24,18 @@ def candidates(*names: str) -> list[Candidate]:
 
 
 def metadata(
-    *names: str, sizes: Quorums | None = None, state: LedgerState = LedgerState.OPEN,
+    *names: str,
+    sizes: Quorums | None = None,
+    state: LedgerState = LedgerState.OPEN,
     fragments: Sequence[Fragment] = (),
 ) -> LedgerMetadata:
     sizes = sizes or Quorums(len(names), len(names), len(names) // 2 + 1)
     return LedgerMetadata(
-        LEDGER, sizes.ensemble_size, sizes.write_quorum, sizes.ack_quorum, state,
+        LEDGER,
+        sizes.ensemble_size,
+        sizes.write_quorum,
+        sizes.ack_quorum,
+        state,
         tuple(fragments) or (Fragment(EntryId(0), bookies(*names)),),
     )
 
@@ -88,8 +94,13 @@ class WriterRun:
     def generation(self, slot: int) -> int:
         """The newest the slot was sent anything with."""
         return max(
-            (target.generation for send in self.sent for target in send.targets
-             if target.slot == slot), default=0,
+            (
+                target.generation
+                for send in self.sent
+                for target in send.targets
+                if target.slot == slot
+            ),
+            default=0,
         )
 
     def repair(self, *names: str) -> WriteMetadata | None:

@@ -166,10 +166,7 @@ class MemoryBookies:
             bookie.waiting.clear()
 
     def _answer(
-        self,
-        name: BookieId,
-        ask: Callable[[MemoryBookie], T],
-        on_reply: Callable[[T], None],
+        self, name: BookieId, ask: Callable[[MemoryBookie], T], on_reply: Callable[[T], None]
     ) -> None:
         bookie = self.bookies[name]
 

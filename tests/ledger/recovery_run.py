@@ -59,9 +59,11 @@ class RecoveryRun:
             assert isinstance(send, SendAdd)
             for target in send.targets:
                 if target.slot in slots:
-                    self.take(self.core.add_reply(
-                        target.slot, target.generation, send.request.entry_id, Status.OK
-                    ))
+                    self.take(
+                        self.core.add_reply(
+                            target.slot, target.generation, send.request.entry_id, Status.OK
+                        )
+                    )
 
     def aborted(self) -> bool:
         return self.core.state is RecoveryState.ABORTED

@@ -26,8 +26,14 @@ async def repair_parts(world, **limits):
     for name in world.names:
         await world.repository.create_cookie(name, b"cookie")
     parts = RepairParts(
-        world.session, world.directory, world.bookies, SkippingClock(), random.Random(1),
-        RepairLimits(**limits), CopyCounters())
+        world.session,
+        world.directory,
+        world.bookies,
+        SkippingClock(),
+        random.Random(1),
+        RepairLimits(**limits),
+        CopyCounters(),
+    )
     await parts.roster.refresh()
     return parts
 

@@ -94,7 +94,8 @@ def runs(draw: st.DrawFn) -> tuple[Quorums, list[tuple[str, int, int]]]:
     sizes = Quorums(ensemble, write, draw(st.integers(1, write)))
     step = st.tuples(
         st.sampled_from(["push", "ack", "ack", "ack", "ack", "replace"]),
-        st.integers(0, ensemble - 1), st.integers(0, 8),
+        st.integers(0, ensemble - 1),
+        st.integers(0, 8),
     )
     return sizes, draw(st.lists(step, max_size=60))
 
@@ -116,13 +117,11 @@ def test_it_agrees_with_a_naive_count(run: tuple[Quorums, list[tuple[str, int, i
             acks.frozen = True
             acks.replace_slot(slot)
             acks.frozen = False
-            for acked in answers[confirmed + 1:]:
+            for acked in answers[confirmed + 1 :]:
                 acked.discard(slot)
         acks.advance()
         while confirmed + 1 < len(answers):
-            wanted = write_set(
-                EntryId(confirmed + 1), sizes.ensemble_size, sizes.write_quorum
-            )
+            wanted = write_set(EntryId(confirmed + 1), sizes.ensemble_size, sizes.write_quorum)
             if len(answers[confirmed + 1] & set(wanted)) < sizes.ack_quorum:
                 break
             confirmed += 1

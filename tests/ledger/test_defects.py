@@ -56,7 +56,8 @@ def test_defect_2614_every_recovery_read_carries_the_fence() -> None:
 def test_defect_2615_2654_a_fresh_last_fragment_knows_no_lac() -> None:
     """Recovery that trusts the -1 of fresh bookies re-adds from 0 into the wrong fragment."""
     fragments = (
-        Fragment(EntryId(0), bookies("a", "b", "c")), Fragment(EntryId(10), bookies("d", "e", "f"))
+        Fragment(EntryId(0), bookies("a", "b", "c")),
+        Fragment(EntryId(10), bookies("d", "e", "f")),
     )
     run = RecoveryRun(metadata("a", "b", "c", fragments=fragments))
     run.fenced(ReadLacReply(Status.NO_LEDGER), OK_LAC)
@@ -175,13 +176,17 @@ async def test_defect_1579_13693_an_open_writer_sees_re_replication() -> None:
         made.bookies[first[0]].down = True
         await live.add(b"entry 1")
         await until(lambda: len(live.metadata.fragments) == 2)
-        spare = next(BookieId(name) for name in made.names if all(
-            name not in fragment.ensemble for fragment in live.metadata.fragments
-        ))
+        spare = next(
+            BookieId(name)
+            for name in made.names
+            if all(name not in fragment.ensemble for fragment in live.metadata.fragments)
+        )
         entry = made.bookies[first[1]].ledgers[live.ledger_id].entries[0]
-        made.bookies[spare].add(AddRequest.make(
-            live.ledger_id, EntryId(0), entry.last_add_confirmed, entry.body, recovery=True
-        ))
+        made.bookies[spare].add(
+            AddRequest.make(
+                live.ledger_id, EntryId(0), entry.last_add_confirmed, entry.body, recovery=True
+            )
+        )
         record, version = await made.ledgers.get(live.ledger_id)
         moved = (Fragment(EntryId(0), (spare, *first[1:])), *record.fragments[1:])
         await made.ledgers.update(replace(record, fragments=moved), version)

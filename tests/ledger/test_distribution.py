@@ -67,9 +67,7 @@ def test_coverage_of_three_needs_two() -> None:
 
 
 def candidates(*names: str, racks: tuple[str, ...] = ()) -> list[Candidate]:
-    return [
-        Candidate(BookieId(name), racks[at] if racks else "") for at, name in enumerate(names)
-    ]
+    return [Candidate(BookieId(name), racks[at] if racks else "") for at, name in enumerate(names)]
 
 
 def test_ensembles_go_round() -> None:

@@ -47,9 +47,7 @@ async def test_a_closed_ledger_reads_back() -> None:
         assert await writer.close() == 9
         assert await writer.close() == 9, "closing twice is fine"
         record, _ = await made.ledgers.get(writer.ledger_id)
-        assert (record.state, record.last_entry, record.length_bytes) == (
-            LedgerState.CLOSED, 9, 70
-        )
+        assert (record.state, record.last_entry, record.length_bytes) == (LedgerState.CLOSED, 9, 70)
         assert await bodies(made, writer.ledger_id) == [b"entry %d" % n for n in range(10)]
         with pytest.raises(LedgerClosed):
             writer.add_nowait(b"late", Results())

@@ -38,8 +38,12 @@ from tests.ledger.memory_bookies import MemoryBookie
 KEY, K1, LEDGER = b"k" * 32, BookieId("k1"), LedgerId(3)
 HERE = Address("127.0.0.1", 7)
 FAST = BookieClientLimits(
-    add_timeout_s=0.03, read_timeout_s=0.03, connect_timeout_s=0.1, timeout_check_interval_s=0.005,
-    backoff_min_s=0.001, backoff_max_s=0.002,
+    add_timeout_s=0.03,
+    read_timeout_s=0.03,
+    connect_timeout_s=0.1,
+    timeout_check_interval_s=0.005,
+    backoff_min_s=0.001,
+    backoff_max_s=0.002,
 )
 
 
@@ -54,8 +58,11 @@ class ScriptedBookie:
         self.held: list[tuple[int, Status]] = []
 
     async def connect(
-        self, address: Address, on_frame: Callable[[memoryview], None],
-        on_closed: Callable[[], None], timeout_s: float,
+        self,
+        address: Address,
+        on_frame: Callable[[memoryview], None],
+        on_closed: Callable[[], None],
+        timeout_s: float,
     ) -> Link:
         if self.refuse:
             raise ConnectionFailed("refused")
@@ -99,7 +106,9 @@ class Link:
     pending_bytes = 0
 
     def __init__(
-        self, bookie: ScriptedBookie, on_frame: Callable[[memoryview], None],
+        self,
+        bookie: ScriptedBookie,
+        on_frame: Callable[[memoryview], None],
         on_closed: Callable[[], None],
     ) -> None:
         self._bookie, self._on_frame, self._on_closed = bookie, on_frame, on_closed
@@ -134,8 +143,12 @@ class Link:
 
 def client(bookie: ScriptedBookie, limits: BookieClientLimits | None = None) -> FramedBookieClient:
     return FramedBookieClient(
-        bookie, lambda name: HERE if name == K1 else None,  # type: ignore[arg-type]
-        ClusterKeys(KEY), SystemClock(), random.Random(1), limits,
+        bookie,
+        lambda name: HERE if name == K1 else None,  # type: ignore[arg-type]
+        ClusterKeys(KEY),
+        SystemClock(),
+        random.Random(1),
+        limits,
     )
 
 
@@ -209,13 +222,16 @@ async def test_silence_is_unknown_after_the_deadline() -> None:
 
 async def test_what_an_idle_link_swallowed_is_soon_sent_again_on_a_new_one() -> None:
     bookie = ScriptedBookie()
-    calls = client(bookie, BookieClientLimits(idle_s=0.0, ping_timeout_s=0.01, timeout_check_interval_s=0.005))
+    calls = client(
+        bookie, BookieClientLimits(idle_s=0.0, ping_timeout_s=0.01, timeout_check_interval_s=0.005)
+    )
     assert await calls.add(K1, add(0)) is Status.OK
     bookie.links[0].forgotten = True  # by a firewall: no word to either side
 
     async with asyncio.timeout(2):
         answers = await asyncio.gather(
-            *(calls.add(K1, add(n)) for n in (1, 2)), calls.read_lac(K1, ReadLacRequest(LEDGER)))
+            *(calls.add(K1, add(n)) for n in (1, 2)), calls.read_lac(K1, ReadLacRequest(LEDGER))
+        )
 
     assert answers[:2] == [Status.OK] * 2 and answers[2].status is Status.OK  # type: ignore
     assert len(bookie.links) == 2 and bookie.links[0].closed
@@ -224,8 +240,16 @@ async def test_what_an_idle_link_swallowed_is_soon_sent_again_on_a_new_one() -> 
 
 async def test_a_link_that_was_heard_of_just_now_need_not_prove_itself() -> None:
     bookie = ScriptedBookie()
-    calls = client(bookie, BookieClientLimits(
-        idle_s=60.0, ping_timeout_s=0.0, add_timeout_s=0.05, read_timeout_s=0.05, timeout_check_interval_s=0.005))
+    calls = client(
+        bookie,
+        BookieClientLimits(
+            idle_s=60.0,
+            ping_timeout_s=0.0,
+            add_timeout_s=0.05,
+            read_timeout_s=0.05,
+            timeout_check_interval_s=0.005,
+        ),
+    )
     assert await calls.add(K1, add(0)) is Status.OK
     bookie.mute = True
     assert await calls.add(K1, add(1)) is Status.UNKNOWN

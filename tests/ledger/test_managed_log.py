@@ -213,9 +213,7 @@ async def test_an_incurable_ledger_is_closed_and_its_entries_go_to_the_next() ->
             made.bookies[name].script.append(Status.BODY_CONFLICT)
         positions = await append(log, *numbered(5, start=1))
         assert len(log.record.ledgers) == 2 and not fenced
-        assert {position.ledger_id for position in positions} == {
-            log.record.ledgers[1].ledger_id
-        }
+        assert {position.ledger_id for position in positions} == {log.record.ledgers[1].ledger_id}
         assert await read_all(log) == numbered(6), "in order, each exactly once"
         first, _ = await made.ledgers.get(log.record.ledgers[0].ledger_id)
         assert (first.state, first.last_entry) == (LedgerState.CLOSED, 0)
@@ -457,7 +455,8 @@ async def test_a_record_whose_writer_was_cancelled_is_still_ours(applied: bool) 
         made.topics.update = unanswered  # type: ignore[method-assign]
         named = (("colour", "blue"),)
         writing = asyncio.ensure_future(
-            log.update_record(lambda record: replace(record, properties=named)))
+            log.update_record(lambda record: replace(record, properties=named))
+        )
         for _ in range(5):
             await asyncio.sleep(0)
         writing.cancel()
@@ -519,10 +518,17 @@ async def test_a_full_cluster_lets_a_consumed_ledger_go_and_then_takes_what_wait
 async def test_state_is_written_to_bookies_that_are_full_for_messages() -> None:
     async with cluster("k1", "k2", "k3") as made:
         for name in made.names:
-            await made.repository.register(BookieRegistration(
-                BookieId(name), Address("127.0.0.1", 1), None, read_only=True,
-                incarnation="full", read_only_because="3 bytes are free", takes_state=True,
-            ))
+            await made.repository.register(
+                BookieRegistration(
+                    BookieId(name),
+                    Address("127.0.0.1", 1),
+                    None,
+                    read_only=True,
+                    incarnation="full",
+                    read_only_because="3 bytes are free",
+                    takes_state=True,
+                )
+            )
         await until(lambda: not made.directory.writable())
         await made.create_topic()
         log, _ = await made.open_log()

@@ -12,11 +12,11 @@ from tests.ledger.cluster import cluster, fill, until
 from tests.ledger.repairing import entries_on, repair_parts, take_down, written
 
 
-@pytest.mark.parametrize(("free", "shares"), [
-    ((100, 200, 300), (1, 2, 3)),
-    ((100, 100, 100_000), (1, 1, 3)),
-    ((100, 0, 200), (1, 1, 2)),
-], ids=["proportional", "capped", "unknown is the median"])
+@pytest.mark.parametrize(
+    ("free", "shares"),
+    [((100, 200, 300), (1, 2, 3)), ((100, 100, 100_000), (1, 1, 3)), ((100, 0, 200), (1, 1, 2))],
+    ids=["proportional", "capped", "unknown is the median"],
+)
 def test_ledgers_follow_free_space(free, shares):
     pool = [Candidate(name, "", size) for name, size in zip("abc", free, strict=True)]
     placement = Placement(random.Random(1))
@@ -28,8 +28,11 @@ def test_ledgers_follow_free_space(free, shares):
 
 def test_regions_come_before_racks_and_racks_before_free_space():
     pool = [
-        Candidate("a", "/east/1", 900), Candidate("b", "/east/1", 900),
-        Candidate("c", "/east/2", 10), Candidate("d", "/west/1", 1)]
+        Candidate("a", "/east/1", 900),
+        Candidate("b", "/east/1", 900),
+        Candidate("c", "/east/2", 10),
+        Candidate("d", "/west/1", 1),
+    ]
     placement = Placement(random.Random(1))
 
     for _ in range(50):
@@ -68,7 +71,10 @@ async def test_repair_chooses_the_spare_with_space_in_the_region_that_lost_a_cop
             await world.unregister(name)
         ledgers = [await written(world, (2, 2, 2)) for _ in range(8)]
         for name, rack, free in (
-            ("a", "/east/1", 1), ("c", "/east/2", 9000), ("d", "/west/1", 1), ("e", "/west/2", 9000)
+            ("a", "/east/1", 1),
+            ("c", "/east/2", 9000),
+            ("d", "/west/1", 1),
+            ("e", "/west/2", 9000),
         ):
             await world.repository.update(replace(registered[name], rack=rack, free_bytes=free))
         await until(lambda: world.directory.get("e") is not None)

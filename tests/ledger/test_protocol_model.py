@@ -15,14 +15,7 @@ from hypothesis import strategies as st
 
 from ledger.recovery import Aborted, Closed, LedgerRecovery, SendRead, SendReadLac
 from ledger.wire import ReadLacReply, ReadReply, Status
-from ledger.writer import (
-    Complete,
-    LedgerWriter,
-    SendAdd,
-    SlotFailed,
-    WriteMetadata,
-    WriterState,
-)
+from ledger.writer import Complete, LedgerWriter, SendAdd, SlotFailed, WriteMetadata, WriterState
 from magnetar.errors import LedgerClosed
 from magnetar.ids import EntryId
 from metadata.ledgers import LedgerMetadata, LedgerState
@@ -46,8 +39,12 @@ class World:
         self.writer = LedgerWriter(self.record, 0, placement(), 1 << 20)
         self.repairing = False
 
-    def write(self, wanted: WriteMetadata, won: Callable[[int], None],
-              lost: Callable[[LedgerMetadata, int], None]) -> None:
+    def write(
+        self,
+        wanted: WriteMetadata,
+        won: Callable[[int], None],
+        lost: Callable[[LedgerMetadata, int], None],
+    ) -> None:
         """Put a CAS in flight; it is decided when it is picked."""
 
         def decide() -> None:
@@ -74,9 +71,11 @@ class World:
                 self.write(
                     effect,
                     lambda version, e=effect: self.writer_effects(  # type: ignore[misc]
-                        self.writer.metadata_written(e.metadata, version)),
+                        self.writer.metadata_written(e.metadata, version)
+                    ),
                     lambda found, version: self.writer_effects(
-                        self.writer.metadata_conflict(found, version)),
+                        self.writer.metadata_conflict(found, version)
+                    ),
                 )
             elif isinstance(effect, SlotFailed):
                 self.repairing = True
@@ -86,14 +85,17 @@ class World:
 
     def send_adds(self, send: SendAdd, reply: Callable[[int, int, int, Status], None]) -> None:
         for slot, generation, bookie in send.targets:
+
             def deliver(
                 slot: int = slot, generation: int = generation, bookie: str = bookie
             ) -> None:
                 status = self.bookies[bookie].add(send.request)
-                self.flight.append((
-                    lambda: reply(slot, generation, send.request.entry_id, status),
-                    lambda: reply(slot, generation, send.request.entry_id, Status.UNKNOWN),
-                ))
+                self.flight.append(
+                    (
+                        lambda: reply(slot, generation, send.request.entry_id, status),
+                        lambda: reply(slot, generation, send.request.entry_id, Status.UNKNOWN),
+                    )
+                )
 
             def lose(slot: int = slot, generation: int = generation) -> None:
                 reply(slot, generation, send.request.entry_id, Status.UNKNOWN)
@@ -112,9 +114,7 @@ class World:
     def repair(self) -> None:
         if self.writer.state is WriterState.OPEN and self.repairing:
             self.repairing = False
-            self.writer_effects(
-                self.writer.repair(self.record, self.version, candidates(*NAMES))
-            )
+            self.writer_effects(self.writer.repair(self.record, self.version, candidates(*NAMES)))
 
     def recover(self) -> None:
         core = LedgerRecovery(self.record, self.version, placement(), candidates(*NAMES))
@@ -129,12 +129,17 @@ class World:
                 self.write(
                     effect,
                     lambda version, e=effect: back(  # type: ignore[misc]
-                        lambda: core.metadata_written(e.metadata, version)),
+                        lambda: core.metadata_written(e.metadata, version)
+                    ),
                     lambda found, version: back(lambda: core.metadata_conflict(found, version)),
                 )
             elif isinstance(effect, SendAdd):
-                self.send_adds(effect, lambda slot, generation, entry, status: back(
-                    lambda: core.add_reply(slot, generation, entry, status)))
+                self.send_adds(
+                    effect,
+                    lambda slot, generation, entry, status: back(
+                        lambda: core.add_reply(slot, generation, entry, status)
+                    ),
+                )
             elif isinstance(effect, SendReadLac):
                 self.ask_lac(core, effect, back)
             elif isinstance(effect, SendRead):
@@ -161,9 +166,7 @@ class World:
 
         def deliver() -> None:
             reply = self.bookies[ask.bookie].read(ask.request)
-            self.flight.append(
-                (lambda: back(lambda: core.read_reply(first, reply)), lose)
-            )
+            self.flight.append((lambda: back(lambda: core.read_reply(first, reply)), lose))
 
         def lose() -> None:
             back(lambda: core.read_reply(first, ReadReply(Status.UNKNOWN)))

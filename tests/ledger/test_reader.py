@@ -20,11 +20,19 @@ def found(ask: Ask, count: int | None = None) -> ReadReply:
 
 
 def read(
-    first: int, last: int, max_entries: int = 100, max_bytes: int = 1000,
-    record: LedgerMetadata | None = None, suspects: tuple[BookieId, ...] = (),
+    first: int,
+    last: int,
+    max_entries: int = 100,
+    max_bytes: int = 1000,
+    record: LedgerMetadata | None = None,
+    suspects: tuple[BookieId, ...] = (),
 ) -> RangeRead:
     return RangeRead(
-        record or metadata("a", "b", "c"), EntryId(first), EntryId(last), max_entries, max_bytes,
+        record or metadata("a", "b", "c"),
+        EntryId(first),
+        EntryId(last),
+        max_entries,
+        max_bytes,
         suspects,
     )
 
@@ -90,7 +98,8 @@ def test_a_short_answer_is_a_short_result() -> None:
 
 def test_entries_are_looked_for_in_their_own_fragment() -> None:
     fragments = (
-        Fragment(EntryId(0), bookies("a", "b", "c")), Fragment(EntryId(5), bookies("d", "e", "f"))
+        Fragment(EntryId(0), bookies("a", "b", "c")),
+        Fragment(EntryId(5), bookies("d", "e", "f")),
     )
     core = read(3, 9, record=metadata("a", "b", "c", fragments=fragments))
     (ask,) = core.begin()
@@ -104,7 +113,10 @@ def test_a_striped_range_is_asked_in_runs_side_by_side() -> None:
     core = read(0, 6, record=record)
     asks = core.begin()
     assert [(ask.request.first_entry_id, ask.request.max_entries) for ask in asks] == [
-        (0, 2), (2, 2), (4, 2), (6, 1)
+        (0, 2),
+        (2, 2),
+        (4, 2),
+        (6, 1),
     ]
     assert [ask.bookie for ask in asks] == ["b", "d", "a", "c"]
     for ask in reversed(asks):

@@ -167,9 +167,11 @@ def test_a_recovery_overtaken_by_another_gives_up() -> None:
     run.fenced(OK_LAC, OK_LAC)
     run.read(0, NO_ENTRY, NO_ENTRY)
     write = run.write()
-    run.take(run.core.metadata_conflict(
-        replace(write.metadata, state=LedgerState.IN_RECOVERY, last_entry=EntryId(-1)), 9
-    ))
+    run.take(
+        run.core.metadata_conflict(
+            replace(write.metadata, state=LedgerState.IN_RECOVERY, last_entry=EntryId(-1)), 9
+        )
+    )
     assert run.aborted()
 
 
@@ -183,10 +185,17 @@ def test_striped_ledgers_ask_each_entrys_own_write_set() -> None:
     assert asked == ["a", "b", "c"]
 
 
-@pytest.mark.parametrize("status", [
-    Status.UNKNOWN, Status.OVERLOADED, Status.READ_ONLY, Status.UNAUTHORIZED, Status.BAD_REQUEST,
-    Status.FENCED,
-])
+@pytest.mark.parametrize(
+    "status",
+    [
+        Status.UNKNOWN,
+        Status.OVERLOADED,
+        Status.READ_ONLY,
+        Status.UNAUTHORIZED,
+        Status.BAD_REQUEST,
+        Status.FENCED,
+    ],
+)
 def test_only_certain_denials_deny(status: Status) -> None:
     run = RecoveryRun()
     run.fenced(OK_LAC, OK_LAC)

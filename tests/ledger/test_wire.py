@@ -85,7 +85,10 @@ def test_an_add_comes_back(
     header, encoded_body = wire.encode_add(4, request)
     decoded = wire.decode_add(memoryview(header + encoded_body))
     assert (decoded.ledger_id, decoded.entry_id, decoded.recovery, bytes(decoded.body)) == (
-        ledger_id, entry_id, recovery, body
+        ledger_id,
+        entry_id,
+        recovery,
+        body,
     )
     assert decoded.verify()
 

@@ -229,9 +229,7 @@ def test_a_cas_whose_answer_was_lost_counts_when_it_applied() -> None:
 
 def test_another_change_of_the_last_ensemble_stops_the_writer() -> None:
     made = run("a", "b", "c")
-    foreign = replace(
-        made.core.metadata, fragments=(Fragment(EntryId(0), bookies("a", "b", "z")),)
-    )
+    foreign = replace(made.core.metadata, fragments=(Fragment(EntryId(0), bookies("a", "b", "z")),))
     made.take(made.core.metadata_seen(foreign, 3))
     assert made.stopped is not None
 
@@ -299,7 +297,8 @@ def test_entries_confirmed_by_a_change_go_to_the_replacement_too() -> None:
     made.win()
     assert made.completed == 1
     to_d = [
-        send.request.entry_id for send in made.sent[sent_before:]
+        send.request.entry_id
+        for send in made.sent[sent_before:]
         if [target.bookie for target in send.targets] == ["d"]
     ]
     assert to_d == [0, 1]

@@ -81,9 +81,12 @@ def _check_messages(
     for message in backlog:
         number = number_of(message)
         failures = world.model.failures[subscription.name, number]
-        require(message.redelivery_count <= failures, BURIED,
-                f"{number} has failed {failures} times in {subscription}, but its redelivery_count"
-                f" is {message.redelivery_count}")
+        require(
+            message.redelivery_count <= failures,
+            BURIED,
+            f"{number} has failed {failures} times in {subscription}, but its redelivery_count"
+            f" is {message.redelivery_count}",
+        )
     if world.standby is None:  # a peer may bring back the messages of a deleted topic
         foreign = set(map(number_of, backlog)) - subscription.topic.sent
         require(not foreign, MANUAL, f"{subscription.topic} was never sent {listed(foreign)}")
@@ -109,30 +112,47 @@ async def check_dead_letters(world: World, subscription: Subscription) -> set[in
 
 async def _check_settings(world: World, topic: Topic) -> None:
     stats = await _stats(world.active, topic)
-    require(len(stats.partitions) == topic.partitions, MANUAL,
-            f"{topic} has {len(stats.partitions)} partitions, not {topic.partitions}")
+    require(
+        len(stats.partitions) == topic.partitions,
+        MANUAL,
+        f"{topic} has {len(stats.partitions)} partitions, not {topic.partitions}",
+    )
     for part in _used(stats):
-        require(part.terminated == topic.terminated, MANUAL,
-                f"{part.topic} has terminated={part.terminated}")
+        require(
+            part.terminated == topic.terminated,
+            MANUAL,
+            f"{part.topic} has terminated={part.terminated}",
+        )
         found = {one.name: one for one in part.subscriptions}
         for name, subscription in topic.subscriptions.items():
             require(name in found, LOST, f"{part.topic} has no subscription {name}")
             if (options := subscription.options) is not None:
                 actual = _filter_of(found[name]), found[name].max_deliveries
-                require(actual == (options.filter, options.max_deliveries), MANUAL,
-                        f"{name} of {part.topic} has filter {actual[0].name} and max_deliveries"
-                        f" {actual[1]}, but its consumers have set: {options}")
+                require(
+                    actual == (options.filter, options.max_deliveries),
+                    MANUAL,
+                    f"{name} of {part.topic} has filter {actual[0].name} and max_deliveries"
+                    f" {actual[1]}, but its consumers have set: {options}",
+                )
 
 
 async def _check_links(site: Site, topic: Topic) -> None:
     stats = await _stats(site, topic)
-    require(len(stats.partitions) == topic.partitions, MANUAL,
-            f"{topic} has {len(stats.partitions)} partitions at {site}, not {topic.partitions}")
+    require(
+        len(stats.partitions) == topic.partitions,
+        MANUAL,
+        f"{topic} has {len(stats.partitions)} partitions at {site}, not {topic.partitions}",
+    )
     for part in stats.partitions or (stats,):
-        require(part.replication and all(
-            link.connected and not link.backlog_messages and not link.pending_acknowledgements
-            for link in part.replication
-        ), MANUAL, f"{part.topic} at {site} does not catch up: {part.replication}")
+        require(
+            part.replication
+            and all(
+                link.connected and not link.backlog_messages and not link.pending_acknowledgements
+                for link in part.replication
+            ),
+            MANUAL,
+            f"{part.topic} at {site} does not catch up: {part.replication}",
+        )
 
 
 async def _stats(site: Site, topic: Topic) -> TopicStats:
@@ -179,7 +199,8 @@ async def _settings(world: World, topic: Topic) -> dict[str, object]:
     found: dict[str, object] = {
         "partitions": len(stats.partitions),
         "topic policies": await world.admin.policies.get(topic=full(topic)),
-        "namespace policies": await world.admin.policies.get(namespace=NAMESPACE)}
+        "namespace policies": await world.admin.policies.get(namespace=NAMESPACE),
+    }
     for part in _used(stats):
         found[f"{part.topic} terminated"] = part.terminated
         for one in part.subscriptions:

@@ -1,7 +1,7 @@
 """Run seeds of the lifecycle model test.
 
-    python -m tests.lifecycle --seeds 200 --jobs 2
-    python -m tests.lifecycle --seed 17 --seeds 1 --trace
+python -m tests.lifecycle --seeds 200 --jobs 2
+python -m tests.lifecycle --seed 17 --seeds 1 --trace
 """
 
 from __future__ import annotations
@@ -51,19 +51,36 @@ def _run(options: argparse.Namespace, seed: int) -> Result:
 
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="python -m tests.lifecycle", description=__doc__,
-        formatter_class=argparse.RawDescriptionHelpFormatter)
+        prog="python -m tests.lifecycle",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--seeds", type=int, default=20, help="how many seeds")
-    parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9),
-                        help="the first seed; by default a random one")
+    parser.add_argument(
+        "--seed",
+        type=int,
+        default=secrets.randbelow(10**9),
+        help="the first seed; by default a random one",
+    )
     parser.add_argument("--steps", type=int, default=40, help="steps per seed")
-    parser.add_argument("--without", nargs="+", default=(), choices=sorted(STEPS), metavar="STEP",
-                        help="kinds of steps to leave out, to narrow a failure down")
-    parser.add_argument("--sites", type=int, choices=(1, 2),
-                        help="skip the seeds that have another number of sites")
+    parser.add_argument(
+        "--without",
+        nargs="+",
+        default=(),
+        choices=sorted(STEPS),
+        metavar="STEP",
+        help="kinds of steps to leave out, to narrow a failure down",
+    )
+    parser.add_argument(
+        "--sites", type=int, choices=(1, 2), help="skip the seeds that have another number of sites"
+    )
     parser.add_argument("--jobs", type=int, default=1, help="processes")
-    parser.add_argument("--patience", type=float, default=PATIENCE_S.get(),
-                        help="seconds that a condition may take to come true")
+    parser.add_argument(
+        "--patience",
+        type=float,
+        default=PATIENCE_S.get(),
+        help="seconds that a condition may take to come true",
+    )
     parser.add_argument("--stop-at-first", action="store_true", help="stop at the first failure")
     parser.add_argument("--trace", action="store_true", help="print each step when it has ended")
     parser.add_argument("--log", default="CRITICAL", help="level of the product's log, as INFO")
@@ -73,18 +90,31 @@ def _options() -> argparse.Namespace:
 def main() -> int:
     options = _options()
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
-    seeds = [*itertools.islice((
-        seed for seed in itertools.count(options.seed)
-        if options.sites in (None, Shape.draw(Random(seed)).sites)), options.seeds)]
+    seeds = [
+        *itertools.islice(
+            (
+                seed
+                for seed in itertools.count(options.seed)
+                if options.sites in (None, Shape.draw(Random(seed)).sites)
+            ),
+            options.seeds,
+        )
+    ]
     print(f"seeds {seeds[0]} to {seeds[-1]}, {options.steps} steps each", flush=True)
     results: list[Result] = []
     with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn")) as pool:
         for done in as_completed([pool.submit(_run, options, seed) for seed in seeds]):
             results.append(result := done.result())
             outcome = result.outcome
-            print(outcome.report() if outcome.failure else (
-                f"seed {outcome.seed} passed in {result.seconds:.1f} s ({result.cpu_s:.1f} s of"
-                f" CPU), {outcome.shape}"), flush=True)
+            print(
+                outcome.report()
+                if outcome.failure
+                else (
+                    f"seed {outcome.seed} passed in {result.seconds:.1f} s ({result.cpu_s:.1f} s of"
+                    f" CPU), {outcome.shape}"
+                ),
+                flush=True,
+            )
             if outcome.failure and options.stop_at_first:
                 pool.shutdown(cancel_futures=True)
                 break
@@ -97,8 +127,10 @@ def _summarize(results: list[Result], without: Sequence[str]) -> int:
     for name in sorted(STEPS):
         print(f"{counts[name]:7} {name}")
     failed = sorted(result.outcome.seed for result in results if result.outcome.failure)
-    print(f"{len(results) - len(failed)} of {len(results)} seeds passed, with"
-          f" {sum(result.cpu_s for result in results):.0f} s of CPU")
+    print(
+        f"{len(results) - len(failed)} of {len(results)} seeds passed, with"
+        f" {sum(result.cpu_s for result in results):.0f} s of CPU"
+    )
     if failed:
         print("FAILED:", *failed)
     missing = sorted(STEPS.keys() - {*counts, *without}) if counts.total() >= LONG_RUN_STEPS else []

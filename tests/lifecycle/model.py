@@ -136,7 +136,8 @@ class Model:
         subscription.owed = options.filter.passing(subscription.owed)
         if limit := options.max_deliveries:
             self.min_deliveries[subscription.name] = min(
-                limit, self.min_deliveries.get(subscription.name, limit))
+                limit, self.min_deliveries.get(subscription.name, limit)
+            )
 
     def forget_options(self) -> None:
         """Options are set at one site, so after a failover or a restore they are not known."""

@@ -29,10 +29,26 @@ def _run_seeds(
 ) -> tuple[int, int, str] | None:
     """Return the first seed that fails, the number of seeds until then, and the violation."""
     run = subprocess.run(
-        [sys.executable, "-m", "tests.lifecycle", "--seed", str(first), "--seeds", str(count),
-         "--sites", str(sites), "--patience", str(patience_s), "--stop-at-first"],
-        cwd=root, capture_output=True, text=True, check=False,
-        env=dict(os.environ, PYTHONPATH=f"{root}:{root / 'client'}", PYTHONDONTWRITEBYTECODE=""))
+        [
+            sys.executable,
+            "-m",
+            "tests.lifecycle",
+            "--seed",
+            str(first),
+            "--seeds",
+            str(count),
+            "--sites",
+            str(sites),
+            "--patience",
+            str(patience_s),
+            "--stop-at-first",
+        ],
+        cwd=root,
+        capture_output=True,
+        text=True,
+        check=False,
+        env=dict(os.environ, PYTHONPATH=f"{root}:{root / 'client'}", PYTHONDONTWRITEBYTECODE=""),
+    )
     if found := re.search(r"^seed (\d+) FAILED\n\s+(.*)", run.stdout, re.MULTILINE):
         return int(found[1]), run.stdout.count(" passed in ") + 1, found[2]
     if run.returncode:
@@ -47,7 +63,8 @@ def try_mutant(options: argparse.Namespace, mutant: Mutant) -> tuple[bool, str]:
         copy_tree(scratch)
         for name in ("tests/lifecycle", "tests/bookie"):
             shutil.copytree(
-                ROOT / name, scratch / name, ignore=shutil.ignore_patterns("__pycache__"))
+                ROOT / name, scratch / name, ignore=shutil.ignore_patterns("__pycache__")
+            )
         if problem := plant(mutant, scratch):
             return False, f"CANNOT BE PLANTED: {problem}"
         failure = _run_seeds(scratch, options.seed, options.seeds, mutant.sites, options.patience)
@@ -63,11 +80,16 @@ def try_mutant(options: argparse.Namespace, mutant: Mutant) -> tuple[bool, str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument("--seeds", type=int, default=200, help="max seeds per mutant")
-    parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9),
-                        help="the first seed; by default a random one")
+    parser.add_argument(
+        "--seed",
+        type=int,
+        default=secrets.randbelow(10**9),
+        help="the first seed; by default a random one",
+    )
     parser.add_argument("--patience", type=float, default=30)
     parser.add_argument("--only", default="", help="names that contain one of these, by commas")
     options = parser.parse_args()

@@ -38,14 +38,22 @@ class Outcome:
 
     def report(self) -> str:
         without = f" --without {' '.join(self.without)}" if self.without else ""
-        return "\n".join((
-            f"seed {self.seed} FAILED", f"    {self.failure}", f"  {self.shape}", *self.log,
-            f"  replay: python -m tests.lifecycle --seed {self.seed} --seeds 1"
-            f" --steps {self.steps}{without} --trace"))
+        return "\n".join(
+            (
+                f"seed {self.seed} FAILED",
+                f"    {self.failure}",
+                f"  {self.shape}",
+                *self.log,
+                f"  replay: python -m tests.lifecycle --seed {self.seed} --seeds 1"
+                f" --steps {self.steps}{without} --trace",
+            )
+        )
 
 
 async def run_seed(
-    seed: int, steps: int, without: Sequence[str] = (),
+    seed: int,
+    steps: int,
+    without: Sequence[str] = (),
     trace: Callable[[str], None] = lambda _: None,
 ) -> Outcome:
     random = Random(seed)
@@ -53,7 +61,9 @@ async def run_seed(
     world = World(outcome.shape, random)
     weights = {
         name: step.weight * Random(f"{seed} {name}").choice(EMPHASES)
-        for name, step in STEPS.items() if name not in without}
+        for name, step in STEPS.items()
+        if name not in without
+    }
 
     async def perform(label: str, work: Awaitable[object]) -> None:
         world.notes = []

@@ -42,18 +42,27 @@ ROOT_TOKEN = KEY.sign({"sub": "root"})
 ACCESS = AccessSettings(AccessControlMode.ENFORCE, f"env:{SECRET_VARIABLE}", superusers=("root",))
 ONE_COPY = TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1)
 LIMITS = BrokerLimits(
-    maintenance_interval_s=2, schedule_scan_interval_s=2, listing_pause_s=0.05, close_grace_s=0.1,
-    probe_timeout_s=10, balance=BalanceLimits(settle_s=0.1, call_timeout_s=30),
+    maintenance_interval_s=2,
+    schedule_scan_interval_s=2,
+    listing_pause_s=0.05,
+    close_grace_s=0.1,
+    probe_timeout_s=10,
+    balance=BalanceLimits(settle_s=0.1, call_timeout_s=30),
     replication=ReplicationLimits(
-        acknowledgement_delay_s=0.01, heartbeat_s=5, retry_max_s=0.3, scan_interval_s=2))
+        acknowledgement_delay_s=0.01, heartbeat_s=5, retry_max_s=0.3, scan_interval_s=2
+    ),
+)
 """Short pauses between rounds, and no short timeouts."""
 
 
 def client_options(token: object = ROOT_TOKEN) -> dict[str, object]:
     return {
-        "authentication": AuthenticationToken(token), "max_backoff_interval_ms": 200,
-        "operation_timeout_seconds": max(30, PATIENCE_S.get()), "connection_timeout_ms": 30_000,
-        "site_switch_seconds": 3_600}
+        "authentication": AuthenticationToken(token),
+        "max_backoff_interval_ms": 200,
+        "operation_timeout_seconds": max(30, PATIENCE_S.get()),
+        "connection_timeout_ms": 30_000,
+        "site_switch_seconds": 3_600,
+    }
 
 
 class MemoryBackend:
@@ -85,8 +94,10 @@ class Data:
 
     def copy(self) -> Data:
         return Data(
-            copy.deepcopy(self.metadata), self.disk.crash(),
-            self.index.crash(self.index.unflushed_batches))
+            copy.deepcopy(self.metadata),
+            self.disk.crash(),
+            self.index.crash(self.index.unflushed_batches),
+        )
 
 
 def _reserved_port() -> socket.socket:
@@ -145,11 +156,18 @@ class Site:
         session = store.open_session()
         if is_new:
             await initialize_cluster(
-                session, random_bytes=self._random.randbytes, clock=SystemClock())
+                session, random_bytes=self._random.randbytes, clock=SystemClock()
+            )
         self._bookie = BookieNode(
             BookieSettings(BookieId("k1"), limits=BOOKIE_LIMITS, only_copy=True, runs_repair=False),
-            session, TcpNetwork(), self.data.disk, self.data.index, SystemClock(),
-            self._new_random(), on_fatal=lambda _error: None)
+            session,
+            TcpNetwork(),
+            self.data.disk,
+            self.data.index,
+            SystemClock(),
+            self._new_random(),
+            on_fatal=lambda _error: None,
+        )
         await self._bookie.start()
         for number in self.brokers:
             await self.start_broker(number)
@@ -167,10 +185,15 @@ class Site:
         assert self._store is not None
         session = self._store.open_session()
         settings = BrokerSettings(
-            BrokerId(f"b{number}"), listen=Address(*self._ports[number].getsockname()),
-            limits=LIMITS, forwarding=ForwarderLimits(idle_timeout_s=1), access=ACCESS)
+            BrokerId(f"b{number}"),
+            listen=Address(*self._ports[number].getsockname()),
+            limits=LIMITS,
+            forwarding=ForwarderLimits(idle_timeout_s=1),
+            access=ACCESS,
+        )
         node = BrokerNode(
-            settings, session, TcpNetwork(), SystemClock(), self._new_random(), defaults=ONE_COPY)
+            settings, session, TcpNetwork(), SystemClock(), self._new_random(), defaults=ONE_COPY
+        )
         self._brokers[number] = node, session
         await node.start()
 

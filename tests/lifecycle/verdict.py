@@ -54,10 +54,14 @@ async def eventually(check: Callable[[], Awaitable[object]]) -> None:
 
 async def until(holds: Callable[[], object], what: str) -> None:
     """Wait until the function, plain or asynchronous, returns something true."""
+
     async def check() -> None:
         found = holds()
-        require(await found if isinstance(found, Awaitable) else found, MANUAL,
-                f"waited in vain until {what}")
+        require(
+            await found if isinstance(found, Awaitable) else found,
+            MANUAL,
+            f"waited in vain until {what}",
+        )
 
     await eventually(check)
 

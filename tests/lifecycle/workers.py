@@ -27,8 +27,13 @@ class Worker:
     """A process with one consumer, of a topic or, without one, of a pattern."""
 
     def __init__(
-        self, name: str, client: WorkerClient, topic: str | None, subscription: str,
-        options: Options, queue_size: int | None,
+        self,
+        name: str,
+        client: WorkerClient,
+        topic: str | None,
+        subscription: str,
+        options: Options,
+        queue_size: int | None,
     ) -> None:
         self.name = name
         self.client = client
@@ -83,22 +88,29 @@ class Worker:
     def _arguments(self, start: InitialPosition) -> dict[str, object]:
         limit = self.options.max_deliveries
         return {
-            "consumer_type": self.options.type, "consumer_name": self.name,
-            "initial_position": start, "negative_ack_redelivery_delay_ms": 10,
-            "tags": self.options.filter.tags, "filter": self.options.filter.condition,
-            "dead_letter_policy": DeadLetterPolicy(limit) if limit else None}
+            "consumer_type": self.options.type,
+            "consumer_name": self.name,
+            "initial_position": start,
+            "negative_ack_redelivery_delay_ms": 10,
+            "tags": self.options.filter.tags,
+            "filter": self.options.filter.condition,
+            "dead_letter_policy": DeadLetterPolicy(limit) if limit else None,
+        }
 
     def _stream_arguments(self, target: str, start: InitialPosition) -> dict[str, object]:
         return {
-            **self._arguments(start), "pattern": None if self.topic else target,
-            "receiver_queue_size": self._queue_size, "ack_grouping_time_ms": 5}
+            **self._arguments(start),
+            "pattern": None if self.topic else target,
+            "receiver_queue_size": self._queue_size,
+            "ack_grouping_time_ms": 5,
+        }
 
 
 class Stream(Worker):
     async def open(self, target, start):
         await self.client.subscribe(
-            self.topic and target, self.subscription,
-            **self._stream_arguments(target, start))
+            self.topic and target, self.subscription, **self._stream_arguments(target, start)
+        )
 
     async def fetch(self):
         with suppress(OperationTimeout, EndOfTopic):
@@ -117,7 +129,8 @@ class Puller(Worker):
 
     async def open(self, target, start):
         self._puller = await self.client.create_puller(
-            target, self.subscription, lease_millis=HOUR_MS, **self._arguments(start))
+            target, self.subscription, lease_millis=HOUR_MS, **self._arguments(start)
+        )
         await self.fetch()  # the first pull opens the subscription
 
     async def fetch(self):
@@ -143,8 +156,11 @@ class Handler(Worker):
 
     async def open(self, target, start):
         self.client.on(
-            self.topic and target, self.subscription, concurrency=3,
-            **self._stream_arguments(target, start))(self._handle)
+            self.topic and target,
+            self.subscription,
+            concurrency=3,
+            **self._stream_arguments(target, start),
+        )(self._handle)
         await self.client.start_listeners()
         self._running = asyncio.create_task(self.client.run())
 

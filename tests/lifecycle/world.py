@@ -16,14 +16,7 @@ from magnetar.sending.ticket import Ticket
 from tests.lifecycle.model import BY_PATTERN, Filter, Model, Options, Subscription, Topic, colour_of
 from tests.lifecycle.sites import KEY, ROOT_TOKEN, Data, Site, client_options
 from tests.lifecycle.verdict import MANUAL, Violation, attempts, require, until
-from tests.lifecycle.workers import (
-    Handler,
-    Puller,
-    Stream,
-    Worker,
-    WorkerClient,
-    close_ended,
-)
+from tests.lifecycle.workers import Handler, Puller, Stream, Worker, WorkerClient, close_ended
 
 NAMESPACE = "public/shop"
 TOPICS = ("orders-a", "orders-b")
@@ -78,7 +71,8 @@ class World:
         """The runner gives each step its own."""
         self.sites = [
             Site(name, shape.brokers, Random(random.getrandbits(64)))
-            for name in ("east", "west")[:shape.sites]]
+            for name in ("east", "west")[: shape.sites]
+        ]
         self.active = self.sites[0]
         self.replicating = False
         self.clients_follow = False
@@ -115,8 +109,10 @@ class World:
             await site.admin.clusters.rename(site.name)
         for site, peer in itertools.permutations(self.sites, 2):
             await site.admin.clusters.create(peer.name, peer.url, token=ROOT_TOKEN)
-        await self.admin.namespaces.create(NAMESPACE, {
-            "retention_minutes": -1 if self.model.retains else 0, "consumer_return_ms": 2_000})
+        await self.admin.namespaces.create(
+            NAMESPACE,
+            {"retention_minutes": -1 if self.model.retains else 0, "consumer_return_ms": 2_000},
+        )
         for role in ROLES:
             await self.grant(role)
 
@@ -166,7 +162,8 @@ class World:
     def send(producer: AnyProducer, number: int, **options: object) -> Ticket:
         colour = colour_of(number)
         return producer.send(
-            b"%d" % number, {"colour": colour}, f"key-{number % 7}", tag=colour, **options)
+            b"%d" % number, {"colour": colour}, f"key-{number % 7}", tag=colour, **options
+        )
 
     async def send_and_wait(self, producer: AnyProducer, numbers: list[int], **options) -> None:
         for ticket in [self.send(producer, number, **options) for number in numbers]:
@@ -181,9 +178,11 @@ class World:
 
     def workers_of(self, subscription: Subscription) -> list[Worker]:
         return [
-            worker for worker in self.workers
+            worker
+            for worker in self.workers
             if worker.subscription == subscription.name
-            and worker.topic in (None, subscription.topic.name)]
+            and worker.topic in (None, subscription.topic.name)
+        ]
 
     def subscriptions_of(self, worker: Worker) -> list[Subscription]:
         return [one for one in self.model.subscriptions if worker in self.workers_of(one)]
@@ -191,7 +190,9 @@ class World:
     def draw_options(self) -> Options:
         return Options(
             self.random.choice((ConsumerType.Shared, *SHARING_TYPES, ConsumerType.Exclusive)),
-            self.random.choice((Filter.NONE, *Filter)), self.random.choice((0, 1, 1, 2, 3)))
+            self.random.choice((Filter.NONE, *Filter)),
+            self.random.choice((0, 1, 1, 2, 3)),
+        )
 
     def draw_kind(self, subscription_name: str, options: Options) -> type[Worker]:
         can_pull = subscription_name != BY_PATTERN and options.type is ConsumerType.Shared
@@ -202,17 +203,32 @@ class World:
     ) -> Worker:
         # Not from the step's numbers, because the number of attempts depends on timing.
         pause_ms = self._traits.choice((20, 100, 400))  # so that any worker may be back first
-        client = WorkerClient(self._url, **{
-            **client_options(token or KEY.sign({"sub": name})),
-            "initial_backoff_interval_ms": pause_ms, "max_backoff_interval_ms": pause_ms})
+        client = WorkerClient(
+            self._url,
+            **{
+                **client_options(token or KEY.sign({"sub": name})),
+                "initial_backoff_interval_ms": pause_ms,
+                "max_backoff_interval_ms": pause_ms,
+            },
+        )
         return kind(
-            f"{kind.__name__.lower()}-{next(self._worker_numbers)}", client,
-            None if name == BY_PATTERN else topic.name, name, options,
-            self._traits.choice((None, None, 2)))
+            f"{kind.__name__.lower()}-{next(self._worker_numbers)}",
+            client,
+            None if name == BY_PATTERN else topic.name,
+            name,
+            options,
+            self._traits.choice((None, None, 2)),
+        )
 
     async def join(
-        self, topic: Topic, name: str, options: Options, kind: type[Worker] | None = None,
-        token: object = None, *, holds: bool = False,
+        self,
+        topic: Topic,
+        name: str,
+        options: Options,
+        kind: type[Worker] | None = None,
+        token: object = None,
+        *,
+        holds: bool = False,
     ) -> Worker:
         """Start a worker. If it is the only one, it sets the subscription's options. A puller
         acknowledges its first messages, unless it `holds` them."""
@@ -268,11 +284,13 @@ class World:
             await self.leave(self.workers_of(subscription))
         if not self.workers_of(subscription):
             await self.join(
-                subscription.topic, subscription.name, subscription.options or self.draw_options())
+                subscription.topic, subscription.name, subscription.options or self.draw_options()
+            )
         return self.workers_of(subscription)
 
     async def until_connected(self, workers: Iterable[Worker]) -> None:
         for worker in workers:
+
             async def is_back(worker: Worker = worker) -> bool:
                 if worker.has_ended:
                     await worker.fetch()
@@ -315,6 +333,7 @@ class World:
     async def until_cut_off(self, workers: Iterable[Worker]) -> None:
         """Wait until each of the workers gets an error, and remove it."""
         for worker in [*workers]:
+
             async def has_error(worker: Worker = worker) -> bool:
                 with suppress(MagnetarError):
                     await worker.drain()
@@ -336,11 +355,15 @@ class World:
         self._take(worker, messages)
         for subscription in self.subscriptions_of(worker):
             subscription.owed -= {
-                number_of(one) for one in messages if topic_of(one) == subscription.topic.name}
+                number_of(one) for one in messages if topic_of(one) == subscription.topic.name
+            }
 
     def _take(self, worker: Worker, messages: list[Message]) -> None:
         taken = set(map(id, messages))
         worker.in_hand = [one for one in worker.in_hand if id(one) not in taken]
         for number in map(number_of, messages):
-            require(worker.options.filter.passing([number]), MANUAL,
-                    f"{worker} got message {number} against its filter")
+            require(
+                worker.options.filter.passing([number]),
+                MANUAL,
+                f"{worker} got message {number} against its filter",
+            )

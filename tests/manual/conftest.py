@@ -75,9 +75,12 @@ def by_key(found: Iterable[int]) -> list[int]:
 
 async def publish(client: Client, sent: Iterable[int], **options: Any) -> None:
     async with await client.create_producer(TOPIC) as producer:
-        await asyncio.gather(*(
-            producer.send(b"%d" % n, {"number": str(n)}, partition_key=key_of(n), **options)
-            for n in sent))
+        await asyncio.gather(
+            *(
+                producer.send(b"%d" % n, {"number": str(n)}, partition_key=key_of(n), **options)
+                for n in sent
+            )
+        )
 
 
 async def receive(consumer: Any, count: int) -> list[Message]:

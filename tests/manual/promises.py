@@ -8,7 +8,8 @@ from __future__ import annotations
 ACKNOWLEDGED = "manual/consuming::exactly_the_unacknowledged_messages_come_again"
 COPIED_ONCE = "manual/dead_letters::a_message_stays_until_its_copy_is_stored_and_is_copied_once"
 STORED_ONCE = (
-    "manual/producing::messages_on_their_way_are_stored_once_and_in_the_order_of_their_key")
+    "manual/producing::messages_on_their_way_are_stored_once_and_in_the_order_of_their_key"
+)
 UNPARTITIONED = "manual/producing::namespace_policies_partition_neither_ordered_nor_memory_topics"
 REPLICATED = "manual/producing::publishing_goes_on_without_the_peer_and_each_message_arrives_once"
 PULLED = "manual/consuming::a_pull_brings_one_message_at_least_and_no_more_than_asked"
@@ -21,155 +22,179 @@ PROMISES: dict[str, dict[str, str]] = {
     "cookbook/acknowledgement.md": {
         "the message is never delivered again": ACKNOWLEDGED,
         "other keys are never held up": "manual/consuming::a_failed_message_holds_up_only_its_key",
-        "a consumer that never acknowledges stops at its limit":
-            "broker/dispatch/unacknowledged_bounds::a_consumer_holds_no_more_than_it_may",
+        "a consumer that never acknowledges stops at its limit": (
+            "broker/dispatch/unacknowledged_bounds::a_consumer_holds_no_more_than_it_may"
+        ),
     },
     "cookbook/administration.md": {
         "A member that never returns keeps its backlog": MEMBER_AWAY,
         "The result is certain": CERTAIN,
     },
     "cookbook/connecting.md": {
-        "unless it was never used": "client/sync/forked_programs::what_a_child_inherits",
+        "unless it was never used": "client/sync/forked_programs::what_a_child_inherits"
     },
     "cookbook/consuming.md": {
         "is never delivered again": ACKNOWLEDGED,
-        "a message that is not acknowledged is delivered again after any crash":
-            f"{ACKNOWLEDGED}"
-            " features/at_least_once::every_message_is_seen_although_everything_is_killed",
-        "No repetition while you have a message":
-            "manual/consuming::a_consumer_does_not_get_again_what_it_has",
+        "a message that is not acknowledged is delivered again after any crash": f"{ACKNOWLEDGED}"
+        " features/at_least_once::every_message_is_seen_although_everything_is_killed",
+        "No repetition while you have a message": (
+            "manual/consuming::a_consumer_does_not_get_again_what_it_has"
+        ),
     },
     "cookbook/dead_letters.md": {
         "acknowledges the original only once the copy is as durable": COPIED_ONCE,
-        "Dead letters stay until they are redriven":
-            "broker/forwarding/kept_dead_letters::only_a_limit_of_their_own_topic_discards_dead_letters",
-        "If you will never redrive":
-            "manual/dead_letters::a_deleted_redrive_subscription_is_not_created_again",
-        "no message is lost or written twice":
+        "Dead letters stay until they are redriven": (
+            "broker/forwarding/kept_dead_letters::only_a_limit_of_their_own_topic_discards_dead_letters"
+        ),
+        "If you will never redrive": (
+            "manual/dead_letters::a_deleted_redrive_subscription_is_not_created_again"
+        ),
+        "no message is lost or written twice": (
             "manual/dead_letters::a_redrive_that_is_repeated_moves_each_message_once"
-            " broker/forwarding/forwarding_faults::every_redriven_message_arrives_once_and_in_order",
+            " broker/forwarding/forwarding_faults::every_redriven_message_arrives_once_and_in_order"
+        ),
         "No message is lost.": COPIED_ONCE,
-        "No message is copied twice":
-            f"{COPIED_ONCE} broker/forwarding/forwarding_faults::every_dead_letter_arrives_once_and_in_order",
+        "No message is copied twice": (
+            f"{COPIED_ONCE}"
+            " broker/forwarding/forwarding_faults::every_dead_letter_arrives_once_and_in_order"
+        ),
     },
     "cookbook/delayed_messages.md": {
-        "no message is delivered before its time":
-            "broker/schedule/fire::a_clock_that_goes_back_fires_nothing_twice_and_nothing_early",
+        "no message is delivered before its time": (
+            "broker/schedule/fire::a_clock_that_goes_back_fires_nothing_twice_and_nothing_early"
+        ),
         "The result is certain": CERTAIN,
     },
     "cookbook/filters.md": {
-        "unwanted messages never cross the network":
-            "broker/dispatch/filters::only_matching_messages_cross_over_with_their_ids",
-        "this subscription never gets the message":
-            "manual/consuming::filtered_messages_stay_acknowledged_under_a_wider_filter",
+        "unwanted messages never cross the network": (
+            "broker/dispatch/filters::only_matching_messages_cross_over_with_their_ids"
+        ),
+        "this subscription never gets the message": (
+            "manual/consuming::filtered_messages_stay_acknowledged_under_a_wider_filter"
+        ),
     },
     "cookbook/limits.md": {
-        "always means that the message is durable":
-            f"{STORED_ONCE}"
-            " features/reliability::nothing_confirmed_is_lost_and_no_gap_arises",
+        "always means that the message is durable": f"{STORED_ONCE}"
+        " features/reliability::nothing_confirmed_is_lost_and_no_gap_arises"
     },
     "cookbook/listeners.md": {
-        "stops without losing any": "manual/consuming::a_listener_stops_without_losing_a_message",
+        "stops without losing any": "manual/consuming::a_listener_stops_without_losing_a_message"
     },
     "cookbook/many_topics.md": {
-        "are consumed from their first message":
-            "broker/catalog/topic_subscriptions::a_pattern_takes_topics_created_while_it_was_stopped",
+        "are consumed from their first message": (
+            "broker/catalog/topic_subscriptions::a_pattern_takes_topics_created_while_it_was_stopped"
+        )
     },
     "cookbook/non_persistent.md": {
         "Always write the domain": NO_PROMISE,
         "They are never partitioned": UNPARTITIONED,
     },
     "cookbook/partitioned_topics.md": {
-        "covers a new partition from its first message":
-            "manual/consuming::a_consumer_misses_nothing_of_new_partitions",
-        "a refused call changes nothing":
+        "covers a new partition from its first message": (
+            "manual/consuming::a_consumer_misses_nothing_of_new_partitions"
+        ),
+        "a refused call changes nothing": (
             "broker/catalog/topic_subscriptions::a_refused_deletion_keeps_the_whole_backlog"
-            " broker/catalog/topic_subscriptions::a_refused_termination_ends_no_partition",
-        "without touching messages that were published since":
-            "broker/catalog/topic_subscriptions::an_interrupted_call_is_finished_and_spares_later_messages",
+            " broker/catalog/topic_subscriptions::a_refused_termination_ends_no_partition"
+        ),
+        "without touching messages that were published since": (
+            "broker/catalog/topic_subscriptions::an_interrupted_call_is_finished_and_spares_later_messages"
+        ),
     },
     "cookbook/producers.md": {
-        "Nobody else publishes while it is open":
+        "Nobody else publishes while it is open": (
             "manual/producing::an_exclusive_producer_keeps_every_partition"
-            " manual/producing::an_exclusive_producer_has_partitions_that_are_added",
-        "applies to its messages as always":
-            "broker/publishing/access_modes::a_shared_producer_waits_out_an_exclusive_one",
-        "Every failed message is reported":
-            "client/sending/failed_sends::messages_queued_in_a_fenced_producer_are_reported_once",
+            " manual/producing::an_exclusive_producer_has_partitions_that_are_added"
+        ),
+        "applies to its messages as always": (
+            "broker/publishing/access_modes::a_shared_producer_waits_out_an_exclusive_one"
+        ),
+        "Every failed message is reported": (
+            "client/sending/failed_sends::messages_queued_in_a_fenced_producer_are_reported_once"
+        ),
         "whatever happens to connections": STORED_ONCE,
         "a key always goes to the same partition": STORED_ONCE,
-        "the topic can never be partitioned":
-            f"{UNPARTITIONED} broker/dispatch/order::a_topic_with_one_order_gets_no_partitions",
+        "the topic can never be partitioned": (
+            f"{UNPARTITIONED} broker/dispatch/order::a_topic_with_one_order_gets_no_partitions"
+        ),
     },
-    "cookbook/pull.md": {
-        "one message always fits": PULLED,
-    },
+    "cookbook/pull.md": {"one message always fits": PULLED},
     "cookbook/retention_and_ttl.md": {
-        "so it never expires before":
-            "manual/consuming::a_delayed_message_does_not_expire_before_it_is_due",
-        "never decreases within a partition":
-            "broker/subscriptions/expiry::a_clock_that_goes_back_lets_messages_live_longer",
+        "so it never expires before": (
+            "manual/consuming::a_delayed_message_does_not_expire_before_it_is_due"
+        ),
+        "never decreases within a partition": (
+            "broker/subscriptions/expiry::a_clock_that_goes_back_lets_messages_live_longer"
+        ),
     },
     "cookbook/subscriptions.md": {
-        "no message is processed twice without need":
-            "broker/dispatch/failover_subscriptions::a_join_that_moves_a_partition_waits_for_what_is_out",
-        "never more than they asked for":
-            f"{PULLED} broker/dispatch/shared_dispatch::a_batch_is_split_by_what_consumers_asked_for",
-        "two keys never wait for each other because of equal hashes":
-            "manual/consuming::a_key_does_not_wait_for_another_with_the_same_hash",
-        "Reconnecting changes no option":
-            "broker/catalog/topic_subscriptions::"
-            "a_worker_that_reconnects_first_keeps_the_policy_of_another",
+        "no message is processed twice without need": (
+            "broker/dispatch/failover_subscriptions::a_join_that_moves_a_partition_waits_for_what_is_out"
+        ),
+        "never more than they asked for": (
+            f"{PULLED}"
+            " broker/dispatch/shared_dispatch::a_batch_is_split_by_what_consumers_asked_for"
+        ),
+        "two keys never wait for each other because of equal hashes": (
+            "manual/consuming::a_key_does_not_wait_for_another_with_the_same_hash"
+        ),
+        "Reconnecting changes no option": "broker/catalog/topic_subscriptions::"
+        "a_worker_that_reconnects_first_keeps_the_policy_of_another",
         "a member that never returns is kept": MEMBER_AWAY,
-        "two consumers never work at the same time":
-            "broker/ownership/ownership::"
-            "after_a_silent_owner_exclusive_dispatch_waits_and_publishing_does_not"
-            " broker/ownership/ownership::a_suspended_session_stops_exclusive_dispatch_after_two_thirds",
+        "two consumers never work at the same time": "broker/ownership/ownership::"
+        "after_a_silent_owner_exclusive_dispatch_waits_and_publishing_does_not"
+        " broker/ownership/ownership::"
+        "a_suspended_session_stops_exclusive_dispatch_after_two_thirds",
     },
     "operating/authentication.md": {
-        "The key decides the algorithm, never the token":
-            "client/tokens::signatures_that_do_not_count client/tokens::a_public_key_is_no_secret",
-        "It never counts after its `exp`":
-            "client/tokens::clocks_may_differ_at_the_start_of_a_token_but_not_at_its_end",
-        "nothing reconnects, and nothing is delivered again":
-            "broker/access/renewal::every_stream_stays_open_over_renewals",
+        "The key decides the algorithm, never the token": (
+            "client/tokens::signatures_that_do_not_count client/tokens::a_public_key_is_no_secret"
+        ),
+        "It never counts after its `exp`": (
+            "client/tokens::clocks_may_differ_at_the_start_of_a_token_but_not_at_its_end"
+        ),
+        "nothing reconnects, and nothing is delivered again": (
+            "broker/access/renewal::every_stream_stays_open_over_renewals"
+        ),
     },
     "operating/balancing.md": {
-        "One topic is never split": "broker/ownership/ownership::an_owned_topic_is_served_by_its_owner_only",
+        "One topic is never split": (
+            "broker/ownership/ownership::an_owned_topic_is_served_by_its_owner_only"
+        )
     },
     "operating/cluster.md": {
-        "and none is lost":
-            "chaos/runs::a_short_round_kills_an_owner_and_two_bookies"
-            " chaos/runs::all_scenarios_pass_as_processes",
-        "never give it to another bookie":
-            "bookie/identity::a_second_disk_under_the_same_id_is_refused",
+        "and none is lost": "chaos/runs::a_short_round_kills_an_owner_and_two_bookies"
+        " chaos/runs::all_scenarios_pass_as_processes",
+        "never give it to another bookie": (
+            "bookie/identity::a_second_disk_under_the_same_id_is_refused"
+        ),
     },
     "operating/encryption.md": {
-        "Host names are always checked": "broker/rpc/tls::a_certificate_for_another_host_is_refused",
+        "Host names are always checked": "broker/rpc/tls::a_certificate_for_another_host_is_refused"
     },
-    "operating/metrics.md": {
-        "Always 1; the label": "manual/operating::the_version_metric_is_1",
-    },
+    "operating/metrics.md": {"Always 1; the label": "manual/operating::the_version_metric_is_1"},
     "operating/repair.md": {
-        "never deleted while that broker's session lives":
-            "server/tools/orphans::a_ledger_stays_writable_while_its_creator_lives",
+        "never deleted while that broker's session lives": (
+            "server/tools/orphans::a_ledger_stays_writable_while_its_creator_lives"
+        )
     },
     "operating/replication.md": {
         "a publish never waits for another site": REPLICATED,
         "Every message arrives once": REPLICATED,
     },
     "operating/troubleshooting.md": {
-        "No message is lost while other copies exist":
+        "No message is lost while other copies exist": (
             "chaos/set_back::a_bookie_restored_from_a_snapshot_loses_no_acknowledged_message"
-            " chaos/repair::a_wiped_bookie_refills_itself_and_leaves_limbo",
-        "never says that a message does not exist":
+            " chaos/repair::a_wiped_bookie_refills_itself_and_leaves_limbo"
+        ),
+        "never says that a message does not exist": (
             "ledger/defects::defect_bp46_a_bookie_in_limbo_cannot_truncate_a_ledger"
-            " bookie/faults::a_lost_file_is_limbo",
+            " bookie/faults::a_lost_file_is_limbo"
+        ),
         "start it as always": NO_PROMISE,
     },
     "operating/upgrading.md": {
-        "Nothing is lost: they open again":
-            "manual/operating::"
-            "a_topic_in_a_newer_format_does_not_open_and_is_whole_after_the_upgrade",
+        "Nothing is lost: they open again": "manual/operating::"
+        "a_topic_in_a_newer_format_does_not_open_and_is_whole_after_the_upgrade"
     },
 }

@@ -93,7 +93,8 @@ async def test_a_key_does_not_wait_for_another_with_the_same_hash(client: Client
 async def test_a_broadcast_member_that_is_away_keeps_its_backlog(server: Server, client: Client):
     async def join(name: str):
         return await client.subscribe(
-            TOPIC, "s", consumer_type=ConsumerType.Broadcast, consumer_name=name)
+            TOPIC, "s", consumer_type=ConsumerType.Broadcast, consumer_name=name
+        )
 
     await (await join("away")).close()
     present = await join("present")

@@ -32,7 +32,8 @@ async def fail(client: Client, sent: range) -> None:
 @pytest.fixture(params=[0, 2], ids=["plain", "partitioned"])
 async def target(request: pytest.FixtureRequest, client: Client) -> None:
     await client.admin.namespaces.create(
-        "public/failures", {"auto_create_partitions": request.param})
+        "public/failures", {"auto_create_partitions": request.param}
+    )
 
 
 async def test_a_message_stays_until_its_copy_is_stored_and_is_copied_once(

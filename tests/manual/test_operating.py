@@ -20,7 +20,8 @@ async def test_a_topic_in_a_newer_format_does_not_open_and_is_whole_after_the_up
     async with await client.subscribe(TOPIC, "s") as consumer:
         await publish(client, range(30))
         await consumer.acknowledge_many(
-            [one for one in await receive(consumer, 30) if int(one.data) % 3])
+            [one for one in await receive(consumer, 30) if int(one.data) % 3]
+        )
 
     with monkeypatch.context() as older:
         older.setattr(topic_state, "decode", lambda data: decode(data[:1] + b"\xff" + data[2:]))
@@ -38,7 +39,10 @@ async def test_the_version_metric_is_1(server: Server):
         aiohttp.ClientSession() as http,
         http.get(f"http://{server.node.admin_address}/metrics") as answer,
     ):
-        (line,) = (one for one in (await answer.text()).splitlines()
-                   if one.startswith("pulsar_version_info"))
+        (line,) = (
+            one
+            for one in (await answer.text()).splitlines()
+            if one.startswith("pulsar_version_info")
+        )
 
     assert f'version="{__version__}"' in line and float(line.split()[-1]) == 1

@@ -32,7 +32,8 @@ async def test_messages_on_their_way_are_stored_once_and_in_the_order_of_their_k
     tickets = []
     for first in range(0, 300, 100):
         tickets += [
-            producer.send(b"%d" % n, partition_key=key_of(n)) for n in range(first, first + 100)]
+            producer.send(b"%d" % n, partition_key=key_of(n)) for n in range(first, first + 100)
+        ]
         await tickets[first]
         await server.restart()
     ids = await asyncio.gather(*tickets)
@@ -75,8 +76,9 @@ async def test_an_exclusive_producer_has_partitions_that_are_added(server: Serve
 async def test_cancelled_and_moved_are_certain(server: Server, client: Client):
     consumer = await client.subscribe(TOPIC, "s")
     producer = await client.create_producer(TOPIC)
-    ids = await asyncio.gather(*(
-        producer.send(b"%d" % n, partition_key=key_of(n), deliver_after=3600) for n in range(20)))
+    ids = await asyncio.gather(
+        *(producer.send(b"%d" % n, partition_key=key_of(n), deliver_after=3600) for n in range(20))
+    )
     for one in ids[:10]:
         assert await producer.cancel(one) is ScheduleOutcome.CANCELLED
     for one in ids[10:]:
@@ -87,7 +89,9 @@ async def test_cancelled_and_moved_are_certain(server: Server, client: Client):
 
     assert sorted(numbers(delivered)) == [*range(10, 20)]
     assert [await producer.cancel(one) for one in ids] == [
-        *[ScheduleOutcome.CANCELLED] * 10, *[ScheduleOutcome.DELIVERED] * 10]
+        *[ScheduleOutcome.CANCELLED] * 10,
+        *[ScheduleOutcome.DELIVERED] * 10,
+    ]
     assert (await client.admin.topics.stats(TOPIC)).scheduled_messages == 0
     await until_backlog(client, "s", 10)
 
@@ -98,13 +102,15 @@ async def test_namespace_policies_partition_neither_ordered_nor_memory_topics(
     admin = client.admin
     await admin.namespaces.create("public/split", {"auto_create_partitions": 4})
     await admin.namespaces.create(
-        "public/ordered", {"auto_create_partitions": 4, "global_order": True})
+        "public/ordered", {"auto_create_partitions": 4, "global_order": True}
+    )
     in_memory = "non-persistent://public/split/t"
 
     await server.restart()
     ids = [
         await (await client.create_producer(topic)).send(b"0")
-        for topic in ("public/split/t", "public/ordered/t", in_memory)]
+        for topic in ("public/split/t", "public/ordered/t", in_memory)
+    ]
 
     assert [one.partition >= 0 for one in ids] == [True, False, False]
     with pytest.raises(InvalidArgument):

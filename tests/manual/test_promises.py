@@ -13,7 +13,8 @@ PROMISING = re.compile(
     r"\b(never|always|(at least|exactly) once|without (any )?los(s|ing)"
     r"|(loses?|miss(es)?) (nothing|none|no \w+)"
     r"|(nothing|none|no \w+) (is|are|gets?|can be) (ever )?(lost|missed|skipped|\w+ twice))\b",
-    re.IGNORECASE)
+    re.IGNORECASE,
+)
 
 
 def sentences(text: str) -> list[str]:
@@ -22,13 +23,16 @@ def sentences(text: str) -> list[str]:
     return [
         sentence
         for block in re.split(r"\n\s*\n|\n(?=\s*(?:[-|#]|\d+\.) )", prose)
-        for sentence in re.split(r"(?<=[.!?]) (?=[A-Z`\[(])", " ".join(block.split()))]
+        for sentence in re.split(r"(?<=[.!?]) (?=[A-Z`\[(])", " ".join(block.split()))
+    ]
 
 
 def unlisted(text: str, quotations: list[str]) -> list[str]:
     return [
-        one for one in sentences(text)
-        if PROMISING.search(one) and not any(quoted in one for quoted in quotations)]
+        one
+        for one in sentences(text)
+        if PROMISING.search(one) and not any(quoted in one for quoted in quotations)
+    ]
 
 
 def exists(test: str) -> bool:
@@ -46,23 +50,31 @@ def test_a_new_promise_is_noticed():
 def test_every_promise_is_in_the_table():
     missing = [
         f"{page.relative_to(DOCS)}: {sentence}"
-        for folder in ("cookbook", "operating") for page in sorted((DOCS / folder).glob("*.md"))
-        for sentence in unlisted(page.read_text(), [*PROMISES.get(f"{folder}/{page.name}", ())])]
+        for folder in ("cookbook", "operating")
+        for page in sorted((DOCS / folder).glob("*.md"))
+        for sentence in unlisted(page.read_text(), [*PROMISES.get(f"{folder}/{page.name}", ())])
+    ]
 
     assert not missing, "add these to promises.py, with their tests:\n" + "\n".join(missing)
 
 
 def test_every_quotation_is_on_its_page():
     gone = [
-        f"{page}: {quoted}" for page, promises in PROMISES.items() for quoted in promises
-        if not any(quoted in one for one in sentences((DOCS / page).read_text()))]
+        f"{page}: {quoted}"
+        for page, promises in PROMISES.items()
+        for quoted in promises
+        if not any(quoted in one for one in sentences((DOCS / page).read_text()))
+    ]
 
     assert gone == []
 
 
 def test_every_named_test_exists():
     named = {
-        test for promises in PROMISES.values() for tests in promises.values()
-        for test in tests.split()}
+        test
+        for promises in PROMISES.values()
+        for tests in promises.values()
+        for test in tests.split()
+    }
 
     assert [test for test in sorted(named) if not exists(test)] == []

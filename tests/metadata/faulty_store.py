@@ -73,9 +73,7 @@ class FaultyStore:
         creating = self.session.create(path, value, ephemeral=ephemeral)
         return await self._with(self.faults, creating)
 
-    async def put(
-        self, path: str, value: bytes, version: int, guard: Guard | None = None
-    ) -> int:
+    async def put(self, path: str, value: bytes, version: int, guard: Guard | None = None) -> int:
         return await self._with(self.faults, self.session.put(path, value, version, guard))
 
     async def delete(

@@ -53,9 +53,7 @@ class PausedStore:
         await self._held("create", path)
         return await self._session.create(path, value, ephemeral=ephemeral)
 
-    async def put(
-        self, path: str, value: bytes, version: int, guard: Guard | None = None
-    ) -> int:
+    async def put(self, path: str, value: bytes, version: int, guard: Guard | None = None) -> int:
         await self._held("put", path)
         return await self._session.put(path, value, version, guard)
 

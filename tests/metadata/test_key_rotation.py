@@ -30,7 +30,8 @@ async def test_processes_accept_each_other_throughout_and_one_that_lags_stops_th
     old = await initialize_cluster(store, random_bytes=Random(1).randbytes, clock=clock)
     for name in "ab":
         await BrokerRepository(store).register(
-            BrokerRegistration(BrokerId(name), name, Address("127.0.0.1", 1)))
+            BrokerRegistration(BrokerId(name), name, Address("127.0.0.1", 1))
+        )
     agreed = []
 
     class Watched(ClusterKeys):

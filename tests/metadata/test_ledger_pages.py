@@ -191,8 +191,7 @@ async def test_who_loses_a_race_leaves_the_winners_pages_alone() -> None:
     ]
 
     outcomes = await asyncio.gather(
-        first.update(claims[0], version), second.update(claims[1], version),
-        return_exceptions=True,
+        first.update(claims[0], version), second.update(claims[1], version), return_exceptions=True
     )
 
     (winner,) = [n for n, outcome in enumerate(outcomes) if isinstance(outcome, TopicVersion)]

@@ -194,18 +194,14 @@ async def test_an_index_entry_without_its_topic_is_told_apart(open_session: Open
     assert found == {NAME: None, OTHER: PartitionedTopicRecord(OTHER, 1)}
 
 
-async def test_watchers_of_a_generation_are_told_of_every_change(
-    open_session: OpenSession,
-) -> None:
+async def test_watchers_of_a_generation_are_told_of_every_change(open_session: OpenSession) -> None:
     ours, theirs = [TopicGenerations(await open_session()) for _ in range(2)]
     seen, elsewhere = Signal(), Signal()
     ours.watch("public", "default", seen)
     ours.watch("public", "other", elsewhere)
 
     for _ in range(3):
-        await asyncio.gather(
-            ours.advance("public", "default"), theirs.advance("public", "default")
-        )
+        await asyncio.gather(ours.advance("public", "default"), theirs.advance("public", "default"))
         await seen.fired()
 
     assert elsewhere.count <= 1

@@ -217,8 +217,7 @@ def test_release_0_1_0_reads_where_bookies_and_brokers_with_ipv6_are() -> None:
     """It takes what stands before the last colon for the host, and hands a broker's to gRPC."""
     there = Address("2001:db8::1", 3181)
     bookie = json.loads(encode_bookie(BookieRegistration(B1, there, None), SESSION_ID))
-    broker = json.loads(
-        encode_broker(BrokerRegistration(BrokerId("b"), "1", there), SESSION_ID))
+    broker = json.loads(encode_broker(BrokerRegistration(BrokerId("b"), "1", there), SESSION_ID))
 
     assert bookie["address"] == "2001:db8::1:3181"
     assert broker["address"] == "[2001:db8::1]:3181"
@@ -229,7 +228,8 @@ def test_a_broker_has_an_address_for_each_protocol() -> None:
     grpc, http, other = (Address("broker", port) for port in (6650, 8080, 9000))
     stored = encode_broker(
         BrokerRegistration(BrokerId("b"), "1", grpc, http, more_addresses={"other": other}),
-        SESSION_ID)
+        SESSION_ID,
+    )
     first_release = encode_broker(BrokerRegistration(BrokerId("b"), "1", grpc, http), SESSION_ID)
 
     assert decode_broker(stored).addresses == {"grpc": grpc, "http": http, "other": other}
@@ -291,9 +291,7 @@ def test_ledgers_the_protocol_cannot_make_are_refused(change: dict[str, Any]) ->
 
 
 def test_an_empty_closed_ledger_is_valid() -> None:
-    replace(
-        CLOSED_LEDGER, fragments=CLOSED_LEDGER.fragments[:1], last_entry=EntryId(-1)
-    ).validate()
+    replace(CLOSED_LEDGER, fragments=CLOSED_LEDGER.fragments[:1], last_entry=EntryId(-1)).validate()
 
 
 def test_an_entry_belongs_to_exactly_one_fragment() -> None:

@@ -311,9 +311,7 @@ async def test_an_announcement_is_made_whatever_is_lost(
     assert await other.list() == []
 
 
-async def test_an_announcement_of_an_earlier_session_is_replaced(
-    embedded: EmbeddedStore,
-) -> None:
+async def test_an_announcement_of_an_earlier_session_is_replaced(embedded: EmbeddedStore) -> None:
     earlier, later = embedded.open_session(), embedded.open_session()
     await BookieRepository(earlier).register(_bookie("b1"))
 

@@ -21,11 +21,24 @@ from metadata.subscriptions import (
 
 GOLDEN = Path(__file__).parent / "golden"
 TOPIC = PartitionedTopicRecord("persistent://public/default/orders", 2, 1_700_000_000_000)
-RECORD = SubscriptionRecord("größe", 2, 1, SubscriptionSettings(
-    "a || b", "x > 1", 1, 3, "persistent://public/default/dead", ("shop",)), True)
+RECORD = SubscriptionRecord(
+    "größe",
+    2,
+    1,
+    SubscriptionSettings("a || b", "x > 1", 1, 3, "persistent://public/default/dead", ("shop",)),
+    True,
+)
 OPERATION = Operation(
-    "00000000000000ff", OperationKind.SUBSCRIBE, TOPIC.name, TOPIC.created_ms, "größe", "b1", "i1",
-    ({"": 7}, {}), RECORD)
+    "00000000000000ff",
+    OperationKind.SUBSCRIBE,
+    TOPIC.name,
+    TOPIC.created_ms,
+    "größe",
+    "b1",
+    "i1",
+    ({"": 7}, {}),
+    RECORD,
+)
 KEY = "6ca8d2c8fa90974c3039906bbd79b458"
 
 

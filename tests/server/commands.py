@@ -12,5 +12,6 @@ RUN_LIMIT_S = 120
 def run(*arguments: str) -> tuple[int, str, str]:
     """The exit status, standard output and standard error."""
     done = subprocess.run(
-        magnetar(*arguments), capture_output=True, text=True, input="", timeout=RUN_LIMIT_S)
+        magnetar(*arguments), capture_output=True, text=True, input="", timeout=RUN_LIMIT_S
+    )
     return done.returncode, done.stdout, done.stderr

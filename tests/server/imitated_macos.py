@@ -22,12 +22,12 @@ import time
 F_FULLFSYNC = 51
 LINUX_ONLY = {
     os: "fdatasync|posix_f.*|POSIX_FADV_.*|O_(DIRECT|NOATIME|PATH|TMPFILE|LARGEFILE|RSYNC)|RWF_.*"
-        "|sched_[gs]et(affinity|param|scheduler)|memfd_create|eventfd.*|timerfd.*|pidfd_open|pipe2"
-        "|splice|copy_file_range|getrandom|.*xattr|[gs]etres[ug]id|unshare|setns|waitid",
+    "|sched_[gs]et(affinity|param|scheduler)|memfd_create|eventfd.*|timerfd.*|pidfd_open|pipe2"
+    "|splice|copy_file_range|getrandom|.*xattr|[gs]etres[ug]id|unshare|setns|waitid",
     fcntl: "F_[GS]ETPIPE_SZ|F_.*SEAL.*|F_OFD_.*|F_[GS]ET(LEASE|SIG)|F_NOTIFY|FICLONE.*",
     socket: "TCP_(KEEPIDLE|USER_TIMEOUT|CORK|QUICKACK|DEFER_ACCEPT|INFO|CONGESTION)"
-            "|SO_(PEERCRED|PASSCRED|BINDTODEVICE|MARK|PRIORITY|DOMAIN|PROTOCOL)|MSG_(MORE|FASTOPEN)"
-            "|SOCK_(CLOEXEC|NONBLOCK)|AF_(NETLINK|PACKET)",
+    "|SO_(PEERCRED|PASSCRED|BINDTODEVICE|MARK|PRIORITY|DOMAIN|PROTOCOL)|MSG_(MORE|FASTOPEN)"
+    "|SOCK_(CLOEXEC|NONBLOCK)|AF_(NETLINK|PACKET)",
     signal: "SIG(RTMIN|RTMAX|PWR|POLL|CLD|STKFLT)|sigtimedwait|sigwaitinfo|pidfd_send_signal",
     resource: "prlimit|RUSAGE_THREAD|RLIMIT_(MSGQUEUE|NICE|RTPRIO|RTTIME|SIGPENDING)",
     select: "epoll|EPOLL.*",

@@ -21,6 +21,7 @@ async def standalone(
     listen, admin = Address(LOOPBACK, free_port()), Address(LOOPBACK, free_port())
     async with (
         serve_standalone(Standalone(data, listen, admin, settings=settings or {})),
-        Client(f"magnetar://{listen}") as client, aiohttp.ClientSession(f"http://{admin}") as http,
+        Client(f"magnetar://{listen}") as client,
+        aiohttp.ClientSession(f"http://{admin}") as http,
     ):
         yield client, http, listen

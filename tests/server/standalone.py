@@ -33,9 +33,22 @@ class Standalone:
 
     def start(self, *options: str, module: Sequence[str] = ("magnetar",)) -> None:
         self.process = subprocess.Popen(
-            [sys.executable, "-m", *module, "standalone", "--data", str(self.data),
-             "--port", str(self.port), "--admin-port", str(self.admin_port), *options],
-            stderr=subprocess.PIPE, text=True, env=ENVIRONMENT,
+            [
+                sys.executable,
+                "-m",
+                *module,
+                "standalone",
+                "--data",
+                str(self.data),
+                "--port",
+                str(self.port),
+                "--admin-port",
+                str(self.admin_port),
+                *options,
+            ],
+            stderr=subprocess.PIPE,
+            text=True,
+            env=ENVIRONMENT,
         )
         assert self.process.stderr is not None
         deadline = threading.Timer(START_LIMIT_S, self.process.kill)
@@ -63,7 +76,10 @@ class Standalone:
     def consume(self, subscription: str, count: int) -> list[bytes]:
         done = subprocess.run(
             self.command("consume", "t", "-s", subscription, "-n", str(count)),
-            capture_output=True, check=True, timeout=RUN_LIMIT_S, env=ENVIRONMENT,
+            capture_output=True,
+            check=True,
+            timeout=RUN_LIMIT_S,
+            env=ENVIRONMENT,
         )
         return done.stdout.splitlines()
 

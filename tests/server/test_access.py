@@ -16,11 +16,14 @@ SECTION = README.partition("\n## Tenants and access control\n")[2].partition("\n
 START, CLI, CURL, SDK = re.findall(r"^```\w+\n(.*?)^```", SECTION, re.S | re.M)
 
 
-@pytest.mark.parametrize("script", [
-    pytest.param(CLI, id="cli", marks=pytest.mark.slow),
-    pytest.param(CURL, id="curl", marks=pytest.mark.slow),
-    pytest.param(f"python -W error - <<'END'\n{SDK}END", id="sdk"),
-])
+@pytest.mark.parametrize(
+    "script",
+    [
+        pytest.param(CLI, id="cli", marks=pytest.mark.slow),
+        pytest.param(CURL, id="curl", marks=pytest.mark.slow),
+        pytest.param(f"python -W error - <<'END'\n{SDK}END", id="sdk"),
+    ],
+)
 def test_a_token_that_may_only_produce(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str
 ) -> None:
@@ -30,10 +33,18 @@ def test_a_token_that_may_only_produce(
     def run(text: str) -> str:
         text = text.replace(":6650", f":{server.port}").replace(":8080", f":{server.admin_port}")
         done = subprocess.run(
-            ["bash", "-c", text], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
-            timeout=RUN_LIMIT_S, env={
-                **ENVIRONMENT, "MAGNETAR_SERVICE_URL": server.url, "no_proxy": "*",
-                "PATH": f"{Path(sys.executable).parent}:{ENVIRONMENT['PATH']}"})
+            ["bash", "-c", text],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=RUN_LIMIT_S,
+            env={
+                **ENVIRONMENT,
+                "MAGNETAR_SERVICE_URL": server.url,
+                "no_proxy": "*",
+                "PATH": f"{Path(sys.executable).parent}:{ENVIRONMENT['PATH']}",
+            },
+        )
         assert done.returncode == 0, done.stdout
         return done.stdout
 
@@ -44,8 +55,9 @@ def test_a_token_that_may_only_produce(
     server.start(*options.split())
     try:
         printed = run(script)
-        policies = run("magnetar --token-file root.token admin policies get --namespace shop/orders"
-                       " --json")
+        policies = run(
+            "magnetar --token-file root.token admin policies get --namespace shop/orders --json"
+        )
     finally:
         server.kill()
 

@@ -24,11 +24,14 @@ def test_one_interface_needs_no_other_address() -> None:
     assert advertised_address("127.0.0.1", "", of_this_machine) is None
 
 
-@pytest.mark.parametrize(("host", "advertised", "told"), [
-    ("0.0.0.0", "", Address("192.0.2.7", 0)),
-    ("::", "", Address("2001:db8::7", 0)),
-    ("127.0.0.1", "0.0.0.0:6650", Address("192.0.2.7", 6650)),
-])
+@pytest.mark.parametrize(
+    ("host", "advertised", "told"),
+    [
+        ("0.0.0.0", "", Address("192.0.2.7", 0)),
+        ("::", "", Address("2001:db8::7", 0)),
+        ("127.0.0.1", "0.0.0.0:6650", Address("192.0.2.7", 6650)),
+    ],
+)
 def test_nobody_is_told_to_connect_to_all_interfaces(
     host: str, advertised: str, told: Address, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -37,11 +40,14 @@ def test_nobody_is_told_to_connect_to_all_interfaces(
     assert f"others are told {told.host}; --advertised names another" in caplog.text
 
 
-@pytest.mark.parametrize(("advertised", "told"), [
-    ("broker1:17000", Address("broker1", 17000)),
-    ("broker1", Address("broker1", 0)),
-    ("[2001:db8::1]:17000", Address("2001:db8::1", 17000)),
-])
+@pytest.mark.parametrize(
+    ("advertised", "told"),
+    [
+        ("broker1:17000", Address("broker1", 17000)),
+        ("broker1", Address("broker1", 0)),
+        ("[2001:db8::1]:17000", Address("2001:db8::1", 17000)),
+    ],
+)
 def test_an_advertised_address_is_told_as_it_is(advertised: str, told: Address) -> None:
     assert advertised_address("0.0.0.0", advertised, of_this_machine) == told
 
@@ -53,12 +59,15 @@ def test_what_is_no_address_is_refused_with_the_option() -> None:
         listening_host("127.0.0.1:6650")
 
 
-@pytest.mark.parametrize(("told", "metadata_url", "is_said"), [
-    (Address("127.0.0.1", 3181), "zk://zk1:2181,zk2/chroot", True),
-    (Address("::1", 3181), "served://[2001:db8::1]:2180", True),
-    (Address("127.0.0.1", 3181), "zk://localhost:2181,[::1]:2181", False),
-    (Address("192.0.2.7", 3181), "zk://zk1:2181", False),
-])
+@pytest.mark.parametrize(
+    ("told", "metadata_url", "is_said"),
+    [
+        (Address("127.0.0.1", 3181), "zk://zk1:2181,zk2/chroot", True),
+        (Address("::1", 3181), "served://[2001:db8::1]:2180", True),
+        (Address("127.0.0.1", 3181), "zk://localhost:2181,[::1]:2181", False),
+        (Address("192.0.2.7", 3181), "zk://zk1:2181", False),
+    ],
+)
 def test_a_server_that_others_cannot_reach_says_so_where_there_are_others(
     told: Address, metadata_url: str, is_said: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -71,21 +80,35 @@ def test_this_machine_has_an_address_that_can_be_connected_to(ipv6: bool) -> Non
     assert not ipaddress.ip_address(own_host(ipv6=ipv6)).is_unspecified
 
 
-@pytest.mark.parametrize(("ipv4", "has_proc", "expected"), [
-    (True, True, "192.0.2.2"), (True, False, "192.0.2.1"),
-    (False, True, "2001:db8::2"), (False, False, "2001:db8::1"),
-])
+@pytest.mark.parametrize(
+    ("ipv4", "has_proc", "expected"),
+    [
+        (True, True, "192.0.2.2"),
+        (True, False, "192.0.2.1"),
+        (False, True, "2001:db8::2"),
+        (False, False, "2001:db8::1"),
+    ],
+)
 def test_the_default_route_and_stable_addresses_are_preferred_where_they_are_known(
     ipv4: bool, has_proc: bool, expected: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     addresses = {
         "lo": ["127.0.0.1", ("::1", 0, 0)],
         "en0": ["192.0.2.1", ("fe80::1", 0, 4), ("2001:db8::1", 0, 0), ("2001:db8::2", 0, 0)],
-        "en1": ["192.0.2.2"]}
-    monkeypatch.setattr(ifaddr, "get_adapters", lambda: [
-        ifaddr.Adapter(name, name, [
-            ifaddr.IP(one, 0, name) for one in own if ipv4 or isinstance(one, tuple)])
-        for name, own in addresses.items()])
+        "en1": ["192.0.2.2"],
+    }
+    monkeypatch.setattr(
+        ifaddr,
+        "get_adapters",
+        lambda: [
+            ifaddr.Adapter(
+                name,
+                name,
+                [ifaddr.IP(one, 0, name) for one in own if ipv4 or isinstance(one, tuple)],
+            )
+            for name, own in addresses.items()
+        ],
+    )
     for name, text in {
         "_ROUTES": "heading\nen1 00000000 FE0200C0 0003 0 0 100 00000000 0 0 0",
         "_IPV6_ADDRESSES": "20010db8000000000000000000000001 04 40 00 01 en0",
@@ -99,14 +122,23 @@ def test_the_default_route_and_stable_addresses_are_preferred_where_they_are_kno
 
 def test_listeners_are_repeated_or_listed() -> None:
     assert named_listeners(["External = gate:1, v6=[::1]:2,", "vpn=10.0.0.1:3\n"]) == {
-        "external": Address("gate", 1), "v6": Address("::1", 2), "vpn": Address("10.0.0.1", 3)}
+        "external": Address("gate", 1),
+        "v6": Address("::1", 2),
+        "vpn": Address("10.0.0.1", 3),
+    }
 
 
-@pytest.mark.parametrize(("option", "complaint"), [
-    ("gate:1", "NAME=HOST:PORT"), ("a=gate", "host:port"), ("=gate:1", "invalid listener name"),
-    ("a=0.0.0.0:1", "opens no port"), ("a=gate:0", "opens no port"),
-    ("a=gate:1,A=gate:2", "already gate:1"),
-])
+@pytest.mark.parametrize(
+    ("option", "complaint"),
+    [
+        ("gate:1", "NAME=HOST:PORT"),
+        ("a=gate", "host:port"),
+        ("=gate:1", "invalid listener name"),
+        ("a=0.0.0.0:1", "opens no port"),
+        ("a=gate:0", "opens no port"),
+        ("a=gate:1,A=gate:2", "already gate:1"),
+    ],
+)
 def test_a_bad_listener_is_refused(option: str, complaint: str) -> None:
     with pytest.raises(InvalidArgument, match=f"--listener .*{complaint}"):
         named_listeners([option])

@@ -43,8 +43,17 @@ from server.configuration import (
 PAGE = Path(__file__).resolve().parents[2] / "docs/operating/configuration.md"
 Started = Callable[[], AbstractAsyncContextManager[str]]
 PARTS = (
-    BrokerSettings, BrokerLimits, BlockLimits, PullLimits, ForwarderLimits, QueueLimits,
-    AdministrationLimits, LedgerLimits, BookieClientLimits, BookieSettings, BookieLimits,
+    BrokerSettings,
+    BrokerLimits,
+    BlockLimits,
+    PullLimits,
+    ForwarderLimits,
+    QueueLimits,
+    AdministrationLimits,
+    LedgerLimits,
+    BookieClientLimits,
+    BookieSettings,
+    BookieLimits,
     ServerLimits,
 )
 
@@ -91,19 +100,32 @@ async def test_a_server_takes_every_setting_of_the_page(
     before = _living(PARTS, [])
 
     begin = started(
-        "standalone", "--data", str(tmp_path / "data"), "--port", "0", "--http-port", "0",
-        "--config", str(file))
+        "standalone",
+        "--data",
+        str(tmp_path / "data"),
+        "--port",
+        "0",
+        "--http-port",
+        "0",
+        "--config",
+        str(file),
+    )
     async with begin():
         found = _living(PARTS, before)
 
     assert {type(one) for one in found} == {*PARTS}
     for one in found:
         prefixes = {
-            BookieSettings: "bookie.", BookieLimits: "bookie.",
-            ServerLimits: "bookie.connections.", BlockLimits: "schedule_blocks.",
-            AdministrationLimits: "administration.", PullLimits: "pull.",
-            ForwarderLimits: "forwarding.", QueueLimits: "forwarding.",
-            LedgerLimits: "ledger.", BookieClientLimits: "bookie_links.",
+            BookieSettings: "bookie.",
+            BookieLimits: "bookie.",
+            ServerLimits: "bookie.connections.",
+            BlockLimits: "schedule_blocks.",
+            AdministrationLimits: "administration.",
+            PullLimits: "pull.",
+            ForwarderLimits: "forwarding.",
+            QueueLimits: "forwarding.",
+            LedgerLimits: "ledger.",
+            BookieClientLimits: "bookie_links.",
         }
         if type(one) is BookieLimits:  # a small disk has shorter files
             one = replace(one, file_bytes=settings["bookie.file_bytes"])
@@ -119,8 +141,7 @@ async def test_a_metadata_server_takes_every_setting_of_the_page(
         monkeypatch.setenv(variable("metadata", key), str(value))
     before = _living((MetadataLimits,), [])
 
-    begin = started(
-        "metadata", "--data", str(tmp_path), "--port", "0", "--http-port", "0")
+    begin = started("metadata", "--data", str(tmp_path), "--port", "0", "--http-port", "0")
     async with begin():
         found = _living((MetadataLimits,), before)
 
@@ -130,37 +151,56 @@ async def test_a_metadata_server_takes_every_setting_of_the_page(
 def test_the_command_line_comes_before_the_environment_and_that_before_the_file() -> None:
     environment = {"MAGNETAR_BROKER_RELAYS": "20", "MAGNETAR_BROKER_TOPICS": "20"}
     held = configured(
-        "broker", [RawSetting(key, 10, "the file") for key in ("relays", "topics", "pull.calls")],
-        from_environment("broker", environment, ()), from_flags(["Relays = 30"]))
+        "broker",
+        [RawSetting(key, 10, "the file") for key in ("relays", "topics", "pull.calls")],
+        from_environment("broker", environment, ()),
+        from_flags(["Relays = 30"]),
+    )
 
     assert [(held[key].value, held[key].where) for key in ("relays", "topics", "pull.calls")] == [
-        (30, "--set"), (20, "MAGNETAR_BROKER_TOPICS"), (10, "the file")]
+        (30, "--set"),
+        (20, "MAGNETAR_BROKER_TOPICS"),
+        (10, "the file"),
+    ]
 
 
-@pytest.mark.parametrize(("written", "value"), [
-    ("load-timeout-s=90 s", 90), ("load_timeout_s=1.5m", 90), ("LOAD_TIMEOUT_S=90", 90),
-    ("tail_cache_bytes=64 MiB", 64 << 20), ("tail_cache_bytes=2097152", 2 << 20),
-    ("topics=1,000", 1_000), ("topics=1_000", 1_000),
-])
+@pytest.mark.parametrize(
+    ("written", "value"),
+    [
+        ("load-timeout-s=90 s", 90),
+        ("load_timeout_s=1.5m", 90),
+        ("LOAD_TIMEOUT_S=90", 90),
+        ("tail_cache_bytes=64 MiB", 64 << 20),
+        ("tail_cache_bytes=2097152", 2 << 20),
+        ("topics=1,000", 1_000),
+        ("topics=1_000", 1_000),
+    ],
+)
 def test_values_are_taken_as_people_write_them(written: str, value: float) -> None:
     key = plain_key(written.partition("=")[0])
 
     assert configured("broker", from_flags([written]))[key].value == value
 
 
-@pytest.mark.parametrize(("written", "error"), [
-    ("topcis=5", r"--set: unknown setting 'topcis'; did you mean topics\?"),
-    ("wait_s=5", r"did you mean pull.wait_s\?"),
-    ("topics=0", "--set: topics must be from 1 to 10,000,000, not 0"),
-    ("load_timeout_s=2 h", "load_timeout_s must be from 1 s to 1 h, not 2 h"),
-    ("load_timeout_s=nan", "--set: load_timeout_s: write a number of seconds"),
-    ("topics=many", "--set: topics: write a number, not 'many'"),
-    ("topics=1.5", "topics must be a whole number"),
-    ("port=7000", "--set: port is an option of its own, --port"),
-    ("topics", "--set takes KEY=VALUE, not 'topics'"),
-    ("memory_topic_bytes=1GiB", r"memory_bytes is 256 MiB \(default\), but must be at least"
-     r" memory_topic_bytes, which is 1 GiB \(--set\)"),
-])
+@pytest.mark.parametrize(
+    ("written", "error"),
+    [
+        ("topcis=5", r"--set: unknown setting 'topcis'; did you mean topics\?"),
+        ("wait_s=5", r"did you mean pull.wait_s\?"),
+        ("topics=0", "--set: topics must be from 1 to 10,000,000, not 0"),
+        ("load_timeout_s=2 h", "load_timeout_s must be from 1 s to 1 h, not 2 h"),
+        ("load_timeout_s=nan", "--set: load_timeout_s: write a number of seconds"),
+        ("topics=many", "--set: topics: write a number, not 'many'"),
+        ("topics=1.5", "topics must be a whole number"),
+        ("port=7000", "--set: port is an option of its own, --port"),
+        ("topics", "--set takes KEY=VALUE, not 'topics'"),
+        (
+            "memory_topic_bytes=1GiB",
+            r"memory_bytes is 256 MiB \(default\), but must be at least"
+            r" memory_topic_bytes, which is 1 GiB \(--set\)",
+        ),
+    ],
+)
 def test_a_wrong_value_is_refused_with_what_is_right(written: str, error: str) -> None:
     with pytest.raises(InvalidArgument, match=error):
         configured("broker", from_flags([written], ["host", "port"]))
@@ -168,9 +208,12 @@ def test_a_wrong_value_is_refused_with_what_is_right(written: str, error: str) -
 
 def test_a_misspelt_variable_is_refused_and_those_of_others_are_left_alone() -> None:
     others = {
-        "MAGNETAR_BROKER_PORT": "7000", "MAGNETAR_BROKER_SERVICE_HOST": "10.0.0.1",
-        "MAGNETAR_BROKER_PORT_6650_TCP": "tcp://10.0.0.1:6650", "MAGNETAR_BOOKIE_FILES": "1",
-        "MAGNETAR_BROKER_URL": "x", "MAGNETAR_BROKER_CONFIG": "x",
+        "MAGNETAR_BROKER_PORT": "7000",
+        "MAGNETAR_BROKER_SERVICE_HOST": "10.0.0.1",
+        "MAGNETAR_BROKER_PORT_6650_TCP": "tcp://10.0.0.1:6650",
+        "MAGNETAR_BOOKIE_FILES": "1",
+        "MAGNETAR_BROKER_URL": "x",
+        "MAGNETAR_BROKER_CONFIG": "x",
     }
 
     assert [*from_environment("broker", others, ["MAGNETAR_BROKER_PORT"])] == []
@@ -198,7 +241,8 @@ def file(tmp_path: Path) -> Iterator[Path]:
     made = tmp_path / "magnetar.toml"
     made.write_bytes(
         b'\xef\xbb\xbf[broker]\r\nAdmin-Port = 9000\r\nTail-Cache-Bytes = "1 GiB"\r\n'
-        b'[broker.pull]\r\nwait_s = 5\r\n[bookie]\r\nreserve_bytes = "2 GiB"\r\n')
+        b'[broker.pull]\r\nwait_s = 5\r\n[bookie]\r\nreserve_bytes = "2 GiB"\r\n'
+    )
     yield made
 
 
@@ -211,8 +255,14 @@ def _shown(*arguments: str, **environment: str) -> dict[str, dict[str, Any]]:
 
 def test_what_holds_is_shown_with_where_it_comes_from(file: Path) -> None:
     found = _shown(
-        "broker", "--config", str(file), "--set", "relays=7", MAGNETAR_BROKER_TOPICS="8",
-        MAGNETAR_BROKER_HOST="127.0.0.2")
+        "broker",
+        "--config",
+        str(file),
+        "--set",
+        "relays=7",
+        MAGNETAR_BROKER_TOPICS="8",
+        MAGNETAR_BROKER_HOST="127.0.0.2",
+    )
 
     assert {key: one for key, one in found.items() if one["from"] != "default"} == {
         "host": {"value": "127.0.0.2", "from": "MAGNETAR_BROKER_HOST"},
@@ -229,7 +279,8 @@ def test_values_that_do_not_fit_together_are_named_with_their_lines(file: Path) 
 
     assert str(done.exception) == (
         "read_only_below_bytes is 1 GiB (default), but must be at least reserve_bytes, which is"
-        f" 2 GiB ({file}, line 7)")
+        f" 2 GiB ({file}, line 7)"
+    )
 
 
 @pytest.mark.parametrize("command", [["broker"], ["config", "show", "broker"]])

@@ -34,7 +34,10 @@ async def exchange(url, sent, received):
 
 @pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGKILL], ids=["stopped", "killed"])
 def test_messages_keep_their_ids_and_outlive_the_first_disk(
-    standalone, zookeeper, tmp_path, end  # noqa: F811
+    standalone,  # noqa: F811
+    zookeeper,  # noqa: F811
+    tmp_path,
+    end,
 ):
     url, file = f"zk://{zookeeper.address}/{tmp_path.name}", tmp_path / "metadata.json"
     where, export = ("--metadata", url), ("metadata", "export", file, "--data", standalone.data)
@@ -47,8 +50,16 @@ def test_messages_keep_their_ids_and_outlive_the_first_disk(
     succeed(*export)
     succeed("metadata", "import", file, *where, "--copies", 3)
     cluster = ProcessCluster(
-        tmp_path, brokers=1, metadata_url=url, bookie_options=[
-            "--set", "repair.check_interval_s=0.3", "--set", "repair.audit_interval_s=1"])
+        tmp_path,
+        brokers=1,
+        metadata_url=url,
+        bookie_options=[
+            "--set",
+            "repair.check_interval_s=0.3",
+            "--set",
+            "repair.audit_interval_s=1",
+        ],
+    )
     first = cluster._bookies[0] = (standalone.data / "bookie/bookie-id").read_text().strip()
     (standalone.data / "bookie").rename(tmp_path / first)
     with cluster:

@@ -85,17 +85,36 @@ def test_who_changed_what_is_in_the_servers_log(
 ) -> None:
     port, log = free_port(), tmp_path / "log"
     command = [
-        sys.executable, "-m", "magnetar", "standalone", "--data", str(tmp_path / "data"),
-        "--port", str(port), "--admin-port", "0", *options,
+        sys.executable,
+        "-m",
+        "magnetar",
+        "standalone",
+        "--data",
+        str(tmp_path / "data"),
+        "--port",
+        str(port),
+        "--admin-port",
+        "0",
+        *options,
     ]
     log.write_bytes(b"")
     server = start("standalone", command, log, environment)
     try:
         server.wait_until_ready(" ready on ")
         subprocess.run(
-            [sys.executable, "-m", "magnetar", "admin", "topics", "create", "invoices",
-             "--url", f"magnetar://127.0.0.1:{port}"],
-            check=True, timeout=RUN_LIMIT_S,
+            [
+                sys.executable,
+                "-m",
+                "magnetar",
+                "admin",
+                "topics",
+                "create",
+                "invoices",
+                "--url",
+                f"magnetar://127.0.0.1:{port}",
+            ],
+            check=True,
+            timeout=RUN_LIMIT_S,
         )
     finally:
         stop([server])
@@ -112,8 +131,12 @@ def test_a_json_record_is_one_line_with_its_exception(stream: io.StringIO) -> No
     [record] = map(json.loads, stream.getvalue().splitlines())
     assert record.pop("time").endswith("Z")
     assert record == {
-        "level": "ERROR", "logger": "broker", "message": "two\nlines", "exception": "KeyError: 1",
-        "n": 0}
+        "level": "ERROR",
+        "logger": "broker",
+        "message": "two\nlines",
+        "exception": "KeyError: 1",
+        "n": 0,
+    }
 
 
 async def test_a_task_that_outlives_a_request_loses_its_id() -> None:
@@ -149,7 +172,10 @@ async def test_requests_are_logged_under_one_id(stream: io.StringIO, tmp_path: P
     log = stream.getvalue()
     [batch] = re.findall(r"sending a batch as request ([\w-]+)", log)
     assert loggers_of(batch, log) == {
-        "magnetar.sending.producer", "broker.publishing.producer_session", "bookie.server"}
+        "magnetar.sending.producer",
+        "broker.publishing.producer_session",
+        "bookie.server",
+    }
     assert loggers_of("by-sdk", log) >= {"magnetar.links.connection", "audit"}
     assert re.fullmatch(r"by-curl [0-9a-f]{16}", " ".join(answered))
     assert all("audit" in loggers_of(one, log) for one in answered)

@@ -35,10 +35,14 @@ async def test_a_namespace_sums_its_topics_also_after_one_is_unloaded(tmp_path: 
         found = await scrape(http)
 
     for name, value in {
-        "magnetar_topic_published_messages_total": 6, "magnetar_topic_publish_seconds_count": 2,
-        "magnetar_topic_delivered_messages_total": 3, "magnetar_topic_end_to_end_seconds_count": 1,
-        "magnetar_topic_backlog_messages": 2, "pulsar_msg_backlog": 2,
-        "pulsar_entry_size_le_4_kb": 2, "pulsar_entry_size_le_16_kb": 0,
+        "magnetar_topic_published_messages_total": 6,
+        "magnetar_topic_publish_seconds_count": 2,
+        "magnetar_topic_delivered_messages_total": 3,
+        "magnetar_topic_end_to_end_seconds_count": 1,
+        "magnetar_topic_backlog_messages": 2,
+        "pulsar_msg_backlog": 2,
+        "pulsar_entry_size_le_4_kb": 2,
+        "pulsar_entry_size_le_16_kb": 0,
     }.items():
         assert found[name] == {"public/default": value}, name
     assert found["pulsar_rate_in"]["public/default"] > 0
@@ -63,10 +67,16 @@ async def test_series_are_bounded_and_still_add_up(tmp_path: Path) -> None:
         after = await scrape(http)
 
     assert before["magnetar_topic_published_messages_total"] == {
-        "persistent://public/default/a": 1, "public/default": 2, "": 1}
+        "persistent://public/default/a": 1,
+        "public/default": 2,
+        "": 1,
+    }
     assert before["pulsar_subscription_back_log"] == {"behind": 1}
     assert after["magnetar_topic_loaded"] == {
-        "persistent://public/default/next": 1, "public/default": 2, "": 1}
+        "persistent://public/default/next": 1,
+        "public/default": 2,
+        "": 1,
+    }
 
 
 async def test_the_bookie_follows_a_rename_of_its_cluster(tmp_path: Path) -> None:

@@ -67,11 +67,27 @@ def machines() -> Iterator[tuple[str, str]]:
                 pytest.skip("this machine makes no network namespaces")
             stack.callback(subprocess.run, ["ip", "netns", "del", name], check=True)
         subprocess.run(
-            ["ip", "link", "add", "cable", "netns", names[0], "type", "veth",
-             "peer", "name", "cable", "netns", names[1]], check=True)
+            [
+                "ip",
+                "link",
+                "add",
+                "cable",
+                "netns",
+                names[0],
+                "type",
+                "veth",
+                "peer",
+                "name",
+                "cable",
+                "netns",
+                names[1],
+            ],
+            check=True,
+        )
         for name, address in zip(names, ("10.99.0.1/24", "10.99.0.2/24"), strict=True):
             for order in (
-                ("addr", "add", address, "dev", "cable"), ("link", "set", "lo", "up"),
+                ("addr", "add", address, "dev", "cable"),
+                ("link", "set", "lo", "up"),
                 ("link", "set", "cable", "up"),
             ):
                 subprocess.run(["ip", "-n", name, *order], check=True)
@@ -85,24 +101,52 @@ def test_one_forwarded_port_is_enough_for_all_brokers(
     there, here = (("ip", "netns", "exec", name) for name in machines)
     metadata = ("--metadata", "served://127.0.0.1:2180")
     with ExitStack() as stack:
+
         def start(*command: str) -> None:
             wait_until_ready(stack.enter_context(process(*there, *command)))
 
         start(*magnetar("metadata", "--data", str(tmp_path / "metadata")))
-        subprocess.run([
-            *there, *magnetar("cluster", "init", *metadata, "--policy", "ensemble_size=1",
-                              "--policy", "write_quorum=1", "--policy", "ack_quorum=1"),
-        ], check=True, timeout=LIMIT_S)
+        subprocess.run(
+            [
+                *there,
+                *magnetar(
+                    "cluster",
+                    "init",
+                    *metadata,
+                    "--policy",
+                    "ensemble_size=1",
+                    "--policy",
+                    "write_quorum=1",
+                    "--policy",
+                    "ack_quorum=1",
+                ),
+            ],
+            check=True,
+            timeout=LIMIT_S,
+        )
         start(*magnetar("bookie", *metadata, "--data", str(tmp_path / "bookie")))
         for number in (0, 1):
-            start(*magnetar(
-                "broker", *metadata, "--id", f"b{number}", "--port", str(6650 + number),
-                "--admin-port", "0"))
+            start(
+                *magnetar(
+                    "broker",
+                    *metadata,
+                    "--id",
+                    f"b{number}",
+                    "--port",
+                    str(6650 + number),
+                    "--admin-port",
+                    "0",
+                )
+            )
         start(sys.executable, "-c", FORWARD)
         # Who reaches both brokers spreads the topics over them.
         for client, address in ((there, "127.0.0.1:6650"), (here, FORWARDED)):
             done = subprocess.run(
-                [*client, sys.executable, "-c", CLIENT, address], capture_output=True, text=True,
-                timeout=LIMIT_S, check=False)
+                [*client, sys.executable, "-c", CLIENT, address],
+                capture_output=True,
+                text=True,
+                timeout=LIMIT_S,
+                check=False,
+            )
             assert done.returncode == 0, done.stderr
             assert set(done.stdout.split()) == {"b0", "b1"}

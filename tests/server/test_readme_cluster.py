@@ -24,13 +24,20 @@ def test_the_cluster_carries_a_message(tmp_path):
     ports = {port: str(free_port()) for port in re.findall(r"\b\d{4}\b", block)}
     block = re.sub(r"\b\d{4}\b", lambda port: ports[port[0]], block)
     script = block.replace("/tmp/cluster", str(tmp_path)) + (
-        "magnetar produce t -m hello && magnetar read t; kill $(jobs -p); wait")
+        "magnetar produce t -m hello && magnetar read t; kill $(jobs -p); wait"
+    )
 
     with subprocess.Popen(
-        ["bash", "-c", script], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-        start_new_session=True, env={
-            **ENVIRONMENT, "MAGNETAR_SERVICE_URL": f"magnetar://127.0.0.1:{ports['6650']}",
-            "PATH": f"{Path(sys.executable).parent}:{ENVIRONMENT['PATH']}"},
+        ["bash", "-c", script],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        start_new_session=True,
+        env={
+            **ENVIRONMENT,
+            "MAGNETAR_SERVICE_URL": f"magnetar://127.0.0.1:{ports['6650']}",
+            "PATH": f"{Path(sys.executable).parent}:{ENVIRONMENT['PATH']}",
+        },
     ) as shell:
         try:
             printed, logged = shell.communicate(timeout=RUN_LIMIT_S)

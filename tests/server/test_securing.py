@@ -47,11 +47,17 @@ class Secrets:
         (folder / "key").write_text(SECRET)
         self.login = f"--metadata-credentials={folder / 'login'}"
         self.certificate = [
-            f"--tls-certificate={tls.certificate}", f"--tls-key={tls.key}",
-            f"--tls-trust-certs={tls.trust_certs}"]
+            f"--tls-certificate={tls.certificate}",
+            f"--tls-key={tls.key}",
+            f"--tls-trust-certs={tls.trust_certs}",
+        ]
         self.accept_both = [
-            *options(tls), self.login, "--access-control=log", f"--token-key={folder / 'key'}",
-            "--superuser=root"]
+            *options(tls),
+            self.login,
+            "--access-control=log",
+            f"--token-key={folder / 'key'}",
+            "--superuser=root",
+        ]
         self.enforce = ["--tls-mode=required", "--access-control=enforce"]
 
     def give_to_clients(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -149,11 +155,13 @@ def test_a_running_cluster_is_secured_without_a_failed_send(
         load.check(log)
     for port in tls_ports.values():  # one of them has to ask the other
         status, _, told = run(
-            "admin", "topics", "stats", TOPIC, f"--url=magnetar+tls://{LOOPBACK}:{port}")
+            "admin", "topics", "stats", TOPIC, f"--url=magnetar+tls://{LOOPBACK}:{port}"
+        )
         assert status == 0, told
-    with pytest.raises(ConnectionFailed), Client(
-        cluster.service_url, operation_timeout_seconds=2
-    ) as unencrypted:
+    with (
+        pytest.raises(ConnectionFailed),
+        Client(cluster.service_url, operation_timeout_seconds=2) as unencrypted,
+    ):
         unencrypted.create_producer(TOPIC)
     status, _, told = run("cluster", "init", metadata, *secrets.certificate)
     assert status == 1 and "--metadata-credentials" in told
@@ -166,11 +174,16 @@ def test_a_running_cluster_is_secured_without_a_failed_send(
 async def ask(
     port: int, path: str, tls: TlsSettings | None, role: str = "", body: object = None
 ) -> tuple[int, str]:
-    async with aiohttp.ClientSession() as session, session.request(
-        "GET" if body is None else "POST", f"{'https' if tls else 'http'}://{LOOPBACK}:{port}{path}",
-        headers={"Authorization": f"Bearer {token(role)}"} if role else {}, json=body,
-        ssl=client_context(tls) if tls else True,
-    ) as answer:
+    async with (
+        aiohttp.ClientSession() as session,
+        session.request(
+            "GET" if body is None else "POST",
+            f"{'https' if tls else 'http'}://{LOOPBACK}:{port}{path}",
+            headers={"Authorization": f"Bearer {token(role)}"} if role else {},
+            json=body,
+            ssl=client_context(tls) if tls else True,
+        ) as answer,
+    ):
         return answer.status, await answer.text()
 
 
@@ -206,14 +219,17 @@ def test_processes_warn_when_they_listen_beyond_loopback_unguarded(
     metadata = f"--metadata=served://{LOOPBACK}:2180"
     common = ["--host=0.0.0.0", *secrets.accept_both, *(secrets.enforce if guarded else [])]
     with ExitStack() as stack:
-        namespace = start("namespace", [
-            "unshare", "--net", "sh", "-ec", "ip link set lo up; echo entered; exec sleep 600",
-        ], tmp_path / "namespace.log")
+        namespace = start(
+            "namespace",
+            ["unshare", "--net", "sh", "-ec", "ip link set lo up; echo entered; exec sleep 600"],
+            tmp_path / "namespace.log",
+        )
         stack.callback(namespace.kill)
         namespace.wait_until_ready("entered")
         inside = ["nsenter", f"--target={namespace.pid}", "--net"]
         for name, port, own in (
-            ("metadata", 8001, []), ("bookie", 8002, [metadata, f"--advertised={LOOPBACK}"]),
+            ("metadata", 8001, []),
+            ("bookie", 8002, [metadata, f"--advertised={LOOPBACK}"]),
         ):
             command = magnetar(name, f"--data={tmp_path / name}", f"--http-port={port}", *own)
             child = start(name, [*inside, *command, *common], tmp_path / f"{name}.log")
@@ -222,7 +238,8 @@ def test_processes_warn_when_they_listen_beyond_loopback_unguarded(
             initialize = magnetar("cluster", "init", metadata, secrets.login, *secrets.certificate)
             subprocess.run([*inside, *initialize], check=True)
             readiness = subprocess.check_output(
-                [*inside, "curl", "-fsS", "--noproxy", "*", f"{LOOPBACK}:{port}/readyz"], text=True)
+                [*inside, "curl", "-fsS", "--noproxy", "*", f"{LOOPBACK}:{port}/readyz"], text=True
+            )
 
             for text in (readiness, child.log.read_text()):
                 assert ("NO AUTHENTICATION" in text) != guarded
@@ -233,8 +250,14 @@ def test_standalone_needs_only_a_certificate(tmp_path: Path, secrets: Secrets) -
     server.start(*secrets.certificate)
     try:
         status, _, told = run(
-            f"--tls-trust-certs={secrets.tls.trust_certs}", "produce", TOPIC, "-m", "x",
-            "--url", server.url.replace("://", "+tls://"))
+            f"--tls-trust-certs={secrets.tls.trust_certs}",
+            "produce",
+            TOPIC,
+            "-m",
+            "x",
+            "--url",
+            server.url.replace("://", "+tls://"),
+        )
         assert status == 0, told
     finally:
         server.kill()
@@ -244,10 +267,13 @@ def test_only_brokers_need_a_certificate_with_plain_storage(
     tmp_path: Path, secrets: Secrets
 ) -> None:
     given = [*secrets.certificate, "--plain-storage"]
-    with ProcessCluster(tmp_path / "cluster", brokers=1, broker_options=given) as cluster, Client(
-        cluster.service_url.replace("://", "+tls://"),
-        tls_trust_certs_file_path=secrets.tls.trust_certs,
-    ) as client:
+    with (
+        ProcessCluster(tmp_path / "cluster", brokers=1, broker_options=given) as cluster,
+        Client(
+            cluster.service_url.replace("://", "+tls://"),
+            tls_trust_certs_file_path=secrets.tls.trust_certs,
+        ) as client,
+    ):
         client.create_producer(TOPIC).send(b"x")
 
 

@@ -19,8 +19,10 @@ def test_every_acknowledged_line_once_and_in_order_through_kills(standalone: Sta
     """Killed while lines are published, and again afterwards, on the same data."""
     standalone.start()
     publishing = subprocess.Popen(
-        standalone.command("produce", "t", "-f", "-"), stdin=subprocess.PIPE,
-        stderr=subprocess.PIPE, env=ENVIRONMENT,
+        standalone.command("produce", "t", "-f", "-"),
+        stdin=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        env=ENVIRONMENT,
     )
     assert publishing.stdin is not None and publishing.stderr is not None
     lines = [b"%d" % number for number in range(1, LINES + 1)]
@@ -48,7 +50,10 @@ def test_what_was_acknowledged_stays_so_after_a_kill(standalone: Standalone) -> 
     standalone.start()
     subprocess.run(
         standalone.command("produce", "t", *(f"-m{number}" for number in range(10))),
-        check=True, timeout=RUN_LIMIT_S, env=ENVIRONMENT, stderr=subprocess.DEVNULL,
+        check=True,
+        timeout=RUN_LIMIT_S,
+        env=ENVIRONMENT,
+        stderr=subprocess.DEVNULL,
     )
 
     first = standalone.consume("s", 4)
@@ -73,6 +78,9 @@ def test_a_lost_log_is_given_up_and_topics_go_on(standalone: Standalone) -> None
 
 def publish(standalone: Standalone, text: str) -> None:
     subprocess.run(
-        standalone.command("produce", "t", f"-m{text}"), check=True, timeout=RUN_LIMIT_S,
-        capture_output=True, env=ENVIRONMENT,
+        standalone.command("produce", "t", f"-m{text}"),
+        check=True,
+        timeout=RUN_LIMIT_S,
+        capture_output=True,
+        env=ENVIRONMENT,
     )

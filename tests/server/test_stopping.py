@@ -82,14 +82,16 @@ def test_a_server_whose_metadata_are_gone_stops_soon_and_says_what_it_gives_up(
 ) -> None:
     url = f"served://127.0.0.1:{free_port()}"
     data = ("--data", str(tmp_path / "bookie")) if kind == "bookie" else ()
-    with process(*magnetar(
-        "metadata", "--data", str(tmp_path / "metadata"), "--port", url.rpartition(":")[2],
-    )) as metadata:
+    with process(
+        *magnetar(
+            "metadata", "--data", str(tmp_path / "metadata"), "--port", url.rpartition(":")[2]
+        )
+    ) as metadata:
         wait_until_ready(metadata)
         subprocess.run(magnetar("cluster", "init", "--metadata", url), check=True, timeout=60)
-        with process(*magnetar(
-            kind, "--metadata", url, "--port", "0", "--admin-port", "0", *data,
-        )) as server:
+        with process(
+            *magnetar(kind, "--metadata", url, "--port", "0", "--admin-port", "0", *data)
+        ) as server:
             wait_until_ready(server)
             metadata.kill()
             metadata.wait()

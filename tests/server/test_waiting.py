@@ -68,7 +68,9 @@ async def test_a_server_says_why_it_waits_and_then_serves(metadata, server, http
 
     assert await get(http, "/healthz") == (200, "ok\n")
     assert await get(http, "/readyz") == (
-        503, "not ready: waiting for the metadata store: no ZooKeeper server answered\n")
+        503,
+        "not ready: waiting for the metadata store: no ZooKeeper server answered\n",
+    )
     metadata.error = None
     await starting
     try:
@@ -89,8 +91,9 @@ async def test_a_server_that_is_stopped_while_it_waits_closes_its_port(metadata,
         await get(http, "/healthz")
 
 
-@pytest.mark.parametrize(("error", "raised"), [
-    (Unauthorized("wrong password"), Unauthorized), (None, NotFound)])
+@pytest.mark.parametrize(
+    ("error", "raised"), [(Unauthorized("wrong password"), Unauthorized), (None, NotFound)]
+)
 async def test_a_refused_login_or_a_missing_cluster_ends_the_start(metadata, server, error, raised):
     metadata.error = error
 

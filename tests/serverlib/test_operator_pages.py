@@ -30,10 +30,14 @@ async def page(accept: str) -> tuple[str, str]:
     """Content type and text."""
     application = web.Application()
     add_operator_pages(application, lambda: "bookie <b1>", NoMetrics())
-    application.add_routes([
-        web.get("/healthz", healthy), web.post("/v1/gc", healthy), web.get("/v1/{name}", healthy),
-        web.get("/inner", undescribed),
-    ])
+    application.add_routes(
+        [
+            web.get("/healthz", healthy),
+            web.post("/v1/gc", healthy),
+            web.get("/v1/{name}", healthy),
+            web.get("/inner", undescribed),
+        ]
+    )
     async with TestClient(TestServer(application)) as client:
         answer = await client.get("/", headers={"Accept": accept})
         assert answer.status == 200

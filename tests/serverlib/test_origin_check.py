@@ -27,25 +27,28 @@ async def port() -> AsyncIterator[Address]:
     await runner.cleanup()
 
 
-@pytest.mark.parametrize("method, headers, status", [
-    ("POST", {}, 200),
-    ("POST", {"Host": "localhost"}, 200),
-    ("POST", {"Host": "[::1]:8080"}, 200),
-    ("POST", {"Host": "Broker.Example:8080"}, 200),
-    ("POST", {"Host": "page.example:8080"}, 403),
-    ("GET", {"Host": "page.example"}, 403),
-    ("GET", {"Host": "127.0.0.1.page.example"}, 403),
-    ("POST", {"Sec-Fetch-Site": "same-origin", "Origin": "https://proxy.example"}, 200),
-    ("POST", {"Sec-Fetch-Site": "none"}, 200),
-    ("POST", {"Sec-Fetch-Site": "same-site"}, 403),
-    ("GET", {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "no-cors"}, 403),
-    ("GET", PAGE, 200),
-    ("GET", PAGE | {"Sec-Fetch-Dest": "iframe"}, 403),
-    ("POST", PAGE, 403),
-    ("POST", {"Host": "localhost:80", "Origin": "http://localhost:80"}, 200),
-    ("POST", {"Host": "localhost:80", "Origin": "http://localhost:3000"}, 403),
-    ("POST", {"Origin": "null"}, 403),
-])
+@pytest.mark.parametrize(
+    "method, headers, status",
+    [
+        ("POST", {}, 200),
+        ("POST", {"Host": "localhost"}, 200),
+        ("POST", {"Host": "[::1]:8080"}, 200),
+        ("POST", {"Host": "Broker.Example:8080"}, 200),
+        ("POST", {"Host": "page.example:8080"}, 403),
+        ("GET", {"Host": "page.example"}, 403),
+        ("GET", {"Host": "127.0.0.1.page.example"}, 403),
+        ("POST", {"Sec-Fetch-Site": "same-origin", "Origin": "https://proxy.example"}, 200),
+        ("POST", {"Sec-Fetch-Site": "none"}, 200),
+        ("POST", {"Sec-Fetch-Site": "same-site"}, 403),
+        ("GET", {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "no-cors"}, 403),
+        ("GET", PAGE, 200),
+        ("GET", PAGE | {"Sec-Fetch-Dest": "iframe"}, 403),
+        ("POST", PAGE, 403),
+        ("POST", {"Host": "localhost:80", "Origin": "http://localhost:80"}, 200),
+        ("POST", {"Host": "localhost:80", "Origin": "http://localhost:3000"}, 403),
+        ("POST", {"Origin": "null"}, 403),
+    ],
+)
 async def test_only_pages_of_this_port_may_use_it(
     port: Address, method: str, headers: dict[str, str], status: int
 ) -> None:

@@ -65,11 +65,14 @@ class MetadataAudit:
 
     def observe(self, path: str, before: bytes | None, after: bytes | None) -> None:
         if path.startswith(LEDGERS) and path != NEXT_LEDGER and (before or after):
-            self._ledger(decode_ledger(before) if before else None,
-                         decode_ledger(after) if after else None)
+            self._ledger(
+                decode_ledger(before) if before else None, decode_ledger(after) if after else None
+            )
         elif path.startswith("/topics/") and (before or after):
-            self._topic(decode_topic(before) if before else None,
-                        self._whole(decode_topic(after)) if after else None)
+            self._topic(
+                decode_topic(before) if before else None,
+                self._whole(decode_topic(after)) if after else None,
+            )
         elif after is None and any(path in named for named in self._named_pages.values()):
             self._fail(f"M15 {path} deleted while a topic's record names it")
 
@@ -99,9 +102,7 @@ class MetadataAudit:
             if node is None:
                 self._fail(f"M15 {record.name} names {path}, which is not there")
                 continue
-            older += [
-                one for one in decode_page(node.value) if one.ledger_id >= page.first_ledger
-            ]
+            older += [one for one in decode_page(node.value) if one.ledger_id >= page.first_ledger]
         self.pages += len(named.keys() - self._named_pages.get(record.name, frozenset()))
         self._named_pages[record.name] = frozenset(named)
         return replace(record, ledgers=(*older, *record.ledgers), pages=())
@@ -119,8 +120,10 @@ class MetadataAudit:
             if after.ledger_id in self.ledgers or after.ledger_id in self.deleted:
                 self._fail(f"R1 ledger id {after.ledger_id} used twice")
             if after.ack_quorum < self.ack_quorum:
-                self._fail(f"ledger {after.ledger_id} has ack quorum {after.ack_quorum}, which is "
-                           f"never below {self.ack_quorum}")
+                self._fail(
+                    f"ledger {after.ledger_id} has ack quorum {after.ack_quorum}, which is "
+                    f"never below {self.ack_quorum}"
+                )
             if after.ensemble_size < after.wanted_ensemble_size:
                 self.under_replicated += 1
             self.ledgers[after.ledger_id] = after
@@ -152,7 +155,7 @@ class MetadataAudit:
         if after.state is LedgerState.CLOSED and self.on_closed is not None:
             self.on_closed()
         old, new = _bare(before.fragments), _bare(after.fragments)
-        if old[:-1] != new[:len(old) - 1]:
+        if old[:-1] != new[: len(old) - 1]:
             self._fail(f"R6 {name} changed a finished fragment: {old} to {new}")
         if after.state is LedgerState.IN_RECOVERY:
             if before.state is LedgerState.OPEN:
@@ -174,8 +177,10 @@ class MetadataAudit:
         self.ledgers.pop(ledger.ledger_id, None)
         for topic in self.topics.values():
             listed = {
-                *(info.ledger_id for info in topic.ledgers), *topic.state_ledgers,
-                *topic.schedule_ledgers, *(run.ledger_id for run in topic.schedule_runs),
+                *(info.ledger_id for info in topic.ledgers),
+                *topic.state_ledgers,
+                *topic.schedule_ledgers,
+                *(run.ledger_id for run in topic.schedule_runs),
             }
             if ledger.ledger_id in listed:
                 self._fail(f"M6 ledger {ledger.ledger_id} deleted while {topic.name} lists it")
@@ -196,7 +201,8 @@ class MetadataAudit:
             self.owner_changes += 1
             epoch = before.owner.epoch if before.owner else 0
             given_up = before.owner is not None and after.owner == replace(
-                before.owner, incarnation=RELEASED)
+                before.owner, incarnation=RELEASED
+            )
             if after.owner.epoch <= epoch and not given_up:
                 self._fail(f"I15 {name}: owner changed without a new epoch: {after.owner}")
         if after.last_ledger_id < before.last_ledger_id:
@@ -217,8 +223,10 @@ class MetadataAudit:
         for info in before.ledgers:
             now = kept.get(info.ledger_id)
             if now is not None and info.entries >= 0 and now.entries != info.entries:
-                self._fail(f"I15 {name}: ledger {info.ledger_id} had {info.entries} entries, "
-                           f"now {now.entries}")
+                self._fail(
+                    f"I15 {name}: ledger {info.ledger_id} had {info.entries} entries, "
+                    f"now {now.entries}"
+                )
 
     def _schedule_changed(self, before: TopicRecord, after: TopicRecord) -> None:
         if before.schedule_ledgers and after.schedule_ledgers[:1] != before.schedule_ledgers[:1]:

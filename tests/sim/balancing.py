@@ -26,8 +26,16 @@ if TYPE_CHECKING:
     from tests.sim.cluster_world import ClusterWorld
 
 EAGER = BalanceLimits(
-    moves_per_minute=600, min_load=1, trigger_delay_s=0.3, cooldown_s=0.5, interval_s=0.3, window_s=3,
-    settle_s=0.2, stop_s=1.5, call_timeout_s=1.0)
+    moves_per_minute=600,
+    min_load=1,
+    trigger_delay_s=0.3,
+    cooldown_s=0.5,
+    interval_s=0.3,
+    window_s=3,
+    settle_s=0.2,
+    stop_s=1.5,
+    call_timeout_s=1.0,
+)
 OFF = BalanceLimits(moves_per_minute=0)
 BALLAST_TOPICS = tuple(f"persistent://public/default/ballast-{number}" for number in range(3))
 CALM_S = 2.0

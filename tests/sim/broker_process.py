@@ -31,10 +31,16 @@ if TYPE_CHECKING:
 
 BROKER_PORT = 6650
 LANE_LIMITS = QueueLimits(
-    max_batch_bytes=1_500, max_batch_messages=2, kept_bytes=2_000, retry_min_s=0.1, retry_max_s=0.5)
+    max_batch_bytes=1_500, max_batch_messages=2, kept_bytes=2_000, retry_min_s=0.1, retry_max_s=0.5
+)
 REPLICATION = ReplicationLimits(
-    window_bytes=3_000, frame_bytes=600, heartbeat_s=0.8, timeout_s=1.5, retry_max_s=0.2,
-    scan_interval_s=0.5)
+    window_bytes=3_000,
+    frame_bytes=600,
+    heartbeat_s=0.8,
+    timeout_s=1.5,
+    retry_max_s=0.2,
+    scan_interval_s=0.5,
+)
 LISTED_AT_ONCE = 7
 BLOCKS = BlockLimits(message_bytes=400, messages=4, tombstones=2, names=3)
 
@@ -88,22 +94,43 @@ class BrokerProcess(LedgerUser):
         address = Address(self.name, BROKER_PORT)
         config = self.world.config
         limits = BrokerLimits(
-            tail_cache_bytes=4_000, read_ahead_bytes=2_000, read_ahead_entries=20,
-            frame_bytes=2_000, checkpoint_entries=config.checkpoint_entries,
-            state_compaction_bytes=1_500, maintenance_interval_s=0.5, takeover_pause_s=1.0,
-            load_timeout_s=6.0, drain_timeout_s=2.0, remembered_batches=64, idle_unload_s=5.0,
-            pending_publish_bytes=4_000, schedule_entry_messages=5, schedule_entry_bytes=400,
-            schedule_entries_in_flight=2, schedule_memory_bytes=config.schedule_memory_bytes,
-            schedule_ledger_bytes=2_000, schedule_runs=config.schedule_runs,
-            schedule_runs_merged=2, schedule_garbage_bytes=300, schedule_blocks=BLOCKS,
-            topic_page_ledgers=config.page_ledgers, replication=REPLICATION,
+            tail_cache_bytes=4_000,
+            read_ahead_bytes=2_000,
+            read_ahead_entries=20,
+            frame_bytes=2_000,
+            checkpoint_entries=config.checkpoint_entries,
+            state_compaction_bytes=1_500,
+            maintenance_interval_s=0.5,
+            takeover_pause_s=1.0,
+            load_timeout_s=6.0,
+            drain_timeout_s=2.0,
+            remembered_batches=64,
+            idle_unload_s=5.0,
+            pending_publish_bytes=4_000,
+            schedule_entry_messages=5,
+            schedule_entry_bytes=400,
+            schedule_entries_in_flight=2,
+            schedule_memory_bytes=config.schedule_memory_bytes,
+            schedule_ledger_bytes=2_000,
+            schedule_runs=config.schedule_runs,
+            schedule_runs_merged=2,
+            schedule_garbage_bytes=300,
+            schedule_blocks=BLOCKS,
+            topic_page_ledgers=config.page_ledgers,
+            replication=REPLICATION,
             balance=balancing.EAGER if config.hand_offs else balancing.OFF,
         )
         broker = Broker(
-            self.store, ledgers, PolicyResolver(self.store, defaults=self.world.policies),
-            self.clock, self.chance(), BrokerSettings(BrokerId(self.name), limits=limits),
-            SimProbe(self.network), address,
-            forwarder=SimForwarder(self.network, address, self.world.rare), queue_limits=LANE_LIMITS,
+            self.store,
+            ledgers,
+            PolicyResolver(self.store, defaults=self.world.policies),
+            self.clock,
+            self.chance(),
+            BrokerSettings(BrokerId(self.name), limits=limits),
+            SimProbe(self.network),
+            address,
+            forwarder=SimForwarder(self.network, address, self.world.rare),
+            queue_limits=LANE_LIMITS,
             connect=partial(balancing.SimPeer, self.network),
         )
         await broker.start()
@@ -167,7 +194,8 @@ class Conversation:
                 self._consumer.add_permits(message.messages)
             case messages.Acknowledge() if self._consumer is not None:
                 done = self._process.world.watch.acknowledged(
-                    self._consumer, message.individual, self._done(message.request_id))
+                    self._consumer, message.individual, self._done(message.request_id)
+                )
                 self._consumer.acknowledge(message.individual, message.cumulative, done)
             case messages.Begin() if self._consumer is not None:
                 self._consumer.begin(message.positions)
@@ -176,9 +204,11 @@ class Conversation:
                 self._consumer.redeliver(message.positions)
             case messages.GiveBack() if self._consumer is not None:
                 self._process.world.watch.returned(
-                    self._consumer, message.positions, message.delay_ms)
+                    self._consumer, message.positions, message.delay_ms
+                )
                 self._consumer.negative(
-                    message.positions, message.delay_ms, counted=message.counted)
+                    message.positions, message.delay_ms, counted=message.counted
+                )
 
     def _deliver(self, found: list[Delivery]) -> None:
         if self._consumer is not None:
@@ -258,26 +288,34 @@ class Conversation:
     async def _open(self, message: messages.OpenProducer | messages.Subscribe) -> None:
         if isinstance(message, messages.OpenProducer):
             producer = await self._broker.open_producer(
-                SYSTEM, message.topic, message.name, message.epoch,
-                lambda receipts: self._link.send_object(messages.Receipts(receipts)), self._end,
+                SYSTEM,
+                message.topic,
+                message.name,
+                message.epoch,
+                lambda receipts: self._link.send_object(messages.Receipts(receipts)),
+                self._end,
             )
             if self._closed:
                 producer.close()
                 return
             self._producer = producer
-            self._link.send_object(messages.ProducerOpened(
-                producer.producer_name, producer.producer_epoch, producer.last_sequence_id,
-                producer.max_message_size_bytes,
-            ))
+            self._link.send_object(
+                messages.ProducerOpened(
+                    producer.producer_name,
+                    producer.producer_epoch,
+                    producer.last_sequence_id,
+                    producer.max_message_size_bytes,
+                )
+            )
         else:
             consumer = await self._broker.open_consumer(
-                SYSTEM, message.request, self._deliver, self._end)
+                SYSTEM, message.request, self._deliver, self._end
+            )
             if self._closed:
                 consumer.close()
                 return
             self._consumer = consumer
-            self._link.send_object(messages.Subscribed(
-                consumer.consumer_id, consumer.return_token))
+            self._link.send_object(messages.Subscribed(consumer.consumer_id, consumer.return_token))
 
     async def _relay(self, message: Any) -> None:
         """Pass the stream on to the owner, as the real relay does."""
@@ -296,7 +334,8 @@ class Conversation:
         self._onward = onward
         onward.send_object(
             messages.OpenProducer(message.topic, message.name, message.epoch)
-            if isinstance(message, messages.OpenProducer) else messages.Subscribe(message.request)
+            if isinstance(message, messages.OpenProducer)
+            else messages.Subscribe(message.request)
         )
 
     def on_closed(self) -> None:

@@ -40,9 +40,7 @@ def check_log(
                 violations.append(
                     f"I4 {key} at {message.place} follows {highest[message.producer]}"
                 )
-            highest[message.producer] = max(
-                message.sequence_id, highest.get(message.producer, -1)
-            )
+            highest[message.producer] = max(message.sequence_id, highest.get(message.producer, -1))
         sent = history.messages.get(key)
         if sent is None:
             violations.append(f"I2 {key} at {message.place} was never sent")
@@ -95,9 +93,7 @@ def check_dead_letters(history: History, dead: list[StoredMessage]) -> list[str]
     return violations
 
 
-def check_copies(
-    ledger: LedgerMetadata, copies: dict[tuple[str, int], set[int]]
-) -> list[str]:
+def check_copies(ledger: LedgerMetadata, copies: dict[tuple[str, int], set[int]]) -> list[str]:
     """I8 on a closed ledger: every entry has Qa copies in its fragment's write set.
 
     `copies`: (bookie, ledger) -> entries it can read. Bookies with rot are asked for less by the
@@ -111,11 +107,8 @@ def check_copies(
         size = len(ensemble)
         members = [ensemble[(entry_id + n) % size] for n in range(ledger.write_quorum)]
         holders = [
-            bookie for bookie in members
-            if entry_id in copies.get((bookie, ledger.ledger_id), ())
+            bookie for bookie in members if entry_id in copies.get((bookie, ledger.ledger_id), ())
         ]
         if len(holders) < ledger.ack_quorum:
-            violations.append(
-                f"I8 {ledger.ledger_id}:{entry_id} only on {holders} of {members}"
-            )
+            violations.append(f"I8 {ledger.ledger_id}:{entry_id} only on {holders} of {members}")
     return violations

@@ -83,7 +83,8 @@ class Client(Process):
         while not self.finished():
             try:
                 address, relay = (
-                    (Address.parse(moved_to), False) if moved_to else await self._find(unreachable))
+                    (Address.parse(moved_to), False) if moved_to else await self._find(unreachable)
+                )
                 unreachable, moved_to = str(address), ""
                 stream = Stream(self)
                 try:
@@ -143,10 +144,16 @@ class SimProducer(Client):
     def begin(self) -> None:
         config = self.world.config
         self._numbers = {}
-        self._core = ProducerCore(self.clock, ProducerLimits(
-            batch_messages=config.batch_max, batches_in_flight=16, eager_batches=6,
-            frame_bytes=1_500, queue_bytes=20_000,
-        ))
+        self._core = ProducerCore(
+            self.clock,
+            ProducerLimits(
+                batch_messages=config.batch_max,
+                batches_in_flight=16,
+                eager_batches=6,
+                frame_bytes=1_500,
+                queue_bytes=20_000,
+            ),
+        )
         self._delays = False
         self._wake = asyncio.Event()
         self._feeding = None
@@ -165,9 +172,7 @@ class SimProducer(Client):
     async def converse(self, stream: Stream, relay: bool) -> None:
         core = self._core
         assert core is not None
-        stream.send(messages.OpenProducer(
-            self.world.topic, self.name, core.producer_epoch, relay
-        ))
+        stream.send(messages.OpenProducer(self.world.topic, self.name, core.producer_epoch, relay))
         opened = await stream.receive(OPEN_TIMEOUT_S)
         core.opened(opened.name, opened.epoch, opened.last_sequence_id, opened.max_message_bytes)
         if self._feeding is None:
@@ -178,8 +183,11 @@ class SimProducer(Client):
                 answer = await stream.receive(KEEPALIVE_S if self._numbers else None)
                 for receipt in answer.receipts:
                     settled = core.receipt(
-                        receipt.first_sequence_id, receipt.count, receipt.ledger_id,
-                        receipt.entry_id, receipt.error,
+                        receipt.first_sequence_id,
+                        receipt.count,
+                        receipt.ledger_id,
+                        receipt.entry_id,
+                        receipt.error,
                     )
                     if settled is not None:
                         self._settled(settled)
@@ -207,8 +215,11 @@ class SimProducer(Client):
                 continue
             known = outcome[1] >= 0 and index >= batch.already_stored
             if batch.delayed:
-                self.world.schedule.stored((self.name, number), SchedulePlace(
-                    *outcome, index - batch.already_stored) if known else None, now_s)
+                self.world.schedule.stored(
+                    (self.name, number),
+                    SchedulePlace(*outcome, index - batch.already_stored) if known else None,
+                    now_s,
+                )
                 history.acked(self.name, number, None, now_s)
                 continue
             place = Place(*outcome) if known else None
@@ -232,9 +243,7 @@ class SimProducer(Client):
                 due_ms = self._due_ms()
                 batch = core.add(content, self._options(self._number, due_ms))
                 self._numbers.setdefault(batch, []).append(self._number)
-                world.history.sent(
-                    self.name, self._number, world.loop.time(), due_ms is not None
-                )
+                world.history.sent(self.name, self._number, world.loop.time(), due_ms is not None)
                 if due_ms is not None:
                     world.schedule.sent((self.name, self._number), due_ms)
                 self._number += 1
@@ -278,8 +287,8 @@ class SimConsumer(Client):
         config = self.world.config
         if config.spread:
             return SubscriptionKind[config.spread.upper()]
-        return SubscriptionKind.SHARED if config.subscription_shared else (
-            SubscriptionKind.EXCLUSIVE
+        return (
+            SubscriptionKind.SHARED if config.subscription_shared else (SubscriptionKind.EXCLUSIVE)
         )
 
     def finished(self) -> bool:
@@ -287,11 +296,20 @@ class SimConsumer(Client):
 
     async def converse(self, stream: Stream, relay: bool) -> None:
         world, config = self.world, self.world.config
-        stream.send(messages.Subscribe(OpenConsumer(
-            world.topic, self.subscription, self.kind, InitialPosition.EARLIEST,
-            consumer_name=self.name, hold_failed_keys=HoldFailedKeys.PASS,
-            max_deliveries=0 if self.final else config.max_deliveries,
-        ), relay))
+        stream.send(
+            messages.Subscribe(
+                OpenConsumer(
+                    world.topic,
+                    self.subscription,
+                    self.kind,
+                    InitialPosition.EARLIEST,
+                    consumer_name=self.name,
+                    hold_failed_keys=HoldFailedKeys.PASS,
+                    max_deliveries=0 if self.final else config.max_deliveries,
+                ),
+                relay,
+            )
+        )
         await stream.receive(OPEN_TIMEOUT_S)
         world.subscribed = True
         self._requests: dict[int, list[tuple[str, int]]] = {}
@@ -338,13 +356,16 @@ class SimConsumer(Client):
         if acknowledged:
             self._acknowledge(stream, delivery, acknowledged, used)
         elif self.random.random() < 0.1:
-            stream.send(messages.Redeliver(
-                [MessagePosition(delivery.ledger_id, delivery.entry_id)]
-            ))
+            stream.send(
+                messages.Redeliver([MessagePosition(delivery.ledger_id, delivery.entry_id)])
+            )
 
     def _acknowledge(
-        self, stream: Stream, delivery: Delivery,
-        acknowledged: list[tuple[tuple[str, int], int]], used: int,
+        self,
+        stream: Stream,
+        delivery: Delivery,
+        acknowledged: list[tuple[tuple[str, int], int]],
+        used: int,
     ) -> None:
         self._last_request += 1
         keys = [key for key, _ in acknowledged]

@@ -104,9 +104,12 @@ class ClusterWorld(World):
         super().__init__(config, keep_trace, shared)
         quorums = config.quorums
         self.policies = TopicPolicies(
-            ensemble_size=quorums.ensemble_size, write_quorum=quorums.write_quorum,
-            ack_quorum=quorums.ack_quorum, retention_minutes=-1 if config.keep_log else 0,
-            max_ledger_entries=config.max_ledger_entries, consumer_return_ms=RETURN_MS,
+            ensemble_size=quorums.ensemble_size,
+            write_quorum=quorums.write_quorum,
+            ack_quorum=quorums.ack_quorum,
+            retention_minutes=-1 if config.keep_log else 0,
+            max_ledger_entries=config.max_ledger_entries,
+            consumer_return_ms=RETURN_MS,
         )
         self.losses = Losses()
         self.failed_for_good: set[tuple[str, int]] = set()
@@ -189,8 +192,7 @@ class ClusterWorld(World):
 
         async def take() -> LookupResult | None:
             try:
-                await broker.registry.obtain(
-                    TOPIC, Decision(Verdict.HERE, former=record.owner))
+                await broker.registry.obtain(TOPIC, Decision(Verdict.HERE, former=record.owner))
             except MagnetarError as error:
                 self.trace.note("forced takeover failed", type(error).__name__)
             return None
@@ -217,28 +219,34 @@ class ClusterWorld(World):
         broker = owner.broker if isinstance(owner, BrokerProcess) else None
         topic = broker.registry.get(TOPIC) if broker is not None else None
         return topic is not None and not (
-            topic.schedule.count or record.schedule_runs or record.schedule_ledgers
+            topic.schedule.count
+            or record.schedule_runs
+            or record.schedule_ledgers
             or topic.schedule.blocked_reason
         )
 
     def _owed(self) -> set[tuple[str, int]]:
         """What was acknowledged to its producer, and not cancelled."""
         return {
-            key for m in self.history.acks
+            key
+            for m in self.history.acks
             if not self.schedule.may_be_cancelled(key := (m.producer, m.sequence_id))
         }
 
     async def drain(self) -> None:
         history = self.history
         await self.within(
-            "consumers receive every acknowledged message", 60.0,
+            "consumers receive every acknowledged message",
+            60.0,
             lambda: self._owed() <= history.seen_messages,
         )
         if self.config.spread:
             await self.within(
-                "what failed and was given back comes again until it is acknowledged", 60.0,
-                lambda: all(key in history.consume_asked or self.keeps_back(key)
-                            for key in self._owed()),
+                "what failed and was given back comes again until it is acknowledged",
+                60.0,
+                lambda: all(
+                    key in history.consume_asked or self.keeps_back(key) for key in self._owed()
+                ),
             )
         if self.operators:
             await self.within("nothing is left of the schedule", 30.0, self._schedule_is_empty)
@@ -248,7 +256,8 @@ class ClusterWorld(World):
         if self._hand_offs is not None:
             await self._hand_offs.drain_and_refill()
         await self.within(
-            "what was given up reaches the dead-letter topic", 60.0, self._nothing_is_forwarded)
+            "what was given up reaches the dead-letter topic", 60.0, self._nothing_is_forwarded
+        )
 
     def _nothing_is_forwarded(self) -> bool:
         brokers = (one.broker for one in self.broker_processes if one.running)
@@ -268,8 +277,7 @@ class ClusterWorld(World):
             broker.stop()
         auditor = TopicAuditor(self)
         auditor.start()
-        await self.within("the log is recovered and read", 60.0,
-                          lambda: auditor.stored is not None)
+        await self.within("the log is recovered and read", 60.0, lambda: auditor.stored is not None)
         assert auditor.stored is not None
         first = None if self.config.keep_log else auditor.first
         self.violations += auditor.problems
@@ -305,14 +313,17 @@ class ClusterWorld(World):
         final.start()
         history = self.history
         owed = self._owed() - history.consume_asked - dead
-        await self.within("what was not acknowledged is delivered again", 60.0,
-                          lambda: owed <= final.received)
+        await self.within(
+            "what was not acknowledged is delivered again", 60.0, lambda: owed <= final.received
+        )
         await asyncio.sleep(0.6)
         final.stop()
         return final
 
     def _check_cursor(
-        self, stored: list[StoredMessage], received: set[tuple[str, int]],
+        self,
+        stored: list[StoredMessage],
+        received: set[tuple[str, int]],
         dead: set[tuple[str, int]],
     ) -> list[str]:
         """I16: nothing acknowledged durably comes again, nothing else is skipped, unless it is a
@@ -320,7 +331,8 @@ class ClusterWorld(World):
         history = self.history
         violations = [
             f"I16 {key} was acknowledged durably and delivered again"
-            for key in sorted(history.consumed_durably) if key in received
+            for key in sorted(history.consumed_durably)
+            if key in received
         ]
         violations += [
             f"I16 {(m.producer, m.sequence_id)} at {m.place} was skipped"

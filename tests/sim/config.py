@@ -12,19 +12,54 @@ from tests.sim.network import LinkTimes
 from tests.sim.store import StoreTimes
 
 FAULT_KINDS = (
-    "kill_bookie", "cut_bookie", "pause_bookie", "kill_broker", "pause_broker",
-    "part_broker_bookie", "part_broker_store", "part_bookie_store", "isolate", "break_links",
-    "slow_link", "slow_disk", "fail_sync", "fill_disk", "rot", "store_outage", "expire_broker",
-    "cut_all_bookies", "part_client_broker", "two_bookies_down", "move_owner", "shared_store_delay",
-    "zombie_owner", "slow_beside_dead", "takeover_and_strike", "stall_index",
-    "forgotten_fence", "replace_and_takeover", "lost_ensemble_write", "failed_sync_then_cut",
-    "stall_and_takeover", "rot_and_restart",
+    "kill_bookie",
+    "cut_bookie",
+    "pause_bookie",
+    "kill_broker",
+    "pause_broker",
+    "part_broker_bookie",
+    "part_broker_store",
+    "part_bookie_store",
+    "isolate",
+    "break_links",
+    "slow_link",
+    "slow_disk",
+    "fail_sync",
+    "fill_disk",
+    "rot",
+    "store_outage",
+    "expire_broker",
+    "cut_all_bookies",
+    "part_client_broker",
+    "two_bookies_down",
+    "move_owner",
+    "shared_store_delay",
+    "zombie_owner",
+    "slow_beside_dead",
+    "takeover_and_strike",
+    "stall_index",
+    "forgotten_fence",
+    "replace_and_takeover",
+    "lost_ensemble_write",
+    "failed_sync_then_cut",
+    "stall_and_takeover",
+    "rot_and_restart",
 )
 COMBINATIONS = (
-    "zombie_owner", "slow_beside_dead", "slow_beside_dead", "takeover_and_strike",
-    "forgotten_fence", "forgotten_fence", "forgotten_fence", "replace_and_takeover",
-    "lost_ensemble_write", "lost_ensemble_write", "lost_ensemble_write", "failed_sync_then_cut",
-    "stall_and_takeover", "rot_and_restart",
+    "zombie_owner",
+    "slow_beside_dead",
+    "slow_beside_dead",
+    "takeover_and_strike",
+    "forgotten_fence",
+    "forgotten_fence",
+    "forgotten_fence",
+    "replace_and_takeover",
+    "lost_ensemble_write",
+    "lost_ensemble_write",
+    "lost_ensemble_write",
+    "failed_sync_then_cut",
+    "stall_and_takeover",
+    "rot_and_restart",
 )
 SCENARIO_SHARE = 0.65
 SET_BACK_SHARE = 0.2
@@ -115,7 +150,10 @@ def draw(seed: int, workload: str) -> Config:
     if faults[0].kind in COPIES_MATTER and chance.random() < 0.6:
         quorums = chance.choice((Quorums(3, 2, 2), Quorums(2, 2, 2)))
     config = Config(
-        seed, workload, bookie_count, quorums,
+        seed,
+        workload,
+        bookie_count,
+        quorums,
         publish_target=chance.randrange(310, 380),
         fault_phase_s=phase_s,
         faults=faults,
@@ -179,12 +217,17 @@ def _draw_repair(config: Config) -> None:
     if chance.random() >= REPAIR_SHARE:
         return
     config.repair = RepairLimits(
-        lost_after_s=chance.choice((0.1, 0.5)), check_interval_s=0.2, audit_interval_s=2.0,
-        close_timeout_s=chance.choice((0.3, 2.0)), scrub_interval_s=6.0)
+        lost_after_s=chance.choice((0.1, 0.5)),
+        check_interval_s=0.2,
+        audit_interval_s=2.0,
+        close_timeout_s=chance.choice((0.3, 2.0)),
+        scrub_interval_s=6.0,
+    )
     if config.faults[0].kind not in ("set_back_metadata", "set_back_disk", "lagging_replica"):
         config.faults += [
             PlannedFault(chance.uniform(0.5, 3.5), kind, chance.uniform(0.5, 2.0))
-            for kind in ("wipe_disk", "decommission", "lose_ensemble") if chance.random() < 0.5
+            for kind in ("wipe_disk", "decommission", "lose_ensemble")
+            if chance.random() < 0.5
         ]
         if config.workload == "cluster":  # the owners of bare logs do not register
             config.faults.append(PlannedFault(chance.uniform(0.1, 2.0), "fsck", 2.0))
@@ -234,7 +277,8 @@ def _draw_schedule(config: Config) -> None:
     config.schedule_runs = chance.choice((1, 2, 4))
     config.clock_moves = [
         ClockMove(
-            chance.uniform(0.0, config.fault_phase_s), chance.randrange(2),
+            chance.uniform(0.0, config.fault_phase_s),
+            chance.randrange(2),
             chance.randrange(-1_200, 1_200),
         )
         for _ in range(chance.choice((0, 2, 6)))
@@ -243,7 +287,8 @@ def _draw_schedule(config: Config) -> None:
 
 def _draw_quorums(chance: random.Random, bookie_count: int) -> Quorums:
     return chance.choice(
-        (Quorums(3, 3, 2),) * 4 + (Quorums(3, 2, 2),) * 2
+        (Quorums(3, 3, 2),) * 4
+        + (Quorums(3, 2, 2),) * 2
         + (Quorums(3, 2, 1), Quorums(2, 2, 2))
         + ((Quorums(4, 3, 2),) if bookie_count >= 4 else ())
         + ((Quorums(5, 3, 2),) if bookie_count >= 5 else ())
@@ -274,7 +319,8 @@ def _repeated(chance: random.Random, phase_s: float, kind: str, count: int) -> l
     slot_s = (phase_s - 0.8) / count
     return [
         PlannedFault(
-            0.8 + slot_s * (number + chance.uniform(0.0, 0.2)), kind,
+            0.8 + slot_s * (number + chance.uniform(0.0, 0.2)),
+            kind,
             slot_s * chance.uniform(0.75, 0.95),
         )
         for number in range(count)

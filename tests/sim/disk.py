@@ -77,8 +77,13 @@ class Machine:
     """The disk of one node through all its lives, and the faults put on it."""
 
     def __init__(
-        self, loop: SimLoop, chance: random.Random, trace: Trace, name: str,
-        times: DiskTimes | None = None, capacity_bytes: int = 1 << 30,
+        self,
+        loop: SimLoop,
+        chance: random.Random,
+        trace: Trace,
+        name: str,
+        times: DiskTimes | None = None,
+        capacity_bytes: int = 1 << 30,
     ) -> None:
         self.loop = loop
         self.chance = chance
@@ -138,24 +143,26 @@ class Machine:
             return
         fate = self.chance.random()
         if fate < 0.35:
-            del file.content[file.durable_bytes:]
+            del file.content[file.durable_bytes :]
         elif fate < 0.7:
             self.torn_tails += 1
-            del file.content[file.durable_bytes + self.chance.randrange(loose):]
+            del file.content[file.durable_bytes + self.chance.randrange(loose) :]
         elif fate < 0.9:
             self.torn_tails += 1
             start = file.durable_bytes + self.chance.randrange(loose)
             stop = min(len(file.content), start + 1 + self.chance.randrange(loose))
             file.content[start:stop] = bytes(stop - start)
-        self.trace.note(f"power cut {self.name}/{file.name}",
-                        f"{file.durable_bytes}+{loose}->{len(file.content)}")
+        self.trace.note(
+            f"power cut {self.name}/{file.name}",
+            f"{file.durable_bytes}+{loose}->{len(file.content)}",
+        )
         file.append_starts = [s for s in file.append_starts if s < file.durable_bytes]
 
     def snapshot(self) -> Snapshot:
         """What is durable now."""
-        return Snapshot({
-            name: bytes(file.content[:file.durable_bytes]) for name, file in self.files.items()
-        })
+        return Snapshot(
+            {name: bytes(file.content[: file.durable_bytes]) for name, file in self.files.items()}
+        )
 
     def set_back(self, snapshot: Snapshot) -> None:
         """Everything since then is gone, as if it never was."""
@@ -190,8 +197,9 @@ class Append:
 
     __slots__ = ("data", "done", "fails", "file")
 
-    def __init__(self, file: FileState, data: bytes, done: asyncio.Future[None],
-                 fails: bool) -> None:
+    def __init__(
+        self, file: FileState, data: bytes, done: asyncio.Future[None], fails: bool
+    ) -> None:
         self.file = file
         self.data = data
         self.done = done
@@ -254,7 +262,7 @@ class SimFile:
             append.done.set_result(None)
 
     def read_at(self, offset: int, length: int) -> bytes:
-        return bytes(self._state.content[offset:offset + length])
+        return bytes(self._state.content[offset : offset + length])
 
     async def truncate_and_sync(self, length: int) -> None:
         await self._disk.pass_time(self._disk.machine.sync_delay_s())

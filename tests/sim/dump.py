@@ -57,7 +57,8 @@ async def check_kept(world: World) -> list[str]:
     wanted = world.config.quorums.ack_quorum
     return [
         f"R19 {place} was acknowledged, and {copies[place]} copies are left"
-        for place in sorted(places) if copies[place] < wanted
+        for place in sorted(places)
+        if copies[place] < wanted
     ][:20]
 
 

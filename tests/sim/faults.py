@@ -200,7 +200,8 @@ class FaultInjector(DiskFaults, MetadataFaults):
         late_s = 0.7 * self._world.config.add_timeout_s
         steps: list[Undo | None] = [
             self._delay(bookie.name, owner.name, self._chance.uniform(0.3, 1.0) * late_s)
-            for bookie in bookies if bookie is not dead
+            for bookie in bookies
+            if bookie is not dead
         ]
         if self._chance.random() < 0.5:
             steps.append(self._shared_store_delay())
@@ -314,7 +315,9 @@ class FaultInjector(DiskFaults, MetadataFaults):
         """The bookie that comes into the next new ensemble dies before it stores anything."""
         world = self._world
         before = {
-            name for ledger in world.audit.ledgers.values() if ledger.state is LedgerState.OPEN
+            name
+            for ledger in world.audit.ledgers.values()
+            if ledger.state is LedgerState.OPEN
             for name in ledger.fragments[-1].ensemble
         }
         victims: list[BookieProcess] = []

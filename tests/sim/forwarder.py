@@ -31,14 +31,16 @@ class SimForwarder:
 
     async def keep(self, topic: str, subscription: str) -> None:
         request = OpenConsumer(
-            topic, subscription, initial_position=InitialPosition.EARLIEST, consumer_name="keeper")
+            topic, subscription, initial_position=InitialPosition.EARLIEST, consumer_name="keeper"
+        )
         stream = await self._opened(topic, lambda relay: messages.Subscribe(request, relay))
         stream.send(messages.Close())
         stream.close()
 
     async def open(self, topic: str, producer_name: str, *, fresh: bool) -> SimOutlet:
         stream = await self._opened(
-            topic, lambda relay: messages.OpenProducer(topic, producer_name, 0, relay))
+            topic, lambda relay: messages.OpenProducer(topic, producer_name, 0, relay)
+        )
         opened = stream.first
         assert isinstance(opened, messages.ProducerOpened)
         return SimOutlet(stream, opened, self._rare)
@@ -56,8 +58,7 @@ class SimForwarder:
         relay = answer.result.relay
         stream = _Opened(self)  # type: ignore[arg-type]
         try:
-            await stream.open(
-                self._broker if relay else Address.parse(answer.result.owner_address))
+            await stream.open(self._broker if relay else Address.parse(answer.result.owner_address))
             stream.send(first(relay))
             stream.first = await stream.receive(OPEN_TIMEOUT_S)
         except BaseException:
@@ -73,9 +74,7 @@ class _Opened(Stream):
 class SimOutlet:
     """A producer's stream."""
 
-    def __init__(
-        self, stream: Stream, opened: messages.ProducerOpened, rare: RareStates
-    ) -> None:
+    def __init__(self, stream: Stream, opened: messages.ProducerOpened, rare: RareStates) -> None:
         self._stream = stream
         self._rare = rare
         self.last_sequence_id = opened.last_sequence_id

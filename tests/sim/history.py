@@ -43,9 +43,7 @@ class History:
     kept: set[Place] = field(default_factory=set)
     """Acknowledged in ledgers that the metadata lack since they were set back."""
 
-    def sent(
-        self, producer: str, sequence_id: int, now_s: float, delayed: bool = False
-    ) -> None:
+    def sent(self, producer: str, sequence_id: int, now_s: float, delayed: bool = False) -> None:
         key = (producer, sequence_id)
         if key not in self.messages:
             self.messages[key] = Appended(producer, sequence_id, now_s, delayed=delayed)

@@ -5,13 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from broker.api import (
-    Delivery,
-    HoldFailedKeys,
-    InitialPosition,
-    MessagePosition,
-    OpenConsumer,
-)
+from broker.api import Delivery, HoldFailedKeys, InitialPosition, MessagePosition, OpenConsumer
 from magnetar.errors import ConnectionFailed
 from tests.sim import messages
 from tests.sim.client_process import OPEN_TIMEOUT_S, SimConsumer, Stream
@@ -40,10 +34,19 @@ class KeyedConsumer(SimConsumer):
     async def converse(self, stream: Stream, relay: bool) -> None:
         world, config = self.world, self.world.config
         hold = HoldFailedKeys.HOLD if config.acknowledge_share == 1.0 else HoldFailedKeys.PASS
-        stream.send(messages.Subscribe(OpenConsumer(
-            world.topic, self.subscription, self.kind, InitialPosition.EARLIEST,
-            consumer_name=self.name, hold_failed_keys=hold,
-        ), relay))
+        stream.send(
+            messages.Subscribe(
+                OpenConsumer(
+                    world.topic,
+                    self.subscription,
+                    self.kind,
+                    InitialPosition.EARLIEST,
+                    consumer_name=self.name,
+                    hold_failed_keys=hold,
+                ),
+                relay,
+            )
+        )
         await stream.receive(OPEN_TIMEOUT_S)
         world.subscribed = True
         self._requests, self._last_request, self._held = {}, 0, []
@@ -115,8 +118,9 @@ class KeyedConsumer(SimConsumer):
         if drawn >= 1.0:
             delay_ms = AGAIN_MS if message.name in self.world.failed_for_good else 700
             self.world.failed_for_good.add(message.name)
-        stream.send(messages.GiveBack(
-            [MessagePosition(*message.spot)], delay_ms if counted else 0, counted))
+        stream.send(
+            messages.GiveBack([MessagePosition(*message.spot)], delay_ms if counted else 0, counted)
+        )
 
     def _acknowledge_all(self, stream: Stream, done: list[Delivered]) -> None:
         self._last_request += 1

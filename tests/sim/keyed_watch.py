@@ -44,7 +44,8 @@ def messages_in(delivery: Delivery) -> Iterator[Delivered]:
             continue
         producer, number, _ = bytes(view.payload(at)).decode().split("/", 2)
         yield Delivered(
-            (delivery.ledger_id, delivery.entry_id, index), None if keys is None else keys[at],
+            (delivery.ledger_id, delivery.entry_id, index),
+            None if keys is None else keys[at],
             (producer, int(number)),
         )
 
@@ -83,8 +84,10 @@ class KeyedWatch:
         view = self._views.get(subscription)
         if view is None:
             view = self._views[subscription] = OwnerView(
-                f"owner of epoch {subscription._log.epoch}", subscription._log.epoch,
-                subscription.kind)
+                f"owner of epoch {subscription._log.epoch}",
+                subscription._log.epoch,
+                subscription.kind,
+            )
         view.kind = subscription.kind
         return view
 
@@ -94,9 +97,7 @@ class KeyedWatch:
         for delivery in deliveries:
             self.delivered_messages(session, messages_in(delivery))
 
-    def delivered_messages(
-        self, session: ConsumerSession, found: Iterable[Delivered]
-    ) -> None:
+    def delivered_messages(self, session: ConsumerSession, found: Iterable[Delivered]) -> None:
         """As `delivered`."""
         view = self._view(session)
         self._serving_epoch = max(self._serving_epoch, view.epoch)
@@ -117,8 +118,10 @@ class KeyedWatch:
         def done(error: MagnetarError | None) -> None:
             if error is None:
                 if fenced:
-                    self._tell(f"I17 {spots} were acknowledged durably at {view.owner} after"
-                               f" owner {self._serving_epoch} had begun to deliver")
+                    self._tell(
+                        f"I17 {spots} were acknowledged durably at {view.owner} after"
+                        f" owner {self._serving_epoch} had begun to deliver"
+                    )
                 view.durable.update(spots)
             on_done(error)
 
@@ -138,26 +141,30 @@ class KeyedWatch:
 
     # --- inside
 
-    def _delivered(
-        self, view: OwnerView, session: ConsumerSession, message: Delivered
-    ) -> None:
+    def _delivered(self, view: OwnerView, session: ConsumerSession, message: Delivered) -> None:
         spot, number = message.spot, "I17" if view.kind is SubscriptionKind.FAILOVER else "I18"
         key = message.key
         if spot in view.durable:
-            self._tell(f"I16 {message.name} at {spot} was acknowledged durably at {view.owner}"
-                       " and delivered again there")
+            self._tell(
+                f"I16 {message.name} at {spot} was acknowledged durably at {view.owner}"
+                " and delivered again there"
+            )
         if view.kind is SubscriptionKind.SHARED or key is None:
             return
         together = ONE_KEY if view.kind is SubscriptionKind.FAILOVER else key
         holder = self._other_holder(view, together, session)
         if holder is not None:
-            self._tell(f"{number} {message.name} of {together} at {spot} goes to {session.name}"
-                       f" while {holder.name} has messages of it ({view.owner})")
+            self._tell(
+                f"{number} {message.name} of {together} at {spot} goes to {session.name}"
+                f" while {holder.name} has messages of it ({view.owner})"
+            )
         if spot not in view.seen:
             passed = spot in self._delayed and not session._subscription.dispatcher.mode.hold
             if spot < view.highest.get(key, spot) and not passed:
-                self._tell(f"{number} {message.name} of {key} at {spot} comes for the first time"
-                           f" after {view.highest[key]} ({view.owner})")
+                self._tell(
+                    f"{number} {message.name} of {key} at {spot} comes for the first time"
+                    f" after {view.highest[key]} ({view.owner})"
+                )
             view.seen[spot] = together
             view.highest[key] = max(spot, view.highest.get(key, spot))
         if self.handovers.get(key, session.name) != session.name:

@@ -41,20 +41,31 @@ class LedgerUser(Process):
             except MagnetarError:
                 await self.clock.sleep(0.1)
         client = FramedBookieClient(
-            SimNetwork(world.fabric, self.host), directory.address, world.keys, self.clock,
+            SimNetwork(world.fabric, self.host),
+            directory.address,
+            world.keys,
+            self.clock,
             chance,
             BookieClientLimits(
-                add_timeout_s=world.config.add_timeout_s, read_timeout_s=0.7,
-                connect_timeout_s=0.5, backoff_max_s=0.4,
+                add_timeout_s=world.config.add_timeout_s,
+                read_timeout_s=0.7,
+                connect_timeout_s=0.5,
+                backoff_max_s=0.4,
             ),
         )
         limits = LedgerLimits(
-            slow_bookie_bytes=world.config.slow_bookie_bytes, quarantine_min_s=0.2,
-            quarantine_max_s=2.0, bookies_retry_s=0.3,
+            slow_bookie_bytes=world.config.slow_bookie_bytes,
+            quarantine_min_s=0.2,
+            quarantine_max_s=2.0,
+            bookies_retry_s=0.3,
         )
         return LedgerStore(
-            LedgerRepository(self.store), directory,
-            RecordingClient(client, self.name, world), self.clock, chance, limits,
+            LedgerRepository(self.store),
+            directory,
+            RecordingClient(client, self.name, world),
+            self.clock,
+            chance,
+            limits,
         )
 
     async def open_log(
@@ -63,9 +74,12 @@ class LedgerUser(Process):
         assert self.store is not None
         config = self.world.config
         return await ManagedLog.open(
-            topic, BrokerId(self.name), self.incarnation,
+            topic,
+            BrokerId(self.name),
+            self.incarnation,
             topics=TopicRepository(self.store, lambda: LEVEL, config.page_ledgers),
-            ledgers=ledgers, clock=self.clock,
+            ledgers=ledgers,
+            clock=self.clock,
             policy=LogPolicy(config.quorums, max_ledger_entries=config.max_ledger_entries),
             on_fenced=lambda error: on_fenced.set(),
         )

@@ -114,8 +114,10 @@ class LogWorld(World):
     def check_confirmed(self, reader: str, place: Place) -> None:
         """I7: while its writer lives, only what it confirmed may be read of an open ledger."""
         ledger = self.audit.ledgers.get(place.ledger_id)
-        if ledger is not None and ledger.state is LedgerState.OPEN and (
-            place not in self.history.acked_places
+        if (
+            ledger is not None
+            and ledger.state is LedgerState.OPEN
+            and (place not in self.history.acked_places)
         ):
             self.violations.append(f"I7 {reader} read {place}, which is not confirmed")
 
@@ -159,7 +161,8 @@ class LogWorld(World):
     def settled(self) -> bool:
         leader = self.owners[self._leader]
         return leader.log is not None and all(
-            count <= 0 for producer, count in self.history.in_flight.items()
+            count <= 0
+            for producer, count in self.history.in_flight.items()
             if producer.startswith(f"{leader.incarnation}.{leader.terms}")
         )
 
@@ -167,13 +170,10 @@ class LogWorld(World):
         auditor = Auditor(self)
         confirmed = self.state_confirmed()
         auditor.start()
-        await self.within("the log is recovered and read", 60.0,
-                          lambda: auditor.stored is not None)
+        await self.within("the log is recovered and read", 60.0, lambda: auditor.stored is not None)
         assert auditor.stored is not None
         self.check_state(auditor.state, confirmed, "auditor")
-        self.violations += check_log(
-            self.history, auditor.stored, self.read_places, None
-        )
+        self.violations += check_log(self.history, auditor.stored, self.read_places, None)
         self.violations += check_ack_order(self.history)
         self.violations += await check_all_copies(self)
         self.violations += await check_kept(self)

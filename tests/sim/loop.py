@@ -109,7 +109,10 @@ class SimLoop(asyncio.AbstractEventLoop):
         return handle
 
     def call_at(  # type: ignore[override]
-        self, when: float, callback: Callable[..., object], *args: Any,
+        self,
+        when: float,
+        callback: Callable[..., object],
+        *args: Any,
         context: Context | None = None,
     ) -> SimHandle:
         if context is None:
@@ -121,7 +124,10 @@ class SimLoop(asyncio.AbstractEventLoop):
         return handle
 
     def call_later(  # type: ignore[override]
-        self, delay: float, callback: Callable[..., object], *args: Any,
+        self,
+        delay: float,
+        callback: Callable[..., object],
+        *args: Any,
         context: Context | None = None,
     ) -> SimHandle:
         return self.call_at(self._now_s + delay, callback, *args, context=context)
@@ -250,7 +256,10 @@ class SimLoop(asyncio.AbstractEventLoop):
         return asyncio.Future(loop=self)
 
     def create_task(  # type: ignore[override]
-        self, coro: Coroutine[Any, Any, Any], *, name: str | None = None,
+        self,
+        coro: Coroutine[Any, Any, Any],
+        *,
+        name: str | None = None,
         context: Context | None = None,
     ) -> asyncio.Task[Any]:
         task = asyncio.Task(coro, loop=self, name=name or "sim", context=context)

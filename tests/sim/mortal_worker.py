@@ -9,13 +9,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from typing import TYPE_CHECKING, NamedTuple
 
-from broker.api import (
-    Delivery,
-    HoldFailedKeys,
-    InitialPosition,
-    MessagePosition,
-    OpenConsumer,
-)
+from broker.api import Delivery, HoldFailedKeys, InitialPosition, MessagePosition, OpenConsumer
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import ConnectionFailed
 from tests.sim import messages
@@ -63,17 +57,25 @@ class Losses:
         once the faults are healed. An owner that is giving the topic up cannot count a death."""
         by_owner = Counter((one.name, one.token.partition("-")[0]) for one in self.deaths)
         in_peace = Counter(
-            one.name for one in self.deaths if one.in_peace and one.token not in self.unnoticed)
-        return [
-            f"I30 {name} was given up, though only {self.of[name]} workers were lost with it"
-            for name in sorted(dead) if self.of[name] < max_deliveries
-        ] + [
-            f"I30 {name} ended {deaths} workers and was not given up"
-            for name, deaths in sorted(in_peace.items()) if deaths > max_deliveries + 1
-        ] + [
-            f"I30 {name} ended {deaths} workers in epoch {epoch} and was not given up"
-            for (name, epoch), deaths in sorted(by_owner.items()) if deaths > max_deliveries + 1
-        ]
+            one.name for one in self.deaths if one.in_peace and one.token not in self.unnoticed
+        )
+        return (
+            [
+                f"I30 {name} was given up, though only {self.of[name]} workers were lost with it"
+                for name in sorted(dead)
+                if self.of[name] < max_deliveries
+            ]
+            + [
+                f"I30 {name} ended {deaths} workers and was not given up"
+                for name, deaths in sorted(in_peace.items())
+                if deaths > max_deliveries + 1
+            ]
+            + [
+                f"I30 {name} ended {deaths} workers in epoch {epoch} and was not given up"
+                for (name, epoch), deaths in sorted(by_owner.items())
+                if deaths > max_deliveries + 1
+            ]
+        )
 
 
 class MortalWorker(SimConsumer):
@@ -90,12 +92,23 @@ class MortalWorker(SimConsumer):
         world, config = self.world, self.world.config
         self._jobs.clear()
         self._requests, self._last_request = {}, 0
-        stream.send(messages.Subscribe(OpenConsumer(
-            world.topic, self.subscription, self.kind, InitialPosition.EARLIEST,
-            consumer_name=self.name, hold_failed_keys=HoldFailedKeys.PASS,
-            max_deliveries=config.max_deliveries, tells_beginnings=True,
-            return_token=self._return_token, in_hand=[*self._in_hand.values()],
-        ), relay))
+        stream.send(
+            messages.Subscribe(
+                OpenConsumer(
+                    world.topic,
+                    self.subscription,
+                    self.kind,
+                    InitialPosition.EARLIEST,
+                    consumer_name=self.name,
+                    hold_failed_keys=HoldFailedKeys.PASS,
+                    max_deliveries=config.max_deliveries,
+                    tells_beginnings=True,
+                    return_token=self._return_token,
+                    in_hand=[*self._in_hand.values()],
+                ),
+                relay,
+            )
+        )
         opened = await stream.receive(OPEN_TIMEOUT_S)
         self._return_token = opened.return_token
         world.subscribed = True
@@ -140,8 +153,7 @@ class MortalWorker(SimConsumer):
         """What was done when the link was lost."""
         names = [*self._in_hand]
         self.world.history.consume_asked.update(names)
-        stream.send(messages.Acknowledge(
-            self._request(names), [*self._in_hand.values()], None))
+        stream.send(messages.Acknowledge(self._request(names), [*self._in_hand.values()], None))
 
     def _request(self, names: list[Name]) -> int:
         self._last_request += 1
@@ -180,6 +192,11 @@ class MortalWorker(SimConsumer):
             if name in self._in_hand:  # on another link; the acknowledgement is under way
                 stream.send(messages.Permits(1))
                 continue
-            self._jobs.append(Job(
-                name, MessagePosition(delivery.ledger_id, delivery.entry_id, index),
-                bool(suspects >> index & 1), delivery.last_chance))
+            self._jobs.append(
+                Job(
+                    name,
+                    MessagePosition(delivery.ledger_id, delivery.entry_id, index),
+                    bool(suspects >> index & 1),
+                    delivery.last_chance,
+                )
+            )

@@ -36,537 +36,669 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "recovery_reads_without_fence",
         "recovery reads do not fence: a half-written entry reaches its quorum after the close",
-        ("ledger/recovery.py",
-         "self._ledger_id, entry_id, READ_AHEAD_ENTRIES, READ_AHEAD_BYTES, fence=True",
-         "self._ledger_id, entry_id, READ_AHEAD_ENTRIES, READ_AHEAD_BYTES, fence=False"),
-        ("ledger/recovery.py",
-         "request = ReadLacRequest(self._ledger_id, fence=True)",
-         "request = ReadLacRequest(self._ledger_id, fence=False)"),
+        (
+            "ledger/recovery.py",
+            "self._ledger_id, entry_id, READ_AHEAD_ENTRIES, READ_AHEAD_BYTES, fence=True",
+            "self._ledger_id, entry_id, READ_AHEAD_ENTRIES, READ_AHEAD_BYTES, fence=False",
+        ),
+        (
+            "ledger/recovery.py",
+            "request = ReadLacRequest(self._ledger_id, fence=True)",
+            "request = ReadLacRequest(self._ledger_id, fence=False)",
+        ),
     ),
     _mutant(
         "lac_of_fresh_fragment",
         "R10: a fresh last fragment without a LAC makes recovery start before it",
-        ("ledger/recovery.py",
-         "start = max(self._max_lac, last.first_entry - 1)",
-         "start = self._max_lac"),
+        (
+            "ledger/recovery.py",
+            "start = max(self._max_lac, last.first_entry - 1)",
+            "start = self._max_lac",
+        ),
     ),
     _mutant(
         "fence_answered_before_durable",
         "R9: a fence is answered before its record is on the disk",
-        ("bookie/states.py",
-         "        if await self._pending.settled(record) is not Status.OK:\n"
-         "            return False\n"
-         "        ledger.state = ledger.state.merged(state)",
-         "        ledger.state = ledger.state.merged(state)"),
+        (
+            "bookie/states.py",
+            "        if await self._pending.settled(record) is not Status.OK:\n"
+            "            return False\n"
+            "        ledger.state = ledger.state.merged(state)",
+            "        ledger.state = ledger.state.merged(state)",
+        ),
     ),
     _mutant(
         "fence_not_persisted",
         "R9: a fence lives in memory only and is forgotten by a restart",
-        ("bookie/states.py",
-         "        if ledger.state.fenced:\n            return True\n",
-         "        return True\n"),
+        (
+            "bookie/states.py",
+            "        if ledger.state.fenced:\n            return True\n",
+            "        return True\n",
+        ),
     ),
     _mutant(
         "ack_before_sync",
         "R4: an add is acknowledged before its commit is on the disk",
-        ("bookie/storage.py",
-         "        self.pending.append(record)\n        return None\n",
-         "        record.on_done = None\n        self.pending.append(record)\n"
-         "        return Status.OK\n"),
+        (
+            "bookie/storage.py",
+            "        self.pending.append(record)\n        return None\n",
+            "        record.on_done = None\n        self.pending.append(record)\n"
+            "        return Status.OK\n",
+        ),
     ),
     _mutant(
         "acks_count_during_ensemble_change",
         "R6: adds complete while the ensemble's compare-and-set is in flight",
-        ("ledger/writer.py",
-         "        self._move(WriterEvent.CHANGE_BEGUN)\n        self._acks.frozen = True\n",
-         "        self._move(WriterEvent.CHANGE_BEGUN)\n"),
-        ("ledger/ack_tracker.py",
-         "        invariant(self.frozen, \"R6\", "
-         "\"an ensemble changes only while completions are frozen\")\n",
-         ""),
+        (
+            "ledger/writer.py",
+            "        self._move(WriterEvent.CHANGE_BEGUN)\n        self._acks.frozen = True\n",
+            "        self._move(WriterEvent.CHANGE_BEGUN)\n",
+        ),
+        (
+            "ledger/ack_tracker.py",
+            '        invariant(self.frozen, "R6", '
+            '"an ensemble changes only while completions are frozen")\n',
+            "",
+        ),
     ),
     _mutant(
         "ensemble_change_deferred",
         "R6: the writer uses the new ensemble while its compare-and-set is still in flight",
-        ("ledger/writer.py",
-         "        self._change = _Change(changed, replaced)\n"
-         "        return (WriteMetadata(changed, self.version),)\n",
-         "        self._change = _Change(changed, replaced)\n        version = self.version\n"
-         "        effects = self.metadata_written(changed, version)\n"
-         "        return (*effects, WriteMetadata(changed, version))\n"),
+        (
+            "ledger/writer.py",
+            "        self._change = _Change(changed, replaced)\n"
+            "        return (WriteMetadata(changed, self.version),)\n",
+            "        self._change = _Change(changed, replaced)\n        version = self.version\n"
+            "        effects = self.metadata_written(changed, version)\n"
+            "        return (*effects, WriteMetadata(changed, version))\n",
+        ),
     ),
     _mutant(
         "garbage_on_doubt",
         "R19: a ledger's data go when the metadata did not answer",
-        ("bookie/garbage.py",
-         "                listed = await self._listed_beside(ledgers[0])\n",
-         "                try:\n"
-         "                    listed = await self._listed_beside(ledgers[0])\n"
-         "                except MetadataError:\n                    listed = frozenset()\n"),
-        ("bookie/garbage.py",
-         "                    absent = await self._absent(some)\n",
-         "                    try:\n                        absent = await self._absent(some)\n"
-         "                    except MetadataError:\n                        absent = some\n"),
+        (
+            "bookie/garbage.py",
+            "                listed = await self._listed_beside(ledgers[0])\n",
+            "                try:\n"
+            "                    listed = await self._listed_beside(ledgers[0])\n"
+            "                except MetadataError:\n                    listed = frozenset()\n",
+        ),
+        (
+            "bookie/garbage.py",
+            "                    absent = await self._absent(some)\n",
+            "                    try:\n                        absent = await self._absent(some)\n"
+            "                    except MetadataError:\n                        absent = some\n",
+        ),
     ),
     _mutant(
         "replaced_acks_kept",
         "R6: acks of a replaced bookie above LAC count for its replacement",
-        ("ledger/ack_tracker.py",
-         "            self._acked[entry_id] = acked & keep\n",
-         "            self._acked[entry_id] = acked\n"),
+        (
+            "ledger/ack_tracker.py",
+            "            self._acked[entry_id] = acked & keep\n",
+            "            self._acked[entry_id] = acked\n",
+        ),
     ),
     _mutant(
         "pending_not_resent",
         "R6: pending entries are not sent to the replacement, which counts as having them",
-        ("ledger/writer.py",
-         "            if again:\n                effects.append(SendAdd(request, again))\n",
-         "            for target in again:\n"
-         "                self._acks.acknowledge(target.slot, entry_id)\n"),
+        (
+            "ledger/writer.py",
+            "            if again:\n                effects.append(SendAdd(request, again))\n",
+            "            for target in again:\n"
+            "                self._acks.acknowledge(target.slot, entry_id)\n",
+        ),
     ),
     _mutant(
         "recovery_commits_ensemble_early",
         "R13: an ensemble changed in recovery is written at once, not with the end",
-        ("ledger/recovery.py",
-         "        target = Target(slot, self._generations[slot], chosen[0].bookie_id)\n"
-         "        return tuple(\n",
-         "        target = Target(slot, self._generations[slot], chosen[0].bookie_id)\n"
-         "        return (WriteMetadata(self.metadata, self.version),) + tuple(\n"),
-        ("ledger/recovery.py",
-         "        self._move(RecoveryEvent.MARKED)\n",
-         "        if self.state is RecoveryState.READING:\n            return NOTHING\n"
-         "        self._move(RecoveryEvent.MARKED)\n"),
+        (
+            "ledger/recovery.py",
+            "        target = Target(slot, self._generations[slot], chosen[0].bookie_id)\n"
+            "        return tuple(\n",
+            "        target = Target(slot, self._generations[slot], chosen[0].bookie_id)\n"
+            "        return (WriteMetadata(self.metadata, self.version),) + tuple(\n",
+        ),
+        (
+            "ledger/recovery.py",
+            "        self._move(RecoveryEvent.MARKED)\n",
+            "        if self.state is RecoveryState.READING:\n            return NOTHING\n"
+            "        self._move(RecoveryEvent.MARKED)\n",
+        ),
     ),
     _mutant(
         "one_negative_ends_ledger",
         "R11: recovery stops at the first bookie without the entry",
-        ("ledger/quorum.py",
-         "return self.write_quorum - self.ack_quorum + 1",
-         "return 1"),
+        ("ledger/quorum.py", "return self.write_quorum - self.ack_quorum + 1", "return 1"),
     ),
     _mutant(
         "unknown_taken_for_no_entry",
         "R16: an error or a timeout counts as proof that the entry does not exist",
-        ("ledger/recovery.py",
-         "if reply.status in NEGATIVES and not reply.entries:",
-         "if not reply.entries:"),
+        (
+            "ledger/recovery.py",
+            "if reply.status in NEGATIVES and not reply.entries:",
+            "if not reply.entries:",
+        ),
     ),
     _mutant(
         "close_overwrites_end",
         "R14: a conflicting close is written again over another's end",
-        ("ledger/writer.py",
-         "        if metadata.state is LedgerState.OPEN and _same_ensemble(metadata, "
-         "self.metadata):\n            self.metadata, self.version = metadata, version\n"
-         "            return self._write_end()\n",
-         "        if version:\n            self.version = version\n"
-         "            return self._write_end()\n"),
+        (
+            "ledger/writer.py",
+            "        if metadata.state is LedgerState.OPEN and _same_ensemble(metadata, "
+            "self.metadata):\n            self.metadata, self.version = metadata, version\n"
+            "            return self._write_end()\n",
+            "        if version:\n            self.version = version\n"
+            "            return self._write_end()\n",
+        ),
     ),
     _mutant(
         "recovered_entries_not_stored_again",
         "R12: recovery closes without adding what it found to the ack quorum",
-        ("ledger/recovery.py",
-         "        if self._acks.last_add_confirmed < end:\n            return NOTHING\n",
-         "        self._acks.last_add_confirmed = end\n"),
-        ("ledger/recovery.py",
-         "        return (SendAdd(request, self._targets(entry_id)),)\n",
-         "        return ()\n"),
+        (
+            "ledger/recovery.py",
+            "        if self._acks.last_add_confirmed < end:\n            return NOTHING\n",
+            "        self._acks.last_add_confirmed = end\n",
+        ),
+        (
+            "ledger/recovery.py",
+            "        return (SendAdd(request, self._targets(entry_id)),)\n",
+            "        return ()\n",
+        ),
     ),
     _mutant(
         "ack_quorum_lowered",
         "with few bookies the ack quorum is lowered to what is there",
-        ("ledger/quorum.py",
-         "        if writable < self.ack_quorum:\n",
-         "        if writable < 1:\n"),
-        ("ledger/quorum.py",
-         "        ensemble_size = max(self.ack_quorum, min(self.ensemble_size, writable))\n"
-         "        return Quorums(ensemble_size, min(self.write_quorum, ensemble_size), "
-         "self.ack_quorum)",
-         "        ensemble_size = min(self.ensemble_size, writable)\n"
-         "        return Quorums(ensemble_size, min(self.write_quorum, ensemble_size), "
-         "min(self.ack_quorum, ensemble_size))"),
+        (
+            "ledger/quorum.py",
+            "        if writable < self.ack_quorum:\n",
+            "        if writable < 1:\n",
+        ),
+        (
+            "ledger/quorum.py",
+            "        ensemble_size = max(self.ack_quorum, min(self.ensemble_size, writable))\n"
+            "        return Quorums(ensemble_size, min(self.write_quorum, ensemble_size), "
+            "self.ack_quorum)",
+            "        ensemble_size = min(self.ensemble_size, writable)\n"
+            "        return Quorums(ensemble_size, min(self.write_quorum, ensemble_size), "
+            "min(self.ack_quorum, ensemble_size))",
+        ),
     ),
     _mutant(
         "torn_tail_is_corruption",
         "replay takes a torn tail for corruption, so bookies end in limbo",
-        ("bookie/replay.py",
-         "(outcome.corrupt if damage.start < outcome.mark else outcome.torn).append(damage)",
-         "outcome.corrupt.append(damage)"),
+        (
+            "bookie/replay.py",
+            "(outcome.corrupt if damage.start < outcome.mark else outcome.torn).append(damage)",
+            "outcome.corrupt.append(damage)",
+        ),
     ),
     _mutant(
         "tail_beyond_mark_dropped",
         "replay drops what lies behind the last durable mark, though it may be acknowledged",
-        ("bookie/replay.py",
-         "        for commit in self._tail:\n            self._carry(commit)\n",
-         ""),
+        (
+            "bookie/replay.py",
+            "        for commit in self._tail:\n            self._carry(commit)\n",
+            "",
+        ),
     ),
     _mutant(
         "corruption_is_torn_tail",
         "damage before the durable mark is passed over as if never acknowledged",
-        ("bookie/replay.py",
-         "(outcome.corrupt if damage.start < outcome.mark else outcome.torn).append(damage)",
-         "outcome.torn.append(damage)"),
-        ("bookie/replay.py",
-         "self._outcome.corrupt_entries.append((ledger_id, header.entry_id))",
-         "return"),
+        (
+            "bookie/replay.py",
+            "(outcome.corrupt if damage.start < outcome.mark else outcome.torn).append(damage)",
+            "outcome.torn.append(damage)",
+        ),
+        (
+            "bookie/replay.py",
+            "self._outcome.corrupt_entries.append((ledger_id, header.entry_id))",
+            "return",
+        ),
     ),
     _mutant(
         "mark_not_compared",
         "R17: a disk that was set back to an earlier moment denies what it acknowledged since",
-        ("bookie/replay.py",
-         "        return self.end < self.promised\n",
-         "        return False\n"),
+        ("bookie/replay.py", "        return self.end < self.promised\n", "        return False\n"),
     ),
     _mutant(
         "garbage_of_restored_metadata",
         "R19: ledgers that restored metadata are too old to have are deleted",
-        ("bookie/node.py",
-         "        if not (await self._restorations.read()).may_lack(ledger_id):\n",
-         "        if ledger_id >= 0:\n"),
+        (
+            "bookie/node.py",
+            "        if not (await self._restorations.read()).may_lack(ledger_id):\n",
+            "        if ledger_id >= 0:\n",
+        ),
         workload="log",
     ),
     _mutant(
         "forgotten_ensembles_not_asked",
         "R8: after the metadata were set back, only the ensemble they know is asked",
-        ("ledger/driver.py",
-         "        if metadata.ledger_id >= (await self._restorations.read()).end:\n",
-         "        if metadata.ledger_id >= 0:\n"),
+        (
+            "ledger/driver.py",
+            "        if metadata.ledger_id >= (await self._restorations.read()).end:\n",
+            "        if metadata.ledger_id >= 0:\n",
+        ),
         workload="log",
     ),
     _mutant(
         "ids_do_not_leap",
         "R1: restored metadata give ids of ledgers that exist",
-        ("metadata/restorations.py",
-         "            await self._ledgers.skip_to(end)\n            return noted\n",
-         "            return noted\n"),
-        ("metadata/restorations.py",
-         "                if known.end > seen:\n"
-         "                    await self._ledgers.skip_to(known.end)\n",
-         "                if known.end > seen:\n"),
-        ("ledger/fresh_id.py",
-         "            if not (await self._restorations.read()).may_lack(ledger_id):\n",
-         "            if ledger_id >= 0:\n"),
+        (
+            "metadata/restorations.py",
+            "            await self._ledgers.skip_to(end)\n            return noted\n",
+            "            return noted\n",
+        ),
+        (
+            "metadata/restorations.py",
+            "                if known.end > seen:\n"
+            "                    await self._ledgers.skip_to(known.end)\n",
+            "                if known.end > seen:\n",
+        ),
+        (
+            "ledger/fresh_id.py",
+            "            if not (await self._restorations.read()).may_lack(ledger_id):\n",
+            "            if ledger_id >= 0:\n",
+        ),
         workload="log",
     ),
     _mutant(
         "absent_once_is_enough",
         "R19: one read that finds no ledger is enough to delete its data",
-        ("bookie/garbage.py",
-         "            if asked_s - since_s >= self._absent_for_s:\n",
-         "            if since_s >= 0:\n"),
-        ("bookie/node.py",
-         "        await self._restore_detector.check(ledger_id + 1)\n",
-         ""),
+        (
+            "bookie/garbage.py",
+            "            if asked_s - since_s >= self._absent_for_s:\n",
+            "            if since_s >= 0:\n",
+        ),
+        ("bookie/node.py", "        await self._restore_detector.check(ledger_id + 1)\n", ""),
     ),
     _mutant(
         "logged_not_indexed_unseen",
         "reads look in the index only and miss what is logged and not indexed yet",
-        ("bookie/entry_reader.py",
-         "            record = recent.get(entry_id)\n            if record is None:\n",
-         "            record = recent.get(entry_id)\n"
-         "            if record is None or record.stage == LOGGED:\n"),
+        (
+            "bookie/entry_reader.py",
+            "            record = recent.get(entry_id)\n            if record is None:\n",
+            "            record = recent.get(entry_id)\n"
+            "            if record is None or record.stage == LOGGED:\n",
+        ),
     ),
     _mutant(
         "replay_position_ahead_of_index",
         "the position stored with the index runs ahead of its contents",
-        ("bookie/indexer.py",
-         "        pairs = self._count(batch)\n",
-         "        for item in reversed(waiting):\n"
-         "            if isinstance(item, LogPosition):\n"
-         "                batch.position = item\n"
-         "                break\n"
-         "        pairs = self._count(batch)\n"),
+        (
+            "bookie/indexer.py",
+            "        pairs = self._count(batch)\n",
+            "        for item in reversed(waiting):\n"
+            "            if isinstance(item, LogPosition):\n"
+            "                batch.position = item\n"
+            "                break\n"
+            "        pairs = self._count(batch)\n",
+        ),
     ),
     _mutant(
         "owner_ignores_version",
         "the owner's record is written without compare-and-set: two owners",
-        ("ledger/topic_record.py",
-         "                return await self._topics.update(wanted, self._version)\n",
-         "                _, at = await self._topics.get(wanted.name)\n"
-         "                return await self._topics.update(wanted, at)\n"),
+        (
+            "ledger/topic_record.py",
+            "                return await self._topics.update(wanted, self._version)\n",
+            "                _, at = await self._topics.get(wanted.name)\n"
+            "                return await self._topics.update(wanted, at)\n",
+        ),
     ),
     _mutant(
         "trim_beyond_cursor",
         "M6: ledgers are trimmed by the end of the log instead of the cursors",
-        ("broker/topic/retention.py",
-         "            return min(floors)\n",
-         "            return self._log.end_ordinal\n"),
+        (
+            "broker/topic/retention.py",
+            "            return min(floors)\n",
+            "            return self._log.end_ordinal\n",
+        ),
     ),
     _mutant(
         "pages_deleted_before_record",
         "M15: pages of ledgers are deleted before the record stops naming them",
-        ("metadata/topics.py",
-         "            fresh = await self._put_with_pages(record.name, value, version)\n",
-         "            await self._clean(self._pages.delete(\n"
-         "                record.name, [name for name in there if name not in names]))\n"
-         "            fresh = await self._put_with_pages(record.name, value, version)\n"),
+        (
+            "metadata/topics.py",
+            "            fresh = await self._put_with_pages(record.name, value, version)\n",
+            "            await self._clean(self._pages.delete(\n"
+            "                record.name, [name for name in there if name not in names]))\n"
+            "            fresh = await self._put_with_pages(record.name, value, version)\n",
+        ),
     ),
     _mutant(
         "trim_deletes_before_record",
         "M6: ledgers are deleted before the record stops naming them",
-        ("ledger/managed_log.py",
-         "        await self.update_record(without_consumed)\n        for ledger_id in gone:\n",
-         "        without_consumed(self.record)\n        for ledger_id in [*gone]:\n"
-         "            await self._ledgers.delete(ledger_id)\n"
-         "        await self.update_record(without_consumed)\n        for ledger_id in gone:\n"),
+        (
+            "ledger/managed_log.py",
+            "        await self.update_record(without_consumed)\n        for ledger_id in gone:\n",
+            "        without_consumed(self.record)\n        for ledger_id in [*gone]:\n"
+            "            await self._ledgers.delete(ledger_id)\n"
+            "        await self.update_record(without_consumed)\n        for ledger_id in gone:\n",
+        ),
     ),
     _mutant(
         "deduplication_not_replayed",
         "dedup is not rebuilt from the log's tail at a takeover",
-        ("broker/topic/topic_state.py",
-         "                self.sources.replay(\n",
-         "                (lambda *_: None)(\n"),
+        (
+            "broker/topic/topic_state.py",
+            "                self.sources.replay(\n",
+            "                (lambda *_: None)(\n",
+        ),
     ),
     _mutant(
         "ordinal_starts_over",
         "ordinals go on from the checkpoint, not from the last entry",
-        ("broker/topic/topic_state.py",
-         "self._log.resume(end, prefix.append_time_ms, prefix.mark)",
-         "self._log.resume(0, prefix.append_time_ms, prefix.mark)"),
+        (
+            "broker/topic/topic_state.py",
+            "self._log.resume(end, prefix.append_time_ms, prefix.mark)",
+            "self._log.resume(0, prefix.append_time_ms, prefix.mark)",
+        ),
     ),
     _mutant(
         "pending_added_out_of_order",
         "M3: after a ledger failed its pending entries are added again in another order",
-        ("ledger/chain.py",
-         "        for pending in islice(self._pending, count):\n            self._send(",
-         "        self._pending.reverse()\n"
-         "        for pending in islice(self._pending, count):\n            self._send("),
+        (
+            "ledger/chain.py",
+            "        for pending in islice(self._pending, count):\n            self._send(",
+            "        self._pending.reverse()\n"
+            "        for pending in islice(self._pending, count):\n            self._send(",
+        ),
     ),
     _mutant(
         "acknowledgement_answered_before_durable",
         "an acknowledgement is answered before its delta is on the ack quorum",
-        ("broker/subscriptions/acknowledging.py",
-         "            self._waiting.append(answer)\n            self.schedule_flush()\n",
-         "            self.schedule_flush()\n            answer(None)\n"),
+        (
+            "broker/subscriptions/acknowledging.py",
+            "            self._waiting.append(answer)\n            self.schedule_flush()\n",
+            "            self.schedule_flush()\n            answer(None)\n",
+        ),
     ),
     _mutant(
         "key_moves_undrained",
         "a key goes to its new owner while the old one has messages of it",
-        ("broker/dispatch/key_order.py",
-         "            state.phase = TRANSITIONS[state.phase, Step.MOVED_AWAY]\n",
-         "            state.consumer = self._slots.owner(state.slot)\n"),
+        (
+            "broker/dispatch/key_order.py",
+            "            state.phase = TRANSITIONS[state.phase, Step.MOVED_AWAY]\n",
+            "            state.consumer = self._slots.owner(state.slot)\n",
+        ),
         workload="cluster",
     ),
     _mutant(
         "delayed_failure_forgotten",
         "a message whose delay is over does not get its turn",
-        ("broker/dispatch/returns.py",
-         "        for entry, mask, ordered in self._waiting.due(now_s):\n",
-         "        for entry, mask, ordered in self._waiting.due(now_s)[1:]:\n"),
+        (
+            "broker/dispatch/returns.py",
+            "        for entry, mask, ordered in self._waiting.due(now_s):\n",
+            "        for entry, mask, ordered in self._waiting.due(now_s)[1:]:\n",
+        ),
         workload="cluster",
     ),
     _mutant(
         "left_consumer_keeps_an_entry",
         "of what a consumer had when it left, an entry is not taken back",
-        ("broker/dispatch/returns.py",
-         "        for key in list(consumer.held):\n"
-         "            self.take_back(consumer, key, -1, UNUSED if",
-         "        for key in list(consumer.held)[1:]:\n"
-         "            self.take_back(consumer, key, -1, UNUSED if"),
+        (
+            "broker/dispatch/returns.py",
+            "        for key in list(consumer.held):\n"
+            "            self.take_back(consumer, key, -1, UNUSED if",
+            "        for key in list(consumer.held)[1:]:\n"
+            "            self.take_back(consumer, key, -1, UNUSED if",
+        ),
         workload="cluster",
     ),
     _mutant(
         "failed_message_overtaken",
         "what came back goes behind what its key has waiting",
-        ("broker/dispatch/key_order.py",
-         "        heappush(state.waiting, (ordinal, fresh, token))\n",
-         "        heappush(state.waiting, (-ordinal, fresh, token))\n"),
+        (
+            "broker/dispatch/key_order.py",
+            "        heappush(state.waiting, (ordinal, fresh, token))\n",
+            "        heappush(state.waiting, (-ordinal, fresh, token))\n",
+        ),
         workload="cluster",
     ),
     _mutant(
         "acknowledged_holes_ignored",
         "an entry is delivered whole though some of its messages are acknowledged",
-        ("broker/dispatch/sender.py",
-         "        mask &= ~self.host.cursor.mask(entry.first_ordinal, entry.count)\n",
-         ""),
+        (
+            "broker/dispatch/sender.py",
+            "        mask &= ~self.host.cursor.mask(entry.first_ordinal, entry.count)\n",
+            "",
+        ),
         workload="cluster",
     ),
     _mutant(
         "failover_switches_at_once",
         "a member that joins becomes active while the active one has messages",
-        ("broker/dispatch/failover.py",
-         "return self.active if self.active is not None else next(iter(self._members))\n",
-         "return next(reversed(self._members))\n"),
-        ("broker/dispatch/failover.py",
-         "        if self.active is None:\n            self.active, self.successor = wanted",
-         "        if wanted is not None:\n            self.active, self.successor = wanted"),
+        (
+            "broker/dispatch/failover.py",
+            "return self.active if self.active is not None else next(iter(self._members))\n",
+            "return next(reversed(self._members))\n",
+        ),
+        (
+            "broker/dispatch/failover.py",
+            "        if self.active is None:\n            self.active, self.successor = wanted",
+            "        if wanted is not None:\n            self.active, self.successor = wanted",
+        ),
         workload="cluster",
     ),
     _mutant(
         "read_above_lac",
         "R15: readers of an open ledger go by the last entry seen, not by the LAC",
-        ("ledger/driver.py",
-         "confirmed = max(confirmed, reply.last_add_confirmed)",
-         "confirmed = max(confirmed, reply.last_entry_id)"),
+        (
+            "ledger/driver.py",
+            "confirmed = max(confirmed, reply.last_add_confirmed)",
+            "confirmed = max(confirmed, reply.last_entry_id)",
+        ),
     ),
     _mutant(
         "lost_answer_taken_for_success",
         "a compare-and-set that failed after a lost answer is taken for applied",
-        ("metadata/cas.py",
-         "            return record.version == version and record.value == value\n",
-         "            return True\n"),
+        (
+            "metadata/cas.py",
+            "            return record.version == version and record.value == value\n",
+            "            return True\n",
+        ),
     ),
     _mutant(
         "fenced_bookie_takes_adds",
         "R9: a fenced ledger still takes normal adds",
-        ("bookie/storage.py",
-         "            if not request.recovery:\n                return Status.FENCED\n",
-         ""),
+        (
+            "bookie/storage.py",
+            "            if not request.recovery:\n                return Status.FENCED\n",
+            "",
+        ),
     ),
     _mutant(
         "failed_sync_survived",
         "a failed fsync is passed over and the process goes on",
-        ("bookie/log.py",
-         "        await self._file.append_and_sync(parts)\n",
-         "        try:\n            await self._file.append_and_sync(parts)\n"
-         "        except DiskFailure:\n            pass\n"),
+        (
+            "bookie/log.py",
+            "        await self._file.append_and_sync(parts)\n",
+            "        try:\n            await self._file.append_and_sync(parts)\n"
+            "        except DiskFailure:\n            pass\n",
+        ),
     ),
     _mutant(
         "dead_letter_fate_guessed",
         "a dead letter whose fate is unknown is taken for lost, and sent again",
-        ("broker/forwarding/forward_queue.py",
-         "        if outlet.last_sequence_id >= plan.first_sequence_id + plan.count - 1:\n",
-         "        if outlet.last_sequence_id < 0:\n"),
+        (
+            "broker/forwarding/forward_queue.py",
+            "        if outlet.last_sequence_id >= plan.first_sequence_id + plan.count - 1:\n",
+            "        if outlet.last_sequence_id < 0:\n",
+        ),
     ),
     _mutant(
         "dead_letter_acknowledged_before_stored",
         "what is given up is acknowledged before the dead-letter topic has it",
-        ("broker/forwarding/forward_queue.py",
-         "            await outlet.publish(batch)\n",
-         "            await self._acknowledge(plan)\n            await outlet.publish(batch)\n"),
+        (
+            "broker/forwarding/forward_queue.py",
+            "            await outlet.publish(batch)\n",
+            "            await self._acknowledge(plan)\n            await outlet.publish(batch)\n",
+        ),
     ),
     _mutant(
         "waiting_counts_as_delivered",
         "what only waited at a worker that was lost counts as a delivery: good ones are given up",
-        ("broker/dispatch/returns.py",
-         "            self.take_back(consumer, key, -1, LOST)\n",
-         "            self.take_back(consumer, key, -1, LEFT)\n"),
+        (
+            "broker/dispatch/returns.py",
+            "            self.take_back(consumer, key, -1, LOST)\n",
+            "            self.take_back(consumer, key, -1, LEFT)\n",
+        ),
         workload="cluster",
     ),
     _mutant(
         "death_in_hand_not_counted",
         "what a worker was handling when it was lost never counts: it ends one after the other",
-        ("broker/dispatch/returns.py",
-         "                self.take_back(consumer, key, known, LEFT)\n",
-         "                self.take_back(consumer, key, known, LOST)\n"),
+        (
+            "broker/dispatch/returns.py",
+            "                self.take_back(consumer, key, known, LEFT)\n",
+            "                self.take_back(consumer, key, known, LOST)\n",
+        ),
         workload="cluster",
     ),
     _mutant(
         "fired_mark_not_read_back",
         "a new owner does not learn from the log's tail how far the schedule is: fired twice",
-        ("broker/topic/topic_state.py",
-         "self._log.resume(end, prefix.append_time_ms, prefix.mark)",
-         "self._log.resume(end, prefix.append_time_ms)"),
+        (
+            "broker/topic/topic_state.py",
+            "self._log.resume(end, prefix.append_time_ms, prefix.mark)",
+            "self._log.resume(end, prefix.append_time_ms)",
+        ),
         workload="cluster",
     ),
     _mutant(
         "fired_past_what_is_in_flight",
         "what is due fires past records whose write is in flight",
-        ("broker/schedule/core.py",
-         "        barrier = self._in_flight.barrier\n        messages: list[Due] = []\n",
-         "        barrier = None\n        messages: list[Due] = []\n"),
+        (
+            "broker/schedule/core.py",
+            "        barrier = self._in_flight.barrier\n        messages: list[Due] = []\n",
+            "        barrier = None\n        messages: list[Due] = []\n",
+        ),
         workload="cluster",
     ),
     _mutant(
         "run_covers_what_came_later",
         "a run is said to cover messages that came in while it was written",
-        ("broker/schedule/schedule.py",
-         "            return Covered(self._positions.position, self.core.stored_sequence)\n",
-         "            before = Covered(self._positions.position, self.core.stored_sequence)\n"
-         "        await self._clock.sleep(0.05)\n"
-         "        return before._replace(record=self._positions.position)\n"),
+        (
+            "broker/schedule/schedule.py",
+            "            return Covered(self._positions.position, self.core.stored_sequence)\n",
+            "            before = Covered(self._positions.position, self.core.stored_sequence)\n"
+            "        await self._clock.sleep(0.05)\n"
+            "        return before._replace(record=self._positions.position)\n",
+        ),
         workload="cluster",
     ),
     _mutant(
         "run_counts_before_it_is_stored",
         "a run counts before its last blocks are durable",
-        ("ledger/schedule_runs.py",
-         "        while self._writer.last_add_confirmed + 1 < self.entries:\n"
-         "            await self._wait()\n",
-         ""),
+        (
+            "ledger/schedule_runs.py",
+            "        while self._writer.last_add_confirmed + 1 < self.entries:\n"
+            "            await self._wait()\n",
+            "",
+        ),
         workload="cluster",
     ),
     _mutant(
         "tombstones_lost_in_a_merge",
         "a merge drops tombstones of messages that are in other runs",
-        ("broker/schedule/upkeep.py",
-         "            for mark in map(ScheduleMark, dues_ms, sequences):\n",
-         "            for mark in map(ScheduleMark, dues_ms[:0], sequences):\n"),
+        (
+            "broker/schedule/upkeep.py",
+            "            for mark in map(ScheduleMark, dues_ms, sequences):\n",
+            "            for mark in map(ScheduleMark, dues_ms[:0], sequences):\n",
+        ),
         workload="cluster",
     ),
     _mutant(
         "tombstones_not_replayed",
         "a new owner forgets which messages in runs were cancelled or moved since",
-        ("broker/schedule/core.py",
-         "            case Cancelled(_, targets):\n",
-         "            case Cancelled(_, targets) if self.runs:\n"
-         "                pass\n"
-         "            case Cancelled(_, targets):\n"),
+        (
+            "broker/schedule/core.py",
+            "            case Cancelled(_, targets):\n",
+            "            case Cancelled(_, targets) if self.runs:\n"
+            "                pass\n"
+            "            case Cancelled(_, targets):\n",
+        ),
         workload="cluster",
     ),
     _mutant(
         "scheduled_batches_not_replayed",
         "dedup of the schedule is not rebuilt from its records at a takeover",
-        ("broker/schedule/schedule.py",
-         "            self._positions.sources.replay(\n",
-         "            (lambda *_: None)(\n"),
+        (
+            "broker/schedule/schedule.py",
+            "            self._positions.sources.replay(\n",
+            "            (lambda *_: None)(\n",
+        ),
         workload="cluster",
     ),
     _mutant(
         "schedule_trimmed_by_its_end",
         "ledgers of the schedule are deleted by what is stored, not by what waits",
-        ("broker/schedule/schedule.py",
-         "unneeded = min(self._positions.durable_position, self._before(self.core.oldest))",
-         "unneeded = self._positions.durable_position"),
-        ("broker/schedule/schedule.py",
-         "            unneeded = min(unneeded, self._before(oldest))\n",
-         ""),
+        (
+            "broker/schedule/schedule.py",
+            "unneeded = min(self._positions.durable_position, self._before(self.core.oldest))",
+            "unneeded = self._positions.durable_position",
+        ),
+        (
+            "broker/schedule/schedule.py",
+            "            unneeded = min(unneeded, self._before(oldest))\n",
+            "",
+        ),
         workload="cluster",
     ),
     _mutant(
         "moved_message_stays",
         "a message that is moved waits under its former time as well",
-        ("broker/schedule/core.py",
-         "        self._withdraw(target, record)\n        self.history.moved(",
-         "        self.history.moved("),
+        (
+            "broker/schedule/core.py",
+            "        self._withdraw(target, record)\n        self.history.moved(",
+            "        self.history.moved(",
+        ),
         workload="cluster",
     ),
     _mutant(
         "floor_of_the_schedule_ignored",
         "a message may come to stand before what has fired, which a new owner takes for fired",
-        ("broker/schedule/core.py",
-         "        return max(self.handed.due_ms, self._held_back_ms, 0)\n",
-         "        return 0\n"),
+        (
+            "broker/schedule/core.py",
+            "        return max(self.handed.due_ms, self._held_back_ms, 0)\n",
+            "        return 0\n",
+        ),
         workload="cluster",
     ),
     _mutant(
         "fired_by_the_next_tick",
         "what is due until the clock is looked at again fires now",
-        ("broker/schedule/schedule.py",
-         "            taken = self.core.take(\n                now_ms,",
-         "            taken = self.core.take(\n                now_ms + LOOK_AHEAD_EVERY_MS,"),
+        (
+            "broker/schedule/schedule.py",
+            "            taken = self.core.take(\n                now_ms,",
+            "            taken = self.core.take(\n                now_ms + LOOK_AHEAD_EVERY_MS,",
+        ),
         workload="cluster",
     ),
     _mutant(
         "what_goes_to_a_run_is_unknown",
         "a message that leaves memory for a run while others are looked for is called unknown",
-        ("broker/schedule/requests.py",
-         "                if known is None and place not in in_runs:\n",
-         "                if known is None and place is None:\n"),
+        (
+            "broker/schedule/requests.py",
+            "                if known is None and place not in in_runs:\n",
+            "                if known is None and place is None:\n",
+        ),
         workload="cluster",
     ),
     _mutant(
         "cancelled_message_listed",
         "a list of what waits does not see that a flush took tombstones away while it read runs",
-        ("broker/schedule/schedule.py",
-         "            if runs != list(core.runs.values()):\n                bound = after",
-         "            if len(runs) > len(core.runs):\n                bound = after"),
+        (
+            "broker/schedule/schedule.py",
+            "            if runs != list(core.runs.values()):\n                bound = after",
+            "            if len(runs) > len(core.runs):\n                bound = after",
+        ),
         workload="cluster",
     ),
     _mutant(
         "run_dropped_while_it_is_merged",
         "a run all of which fired is dropped while one is made of it, which is tried for ever",
-        ("broker/schedule/upkeep.py",
-         " or run.ledger_id in self._merged\n",
-         "\n"),
+        ("broker/schedule/upkeep.py", " or run.ledger_id in self._merged\n", "\n"),
         workload="cluster",
     ),
     _mutant(
@@ -578,10 +710,12 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "hand_off_trusts_read_ahead",
         "M16: the successor misses the state that was written after it read ahead",
-        ("ledger/state_log.py",
-         "            await _read_on(reader, read)\n",
-         "            if reader.ledger_id not in read:\n"
-         "                await _read_on(reader, read)\n"),
+        (
+            "ledger/state_log.py",
+            "            await _read_on(reader, read)\n",
+            "            if reader.ledger_id not in read:\n"
+            "                await _read_on(reader, read)\n",
+        ),
         workload="cluster",
     ),
     _mutant(
@@ -599,8 +733,11 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "balance_swaps_roles",
         "the leader makes moves that gain nothing, so topics never come to rest",
-        ("broker/balance/decision.py",
-         "topic.load <= LARGEST_SHARE * difference and gain > best_gain", "difference > 0"),
+        (
+            "broker/balance/decision.py",
+            "topic.load <= LARGEST_SHARE * difference and gain > best_gain",
+            "difference > 0",
+        ),
         workload="cluster",
     ),
     _mutant(
@@ -612,10 +749,12 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "repair_records_before_copying",
         "R18: the record names the new bookie before that has the entries",
-        ("ledger/repair/repairer.py",
-         "                await self._copy(metadata, change)\n",
-         "                version = await self._records.update(change.metadata, version)\n"
-         "                await self._copy(metadata, change)\n"),
+        (
+            "ledger/repair/repairer.py",
+            "                await self._copy(metadata, change)\n",
+            "                version = await self._records.update(change.metadata, version)\n"
+            "                await self._copy(metadata, change)\n",
+        ),
         workload="log",
     ),
     _mutant(
@@ -633,9 +772,11 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "decommission_does_not_wait",
         "R18: a decommission ends while closed ledgers still name the bookie",
-        ("server/tools/decommission.py",
-         "        return bookie in metadata.bookies\n",
-         "        return bookie in metadata.bookies and metadata.state is LedgerState.OPEN\n"),
+        (
+            "server/tools/decommission.py",
+            "        return bookie in metadata.bookies\n",
+            "        return bookie in metadata.bookies and metadata.state is LedgerState.OPEN\n",
+        ),
         workload="log",
     ),
     _mutant(
@@ -659,127 +800,141 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "copy_stored_again",
         "G1: a new owner forgets the watermarks of the entries after the checkpoint",
-        ("broker/state/replication_state.py",
-         "            self._add(*entry)\n", "            pass\n"),
+        (
+            "broker/state/replication_state.py",
+            "            self._add(*entry)\n",
+            "            pass\n",
+        ),
         workload="sites",
     ),
     _mutant(
         "copy_in_flight_stored_again",
         "G1: a copy that is still being written is not recognised",
-        ("broker/replication/receiver.py",
-         "self._appended[ledger] = _Appended(end, self._entries, self._records)", "pass"),
+        (
+            "broker/replication/receiver.py",
+            "self._appended[ledger] = _Appended(end, self._entries, self._records)",
+            "pass",
+        ),
         workload="sites",
     ),
     _mutant(
         "copy_enters_producer_names",
         "G1: replay takes a copy for a batch of a local producer",
-        ("broker/topic/topic_state.py",
-         " and prefix.origin is None:", ":"),
+        ("broker/topic/topic_state.py", " and prefix.origin is None:", ":"),
         workload="sites",
     ),
     _mutant(
         "copy_returns_to_origin",
         "G2: a ring sends messages back to where they came from",
-        ("broker/replication/routes.py",
-         "(self.ring and cluster_of(origin) != self.peer)", "self.ring"),
+        (
+            "broker/replication/routes.py",
+            "(self.ring and cluster_of(origin) != self.peer)",
+            "self.ring",
+        ),
         workload="sites",
     ),
     _mutant(
         "copy_confirmed_before_durable",
         "G3: a frame is confirmed when it arrives",
-        ("broker/replication/receiver.py",
-         "await self._until_stored(entries, records)", "pass"),
+        ("broker/replication/receiver.py", "await self._until_stored(entries, records)", "pass"),
         workload="sites",
     ),
     _mutant(
         "copy_trimmed_before_sent",
         "G3: trimming does not wait for peers",
-        ("broker/topic/retention.py",
-         ", *self._host.replication.floors().values()]", "]"),
+        ("broker/topic/retention.py", ", *self._host.replication.floors().values()]", "]"),
         workload="sites",
     ),
     _mutant(
         "copy_of_schedule_trimmed",
         "G3: the schedule deletes records that a peer has not got",
-        ("broker/schedule/schedule.py",
-         ", *self._replication.unsent_records_after]", "]"),
+        ("broker/schedule/schedule.py", ", *self._replication.unsent_records_after]", "]"),
         workload="sites",
     ),
     _mutant(
         "copy_of_fired_entry",
         "G4: what a schedule fired is copied as well",
-        ("broker/replication/selection.py",
-         "continue\n            mask ^= 1 << index\n", "continue\n"),
+        (
+            "broker/replication/selection.py",
+            "continue\n            mask ^= 1 << index\n",
+            "continue\n",
+        ),
         workload="sites",
     ),
     _mutant(
         "copy_cut_loses_its_ids",
         "G1: the pieces of a cut batch all get the number of its first message",
-        ("broker/replication/selection.py",
-         "number=number + index", "number=number"),
+        ("broker/replication/selection.py", "number=number + index", "number=number"),
         workload="sites",
     ),
     _mutant(
         "copy_id_repeats_after_restore",
         "G8: a restored cluster gives new messages the origin ids of those it has lost",
-        ("broker/replication/own_ids.py",
-         "replica.clock.wall_ms() * LEDGERS_PER_MS", "0"),
+        ("broker/replication/own_ids.py", "replica.clock.wall_ms() * LEDGERS_PER_MS", "0"),
         workload="sites",
     ),
     _mutant(
         "copy_not_sent_again_after_restore",
         "G9: a link does not notice that the peer has lost what it confirmed",
-        ("broker/replication/comparison.py",
-         "and (lost or is_first)", "and is_first"),
+        ("broker/replication/comparison.py", "and (lost or is_first)", "and is_first"),
         workload="sites",
     ),
     _mutant(
         "copy_not_returned_to_restored_origin",
         "G9: a restored cluster does not get its own former messages back",
-        ("broker/replication/comparison.py",
-         "return created_ms_of(origin) > ended_ms", "return False"),
+        (
+            "broker/replication/comparison.py",
+            "return created_ms_of(origin) > ended_ms",
+            "return False",
+        ),
         workload="sites",
     ),
     _mutant(
         "shared_ack_does_not_wait",
         "G5: an acknowledgement that arrives before its message is dropped",
-        ("broker/replication/shared_subscriptions.py",
-         "self._hold(subscription.name, spans)", "pass"),
+        (
+            "broker/replication/shared_subscriptions.py",
+            "self._hold(subscription.name, spans)",
+            "pass",
+        ),
         workload="sites",
     ),
     _mutant(
         "shared_acks_not_sent_again",
         "G5: acknowledgements on a lost link count as sent",
-        ("broker/replication/sender.py",
-         "self._changes.start_over()", "pass"),
+        ("broker/replication/sender.py", "self._changes.start_over()", "pass"),
         workload="sites",
     ),
     _mutant(
         "shared_start_acknowledges",
         "G6: a new subscription at the latest message clears the peer's backlog",
-        ("broker/replication/shared_subscriptions.py",
-         "if not shared.adopted:", "if False:"),
+        ("broker/replication/shared_subscriptions.py", "if not shared.adopted:", "if False:"),
         workload="sites",
     ),
     _mutant(
         "shared_seek_undone",
         "G6: acknowledgements from before a seek are applied after it",
-        ("broker/replication/shared_subscriptions.py",
-         "return sends and shared", "return False and shared"),
+        (
+            "broker/replication/shared_subscriptions.py",
+            "return sends and shared",
+            "return False and shared",
+        ),
         workload="sites",
     ),
     _mutant(
         "complete_before_sent",
         "G7: a time is claimed before the messages up to it are sent",
-        ("broker/replication/sender.py",
-         " and self._has_sent(self._claims[0].end)", ""),
+        ("broker/replication/sender.py", " and self._has_sent(self._claims[0].end)", ""),
         workload="sites",
     ),
     _mutant(
         "complete_by_former_owner",
         "G7: an owner that was replaced goes on claiming times",
-        ("broker/replication/sender.py",
-         "await replica.record_durably(state.cursors[self._route.peer])", "pass"),
+        (
+            "broker/replication/sender.py",
+            "await replica.record_durably(state.cursors[self._route.peer])",
+            "pass",
+        ),
         workload="sites",
     ),
 )

@@ -26,7 +26,16 @@ from tests.sim.mutant_catalog import CATALOG, Mutant
 from tests.sim.run import cpu_s
 
 ROOT = Path(__file__).resolve().parents[2]
-COPIED = ("serverlib", "metadata", "ledger", "bookie", "tenants", "broker", "server", "client/magnetar")
+COPIED = (
+    "serverlib",
+    "metadata",
+    "ledger",
+    "bookie",
+    "tenants",
+    "broker",
+    "server",
+    "client/magnetar",
+)
 
 
 @dataclass(frozen=True)
@@ -55,12 +64,16 @@ def plant(mutant: Mutant, root: Path) -> str:
 def copy_tree(target: Path) -> None:
     for name in COPIED:
         if (ROOT / name).exists():
-            shutil.copytree(ROOT / name, target / name,
-                            ignore=shutil.ignore_patterns("__pycache__", "*.pyc"))
+            shutil.copytree(
+                ROOT / name, target / name, ignore=shutil.ignore_patterns("__pycache__", "*.pyc")
+            )
     (target / "tests").mkdir()
     (target / "tests" / "__init__.py").write_text("")
-    shutil.copytree(ROOT / "tests" / "sim", target / "tests" / "sim",
-                    ignore=shutil.ignore_patterns("__pycache__", "test_*.py"))
+    shutil.copytree(
+        ROOT / "tests" / "sim",
+        target / "tests" / "sim",
+        ignore=shutil.ignore_patterns("__pycache__", "test_*.py"),
+    )
 
 
 def try_mutant(mutant: Mutant, seeds: int, first_seed: int, keep: bool) -> Verdict:
@@ -73,12 +86,22 @@ def try_mutant(mutant: Mutant, seeds: int, first_seed: int, keep: bool) -> Verdi
         if broken:
             return Verdict(mutant, None, "", time.perf_counter() - started, broken)
         environment = dict(
-            os.environ, PYTHONHASHSEED="0", PYTHONPATH=f"{scratch}:{scratch / 'client'}",
+            os.environ,
+            PYTHONHASHSEED="0",
+            PYTHONPATH=f"{scratch}:{scratch / 'client'}",
             PYTHONDONTWRITEBYTECODE="",
         )
         command = [
-            sys.executable, "-m", "tests.sim.run", "--seeds", str(seeds), "--seed",
-            str(first_seed), "--jobs", "1", "--stop-at-first",
+            sys.executable,
+            "-m",
+            "tests.sim.run",
+            "--seeds",
+            str(seeds),
+            "--seed",
+            str(first_seed),
+            "--jobs",
+            "1",
+            "--stop-at-first",
         ]
         if mutant.workload:
             command += ["--workload", mutant.workload]
@@ -115,16 +138,21 @@ def main() -> int:
         for verdict in verdicts:
             missed += verdict.seed is None
             _tell(verdict)
-    print(f"\n{len(chosen) - missed} of {len(chosen)} mutants found in "
-          f"{time.perf_counter() - started:.1f} s ({cpu_s():.1f} s of CPU)")
+    print(
+        f"\n{len(chosen) - missed} of {len(chosen)} mutants found in "
+        f"{time.perf_counter() - started:.1f} s ({cpu_s():.1f} s of CPU)"
+    )
     return 1 if missed else 0
 
 
 def _tell(verdict: Verdict) -> None:
     name = f"{verdict.mutant.name:38}"
     if verdict.seed is not None:
-        print(f"{name} found by seed {verdict.seed:4} in {verdict.seconds:5.1f} s: "
-              f"{verdict.evidence[:110]}", flush=True)
+        print(
+            f"{name} found by seed {verdict.seed:4} in {verdict.seconds:5.1f} s: "
+            f"{verdict.evidence[:110]}",
+            flush=True,
+        )
     elif verdict.broken:
         print(f"{name} CANNOT BE PLANTED: {verdict.broken}", flush=True)
     else:

@@ -49,8 +49,18 @@ class Pipe:
 class Side:
     """One end of a link; implements `FrameLink`."""
 
-    __slots__ = ("_fabric", "context", "host", "link", "on_closed", "on_frame", "open", "out",
-                 "peer", "told")
+    __slots__ = (
+        "_fabric",
+        "context",
+        "host",
+        "link",
+        "on_closed",
+        "on_frame",
+        "open",
+        "out",
+        "peer",
+        "told",
+    )
 
     def __init__(self, fabric: Fabric, host: Host, peer: str) -> None:
         self._fabric = fabric
@@ -71,8 +81,10 @@ class Side:
 
     def send(self, *parts: Buffer) -> None:
         if self.open and self.host.alive:
-            self._fabric.send(self.out, parts[0] if len(parts) == 1 and
-                              isinstance(parts[0], bytes) else b"".join(parts))
+            self._fabric.send(
+                self.out,
+                parts[0] if len(parts) == 1 and isinstance(parts[0], bytes) else b"".join(parts),
+            )
 
     def send_object(self, message: object) -> None:
         """Send a message that needs no bytes (client links, whose codec is not simulated)."""
@@ -312,8 +324,10 @@ class Fabric:
         self.send(side.out, None)
 
     def _forget(self, link: Link) -> None:
-        for host in {link.first.host.name: link.first.host,
-                     link.second.host.name: link.second.host}.values():
+        for host in {
+            link.first.host.name: link.first.host,
+            link.second.host.name: link.second.host,
+        }.values():
             if link in host.links:
                 host.links.remove(link)
 

@@ -28,8 +28,14 @@ class _Tool(Process):
         network = SimNetwork(self.world.fabric, self.host)
         client = FramedBookieClient(network, directory.address, keys, self.clock, chance)
         parts = RepairParts(
-            self.store, directory, client, self.clock, chance, self.world.config.repair,
-            CopyCounters())
+            self.store,
+            directory,
+            client,
+            self.clock,
+            chance,
+            self.world.config.repair,
+            CopyCounters(),
+        )
         await parts.roster.refresh()
         return parts
 

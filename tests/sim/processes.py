@@ -160,20 +160,35 @@ class BookieProcess(Process):
         world = self.world
         file_bytes = world.config.log_file_bytes
         limits = BookieLimits(
-            file_bytes=file_bytes, index_batch_records=8, read_only_below_bytes=1,
-            reserve_bytes=1, idle_mark_s=0.05, index_flush_bytes=file_bytes,
-            space_check_interval_s=0.5, cache_bytes=world.config.bookie_cache_bytes,
+            file_bytes=file_bytes,
+            index_batch_records=8,
+            read_only_below_bytes=1,
+            reserve_bytes=1,
+            idle_mark_s=0.05,
+            index_flush_bytes=file_bytes,
+            space_check_interval_s=0.5,
+            cache_bytes=world.config.bookie_cache_bytes,
         )
         settings = BookieSettings(
-            BookieId(self.name), Address(self.name, BOOKIE_PORT), limits=limits,
-            gc_interval_s=world.config.garbage_interval_s, mark_interval_s=0.1,
-            absent_for_s=1.0, runs_repair=world.config.repair is not None,
+            BookieId(self.name),
+            Address(self.name, BOOKIE_PORT),
+            limits=limits,
+            gc_interval_s=world.config.garbage_interval_s,
+            mark_interval_s=0.1,
+            absent_for_s=1.0,
+            runs_repair=world.config.repair is not None,
             repair=world.config.repair or RepairLimits(),
             accept_loss=bool(self.machine.rotten) and COOKIE_NAME not in self.machine.files,
         )
         node = BookieNode(
-            settings, self.store, SimNetwork(world.fabric, self.host), self.disk, self.index,
-            self.clock, self.chance(), on_fatal=lambda error: self.exit(f"fatal: {error}"),
+            settings,
+            self.store,
+            SimNetwork(world.fabric, self.host),
+            self.disk,
+            self.index,
+            self.clock,
+            self.chance(),
+            on_fatal=lambda error: self.exit(f"fatal: {error}"),
         )
         end_limbo = node.storage.states.end_limbo
 

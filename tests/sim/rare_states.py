@@ -30,7 +30,11 @@ FENCE_OF_UNKNOWN = "fence of an unknown ledger"
 ROLL = "roll"
 TOO_FEW_BOOKIES = "write with too few bookies"
 REQUIRED = (
-    ACK_DURING_ENSEMBLE_CAS, RECOVERY_BESIDE_WRITER, TORN_TAIL, FENCE_OF_UNKNOWN, ROLL,
+    ACK_DURING_ENSEMBLE_CAS,
+    RECOVERY_BESIDE_WRITER,
+    TORN_TAIL,
+    FENCE_OF_UNKNOWN,
+    ROLL,
     TOO_FEW_BOOKIES,
 )
 ENSEMBLE_CHANGE = "ensemble change"
@@ -75,8 +79,10 @@ class RareStates:
                 strike, self.on_ensemble_write = self.on_ensemble_write, None
                 strike()
 
-        if method == "put" and self.on_record_write is not None and (
-            arguments[0].startswith("/topics/")
+        if (
+            method == "put"
+            and self.on_record_write is not None
+            and (arguments[0].startswith("/topics/"))
         ):
             strike, self.on_record_write = self.on_record_write, None
             strike()
@@ -134,7 +140,6 @@ class RareStates:
         if answered and reply.last_entry_id < 0 and (bookie, ledger_id) not in self._added:
             self.counts[FENCE_OF_UNKNOWN] += 1
 
-
     def collect(self) -> Counter[str]:
         """All counters, with those that others keep."""
         world, counts = self._world, self.counts
@@ -187,8 +192,9 @@ class RecordingClient:
     async def read(self, bookie: BookieId, request: ReadRequest) -> ReadReply:
         reply = await self._inner.read(bookie, request)
         for entry in reply.entries:
-            self._values.check(f"{bookie} to {self._host}", request.ledger_id, entry.entry_id,
-                               entry.body)
+            self._values.check(
+                f"{bookie} to {self._host}", request.ledger_id, entry.entry_id, entry.body
+            )
         return reply
 
     async def read_lac(self, bookie: BookieId, request: ReadLacRequest) -> ReadLacReply:

@@ -22,7 +22,8 @@ def promised(ledger: LedgerMetadata) -> set[tuple[str, int]]:
     end = ledger.last_entry + 1 if closed else ledger.fragments[-1].first_entry
     return {
         (ledger.fragment_for(entry).ensemble[(entry + offset) % ledger.ensemble_size], entry)
-        for entry in range(end) for offset in range(ledger.write_quorum)
+        for entry in range(end)
+        for offset in range(ledger.write_quorum)
     }
 
 

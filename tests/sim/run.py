@@ -1,7 +1,7 @@
 """Runs seeds of the simulator over several processes and prints what was found.
 
-    python -m tests.sim.run --seeds 2000 --jobs 2              from a random seed on
-    python -m tests.sim.run --seed 17 --seeds 1 --trace        replays one seed
+python -m tests.sim.run --seeds 2000 --jobs 2              from a random seed on
+python -m tests.sim.run --seed 17 --seeds 1 --trace        replays one seed
 """
 
 from __future__ import annotations
@@ -123,8 +123,10 @@ def _show(seed: int, workload: str | None) -> int:
         print(line)
     for violation in outcome.violations:
         print("VIOLATION", violation)
-    print(f"seed {seed} {outcome.workload}: {outcome.acknowledged} acknowledged, trace "
-          f"{outcome.digest}, faults {dict(outcome.faults)}")
+    print(
+        f"seed {seed} {outcome.workload}: {outcome.acknowledged} acknowledged, trace "
+        f"{outcome.digest}, faults {dict(outcome.faults)}"
+    )
     return 1 if outcome.violations else 0
 
 
@@ -168,17 +170,22 @@ class Summary:
             print(f"seed {outcome.seed} ({outcome.workload}) FAILED, trace {outcome.digest}:")
             for problem in problems[:6]:
                 print(f"    {problem}")
-            print(f"    replay: PYTHONHASHSEED=0 python -m tests.sim.run --seed {outcome.seed} "
-                  f"--workload {outcome.workload} --trace", flush=True)
+            print(
+                f"    replay: PYTHONHASHSEED=0 python -m tests.sim.run --seed {outcome.seed} "
+                f"--workload {outcome.workload} --trace",
+                flush=True,
+            )
 
     def print(self, elapsed_s: float) -> None:
         from tests.sim.rare_states import REQUIRED
 
-        print(f"\n{self.seeds} seeds ({_listed(self.workloads)}) in {elapsed_s:.1f} s "
-              f"({cpu_s():.1f} s of CPU): {len(self.failed)} failed; "
-              f"{self.acknowledged} publishes acknowledged, "
-              f"at least {self.least_acknowledged} and {self.least_faults} faults a seed; "
-              f"{self.virtual_s:.0f} virtual s, {self.steps} steps")
+        print(
+            f"\n{self.seeds} seeds ({_listed(self.workloads)}) in {elapsed_s:.1f} s "
+            f"({cpu_s():.1f} s of CPU): {len(self.failed)} failed; "
+            f"{self.acknowledged} publishes acknowledged, "
+            f"at least {self.least_acknowledged} and {self.least_faults} faults a seed; "
+            f"{self.virtual_s:.0f} virtual s, {self.steps} steps"
+        )
         print("faults: " + _listed(self.faults))
         print(f"{'rare state':45} {'seeds':>7} {'share':>7} {'times':>8}")
         names = {*self.rare_total, *REQUIRED}
@@ -188,8 +195,9 @@ class Summary:
             mark = "  TOO RARE" if too_rare else ""
             if too_rare and self.seeds >= SEEDS_TO_JUDGE_RARITY:
                 self.too_rare.append(name)
-            print(f"{name:45} {self.rare_seeds[name]:7} {share:7.1%} "
-                  f"{self.rare_total[name]:8}{mark}")
+            print(
+                f"{name:45} {self.rare_seeds[name]:7} {share:7.1%} {self.rare_total[name]:8}{mark}"
+            )
         if self.failed:
             print("failed seeds:", *self.failed[:50])
 

@@ -68,8 +68,10 @@ class Operator(Client):
         if chance.random() < LISTING_SHARE:
             return Change((), NEVER)
         found = [
-            message for message in self.world.schedule.messages.values()
-            if message.place is not None and message.name[1] % self._of == self._number
+            message
+            for message in self.world.schedule.messages.values()
+            if message.place is not None
+            and message.name[1] % self._of == self._number
             and not (message.changing or message.uncertain)
         ]
         waiting = [one for one in found if _due_ms(one, now_ms) >= now_ms]
@@ -85,10 +87,14 @@ class Operator(Client):
     def _ask(self, stream: Stream, request_id: int, change: Change) -> None:
         known = self.world.schedule.messages
         places = [known[name].place for name in change.names]
-        stream.send(messages.ChangeSchedule(
-            request_id, self.world.topic, [place for place in places if place is not None],
-            change.due_ms,
-        ))
+        stream.send(
+            messages.ChangeSchedule(
+                request_id,
+                self.world.topic,
+                [place for place in places if place is not None],
+                change.due_ms,
+            )
+        )
 
     def _take(self, answer: messages.ScheduleAnswers) -> None:
         if answer.error is not None:

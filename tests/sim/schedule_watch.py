@@ -131,8 +131,11 @@ class ScheduleWatch:
             (due_ms,) = message.due_ms
             if due_ms is NEVER and message.place in places:
                 self._tell(f"{message.name} was cancelled, and listed at {asked_s}")
-            elif due_ms is not NEVER and due_ms > clock_ms and message.place is not None and (
-                message.place not in places
+            elif (
+                due_ms is not NEVER
+                and due_ms > clock_ms
+                and message.place is not None
+                and (message.place not in places)
             ):
                 self._tell(f"{message.name} waits, and was not listed at {asked_s}")
 
@@ -225,15 +228,18 @@ class ScheduleWatch:
             if message.place not in (None, scheduled):
                 self._tell(f"{name}, scheduled as {message.place}, was delivered as {scheduled}")
             marks = [
-                (asked_ms, mark) for asked_ms, mark in self._marks.get(scheduled, ())
+                (asked_ms, mark)
+                for asked_ms, mark in self._marks.get(scheduled, ())
                 if before < mark <= entry.mark
             ]
             wanted = [(mark, asked_ms) for asked_ms, mark in marks if asked_ms in message.due_ms]
             if not marks:
                 self._tell(f"{name} at {place} is out of order, behind {before}")
             elif not wanted:
-                self._tell(f"{name} at {place} was delivered for {marks}, and was to be due at"
-                           f" {message.due_ms}")
+                self._tell(
+                    f"{name} at {place} was delivered for {marks}, and was to be due at"
+                    f" {message.due_ms}"
+                )
             else:
                 shown_ms = max(clock_ms, before.due_ms)  # perhaps by an earlier owner's clock
                 before, asked_ms = min(wanted)

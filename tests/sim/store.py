@@ -109,9 +109,7 @@ class MetadataTree:
         self._add(path, value, session if ephemeral else 0)
         return 0
 
-    def put(
-        self, path: str, value: bytes, version: int, guard: Guard | None = None
-    ) -> int:
+    def put(self, path: str, value: bytes, version: int, guard: Guard | None = None) -> int:
         check_value(path, value)
         self._check_guard(guard)
         node = self._node(path)
@@ -177,7 +175,11 @@ class MetadataService:
     """The tree as a host of the fabric: sessions, expiry and the delivery of watches."""
 
     def __init__(
-        self, loop: SimLoop, chance: random.Random, trace: Trace, fabric: Fabric,
+        self,
+        loop: SimLoop,
+        chance: random.Random,
+        trace: Trace,
+        fabric: Fabric,
         times: StoreTimes | None = None,
     ) -> None:
         self.loop = loop
@@ -203,8 +205,10 @@ class MetadataService:
     def reachable(self, host: Host) -> bool:
         blocked = self.fabric.blocked
         return (
-            self.up and host.alive
-            and not blocked(host.name, STORE_HOST) and not blocked(STORE_HOST, host.name)
+            self.up
+            and host.alive
+            and not blocked(host.name, STORE_HOST)
+            and not blocked(STORE_HOST, host.name)
         )
 
     def expire(self, store: SimStore) -> None:
@@ -429,9 +433,7 @@ class SimStore:
         version: int = await self._call("create", path, value, ephemeral)
         return version
 
-    async def put(
-        self, path: str, value: bytes, version: int, guard: Guard | None = None
-    ) -> int:
+    async def put(self, path: str, value: bytes, version: int, guard: Guard | None = None) -> int:
         new_version: int = await self._call("put", path, value, version, guard)
         return new_version
 

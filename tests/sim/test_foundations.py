@@ -113,12 +113,15 @@ class Echo:
         return on_frame, on_closed
 
 
-async def connected(fabric: Fabric, client: Host, server: Host, echo: Echo, replies: list[bytes],
-                    ends: list[str]):  # type: ignore[no-untyped-def]
+async def connected(
+    fabric: Fabric, client: Host, server: Host, echo: Echo, replies: list[bytes], ends: list[str]
+):  # type: ignore[no-untyped-def]
     await SimNetwork(fabric, server).listen(Address(server.name, 7), echo.accept)
     return await SimNetwork(fabric, client).connect(
-        Address(server.name, 7), lambda frame: replies.append(bytes(frame)),
-        lambda: ends.append("closed"), 1.0,
+        Address(server.name, 7),
+        lambda frame: replies.append(bytes(frame)),
+        lambda: ends.append("closed"),
+        1.0,
     )
 
 
@@ -185,8 +188,9 @@ def test_a_power_cut_keeps_what_was_synced_and_mangles_the_rest() -> None:
             await file.append_and_sync([b"a" * 100])
             await file.append_and_sync([b"b" * 100])
 
-        async def scenario(loop: SimLoop = loop, machine: Machine = machine,
-                           lane: Lane = lane, write=write) -> None:  # type: ignore[no-untyped-def]
+        async def scenario(
+            loop: SimLoop = loop, machine: Machine = machine, lane: Lane = lane, write=write
+        ) -> None:  # type: ignore[no-untyped-def]
             loop.spawn(lane, write())
             while not machine.files or machine.files["log"].durable_bytes < 100:
                 await asyncio.sleep(0.00001)
@@ -211,8 +215,9 @@ def test_a_killed_process_leaves_bytes_that_a_later_power_cut_may_take() -> None
             file = await machine.boot().create("log")
             await file.append_and_sync([b"b" * 100])
 
-        async def scenario(loop: SimLoop = loop, machine: Machine = machine,
-                           lane: Lane = lane, write=write) -> None:  # type: ignore[no-untyped-def]
+        async def scenario(
+            loop: SimLoop = loop, machine: Machine = machine, lane: Lane = lane, write=write
+        ) -> None:  # type: ignore[no-untyped-def]
             loop.spawn(lane, write())
             while not machine._flying:
                 await asyncio.sleep(0.00001)
@@ -259,8 +264,9 @@ def test_rot_stays_before_the_newest_append() -> None:
 def test_a_store_loses_answers_of_applied_writes_and_sessions_unnoticed() -> None:
     loop = make_loop()
     fabric = make_fabric(loop)
-    service = MetadataService(loop, random.Random(3), Trace(loop), fabric,
-                              StoreTimes(loss_chance=0.5))
+    service = MetadataService(
+        loop, random.Random(3), Trace(loop), fabric, StoreTimes(loss_chance=0.5)
+    )
     host = fabric.boot("broker")
     outcomes = {"applied": 0, "lost": 0}
 

@@ -22,13 +22,12 @@ class Subscription(SimpleNamespace):
 
 
 def session(subscription: Any, name: str) -> ConsumerSession:
-    return cast("ConsumerSession", SimpleNamespace(
-        _subscription=subscription, name=name, closed=False))
+    return cast(
+        "ConsumerSession", SimpleNamespace(_subscription=subscription, name=name, closed=False)
+    )
 
 
-def deliver(
-    watch: KeyedWatch, consumer: ConsumerSession, entry_id: int, key: str = "k"
-) -> None:
+def deliver(watch: KeyedWatch, consumer: ConsumerSession, entry_id: int, key: str = "k") -> None:
     watch.delivered_messages(consumer, [Delivered((1, entry_id, 0), key, ("p", entry_id))])
 
 

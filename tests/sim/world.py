@@ -59,9 +59,7 @@ class World:
         seed = config.seed
         loop = SimLoop(random.Random(f"{seed}/loop"), step_limit=1_500_000)
         self.loop, self.trace = shared or (loop, Trace(loop, keep_trace))
-        self.fabric = Fabric(
-            self.loop, random.Random(f"{seed}/network"), self.trace, config.links
-        )
+        self.fabric = Fabric(self.loop, random.Random(f"{seed}/network"), self.trace, config.links)
         self.service = MetadataService(
             self.loop, random.Random(f"{seed}/metadata"), self.trace, self.fabric, config.store
         )
@@ -116,15 +114,25 @@ class World:
         except (AssertionError, MagnetarError, LedgerError) as error:
             self.violations.append(f"{type(error).__name__} in the world: {error!r}")
         return Outcome(
-            self.config.seed, self.config.workload, self._all_violations(),
-            len(self.history.acks), self.injector.counts, self.rare.collect(),
-            self.trace.digest, self.loop.time(), self.loop.steps, self.trace.lines or [],
+            self.config.seed,
+            self.config.workload,
+            self._all_violations(),
+            len(self.history.acks),
+            self.injector.counts,
+            self.rare.collect(),
+            self.trace.digest,
+            self.loop.time(),
+            self.loop.steps,
+            self.trace.lines or [],
         )
 
     def _all_violations(self) -> list[str]:
         return (
-            self.audit.violations + self.values.violations + self.history.violations
-            + self.violations + [f"unhandled {error}" for error in self.loop.errors]
+            self.audit.violations
+            + self.values.violations
+            + self.history.violations
+            + self.violations
+            + [f"unhandled {error}" for error in self.loop.errors]
         )
 
     async def _phases(self) -> None:

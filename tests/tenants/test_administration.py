@@ -94,8 +94,7 @@ async def test_policies_of_topics_go_with_their_namespace(
 
 
 async def test_a_namespace_that_gets_a_topic_while_it_is_deleted_stays(
-    session: EmbeddedSession, administration: TenantAdministration,
-    monkeypatch: pytest.MonkeyPatch,
+    session: EmbeddedSession, administration: TenantAdministration, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     topics = TopicRepository(session)
     delete = NamespaceRepository.delete
@@ -113,8 +112,10 @@ async def test_a_namespace_that_gets_a_topic_while_it_is_deleted_stays(
 
 async def test_what_is_not_there_is_said_so(administration: TenantAdministration) -> None:
     for call in (
-        administration.get_tenant("x"), administration.delete_tenant("x"),
-        administration.list_namespaces("x"), administration.get_namespace("shop", "x"),
+        administration.get_tenant("x"),
+        administration.delete_tenant("x"),
+        administration.list_namespaces("x"),
+        administration.get_namespace("shop", "x"),
         administration.delete_namespace("shop", "x"),
         administration.change_namespace_policies("shop", "x", {}),
     ):
@@ -189,10 +190,12 @@ async def test_concurrent_changes_all_take_effect(
 ) -> None:
     changes = [{"retention_minutes": 5}, {"retention_bytes": 6}, {"max_ledger_entries": 7}]
 
-    await asyncio.gather(*(
-        administration.change_namespace_policies("shop", "orders", change) for change in changes
-    ))
+    await asyncio.gather(
+        *(administration.change_namespace_policies("shop", "orders", change) for change in changes)
+    )
 
     assert await stored(session) == {
-        "retention_minutes": 5, "retention_bytes": 6, "max_ledger_entries": 7,
+        "retention_minutes": 5,
+        "retention_bytes": 6,
+        "max_ledger_entries": 7,
     }

@@ -49,8 +49,12 @@ def test_bounds_are_inclusive_and_named_in_the_error(setting) -> None:  # type: 
 @pytest.mark.parametrize(
     ("name", "value"),
     [
-        ("ack_quorum", True), ("ack_quorum", "2"), ("ack_quorum", 2.0), ("ack_quorum", None),
-        ("deduplication", 1), ("deduplication", "true"),
+        ("ack_quorum", True),
+        ("ack_quorum", "2"),
+        ("ack_quorum", 2.0),
+        ("ack_quorum", None),
+        ("deduplication", 1),
+        ("deduplication", "true"),
     ],
 )
 def test_a_value_of_another_type_is_refused_by_name(name: str, value: object) -> None:
@@ -102,12 +106,19 @@ def test_overlay_changes_only_what_is_named() -> None:
     assert policies.retention_bytes == UNLIMITED
 
 
-@pytest.mark.parametrize(("set_", "kept_ms"), [
-    ({}, 0), ({"retention_minutes": 2}, 120_000), ({"retention_minutes": -1}, math.inf),
-    ({"retention_bytes": 5}, math.inf), ({"retention_bytes": 0}, 0), ({"retention_bytes": -1}, 0),
-    ({"retention_bytes": 5, "retention_minutes": 0}, 0),
-    ({"retention_bytes": 5, "retention_minutes": 1}, 60_000),
-])
+@pytest.mark.parametrize(
+    ("set_", "kept_ms"),
+    [
+        ({}, 0),
+        ({"retention_minutes": 2}, 120_000),
+        ({"retention_minutes": -1}, math.inf),
+        ({"retention_bytes": 5}, math.inf),
+        ({"retention_bytes": 0}, 0),
+        ({"retention_bytes": -1}, 0),
+        ({"retention_bytes": 5, "retention_minutes": 0}, 0),
+        ({"retention_bytes": 5, "retention_minutes": 1}, 60_000),
+    ],
+)
 def test_a_size_alone_bounds_what_is_kept(set_: dict[str, int], kept_ms: float) -> None:
     assert TopicPolicies().overlay(set_).retention_ms == kept_ms
 
@@ -120,7 +131,10 @@ def test_changes_are_read_as_people_type_them() -> None:
     typed = ["ack_quorum=1", " deduplication = False", "retention_bytes=-1", "ensemble_size="]
 
     assert parse_changes(typed) == {
-        "ack_quorum": 1, "deduplication": False, "retention_bytes": -1, "ensemble_size": None,
+        "ack_quorum": 1,
+        "deduplication": False,
+        "retention_bytes": -1,
+        "ensemble_size": None,
     }
 
 
@@ -130,24 +144,30 @@ def test_what_cannot_be_read_is_refused(typed: str) -> None:
         parse_changes([typed])
 
 
-@pytest.mark.parametrize(("typed", "stored"), [
-    ("retention_minutes=1h", {"retention_minutes": 60}),
-    ("retention-minutes=60", {"retention_minutes": 60}),
-    ("retention_bytes=10MB", {"retention_bytes": 10 << 20}),
-    ("message_ttl_ms=1.5 s", {"message_ttl_ms": 1_500}),
-    ("backlog_quota_policy=producer-reject", {"backlog_quota_policy": "producer_reject"}),
-])
+@pytest.mark.parametrize(
+    ("typed", "stored"),
+    [
+        ("retention_minutes=1h", {"retention_minutes": 60}),
+        ("retention-minutes=60", {"retention_minutes": 60}),
+        ("retention_bytes=10MB", {"retention_bytes": 10 << 20}),
+        ("message_ttl_ms=1.5 s", {"message_ttl_ms": 1_500}),
+        ("backlog_quota_policy=producer-reject", {"backlog_quota_policy": "producer_reject"}),
+    ],
+)
 def test_a_level_takes_units_and_stores_numbers(typed: str, stored: dict[str, object]) -> None:
     assert parse_changes([typed]) == stored
     assert checked_to_store(policy_changes([typed]), Level.TOPIC) == stored
 
 
-@pytest.mark.parametrize(("name", "text", "told"), [
-    ("retention_minutes", "90s", "no whole number of minutes"),
-    ("retention_minutes", "10MB", "write a number of minutes"),
-    ("max_ledger_entries", "1h", "must be a whole number"),
-    ("max_message_size_bytes", "1GB", "must be from"),
-])
+@pytest.mark.parametrize(
+    ("name", "text", "told"),
+    [
+        ("retention_minutes", "90s", "no whole number of minutes"),
+        ("retention_minutes", "10MB", "write a number of minutes"),
+        ("max_ledger_entries", "1h", "must be a whole number"),
+        ("max_message_size_bytes", "1GB", "must be from"),
+    ],
+)
 def test_a_unit_that_does_not_fit_is_refused(name: str, text: str, told: str) -> None:
     with pytest.raises(PolicyError, match=told):
         checked_to_store({name: text}, Level.TOPIC)
@@ -169,5 +189,6 @@ def test_a_choice_is_one_of_the_words_that_the_error_lists() -> None:
 
 def test_a_choice_is_typed_as_it_is_written() -> None:
     assert parse_changes(["backlog_quota_policy=Evict_Oldest", "dead_letter_expired=true"]) == {
-        "backlog_quota_policy": "evict_oldest", "dead_letter_expired": True,
+        "backlog_quota_policy": "evict_oldest",
+        "dead_letter_expired": True,
     }

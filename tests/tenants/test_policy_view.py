@@ -54,5 +54,7 @@ async def test_what_holds_tells_where_it_comes_from(session: EmbeddedSession) ->
     assert shown["retention_minutes"] == (2, "namespace")
     assert shown["deduplication"] == (False, "topic")
     assert (cluster["retention_minutes"].value, cluster["retention_minutes"].source) == (
-        1, "cluster")
+        1,
+        "cluster",
+    )
     assert found["ack_quorum"].meaning

@@ -98,9 +98,7 @@ async def test_a_namespace_made_later_is_found(
 
 
 async def test_levels_are_read_once_until_they_change(
-    session: EmbeddedSession,
-    administration: TenantAdministration,
-    monkeypatch: pytest.MonkeyPatch,
+    session: EmbeddedSession, administration: TenantAdministration, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     resolver = PolicyResolver(session)
     changed = asyncio.Event()
@@ -121,9 +119,7 @@ async def test_levels_are_read_once_until_they_change(
 
 
 async def test_a_change_during_the_read_is_not_kept_out(
-    session: EmbeddedSession,
-    administration: TenantAdministration,
-    monkeypatch: pytest.MonkeyPatch,
+    session: EmbeddedSession, administration: TenantAdministration, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     resolver = PolicyResolver(session)
     changed = asyncio.Event()
@@ -162,9 +158,7 @@ async def test_an_unreadable_level_is_an_error_and_is_not_remembered(
     assert await resolver.resolve(TOPIC) == TopicPolicies()
 
 
-async def test_a_bad_stored_value_names_the_setting_and_the_level(
-    session: EmbeddedSession,
-) -> None:
+async def test_a_bad_stored_value_names_the_setting_and_the_level(session: EmbeddedSession) -> None:
     await NamespaceRepository(session).update(
         NamespaceRecord("shop", "orders", {"ack_quorum": "two"}), 0
     )

@@ -23,7 +23,8 @@ class Cluster:
 
     async def merge(self, theirs=()):
         return await SharedSettings(self.session, self.clock).merge(
-            self.name, "public/default", theirs)
+            self.name, "public/default", theirs
+        )
 
     async def exchange(self, other) -> None:
         await self.merge(await other.merge(await self.merge()))
@@ -68,8 +69,10 @@ async def test_random_changes_and_exchanges_converge(clusters):
         assert await first.policies() == await second.policies() == await third.policies()
 
 
-@pytest.mark.parametrize("key, value", [
-    ("policy message_ttl_ms", "-5"), ("policy message_ttl_ms", "{"), ("grant x", "7")])
+@pytest.mark.parametrize(
+    "key, value",
+    [("policy message_ttl_ms", "-5"), ("policy message_ttl_ms", "{"), ("grant x", "7")],
+)
 async def test_what_this_cluster_could_not_read_is_not_stored(clusters, key, value):
     with pytest.raises((InvalidArgument, InvalidFrame)):
         await clusters[0].merge([Stamped(5, "other", key, value)])

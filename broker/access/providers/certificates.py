@@ -11,7 +11,10 @@ from magnetar.identity import Credentials, Identity
 
 COMMON_NAME: Final = "cn"
 ALTERNATIVE_NAMES: Final[dict[str, Any]] = {
-    "dns": x509.DNSName, "uri": x509.UniformResourceIdentifier, "email": x509.RFC822Name}
+    "dns": x509.DNSName,
+    "uri": x509.UniformResourceIdentifier,
+    "email": x509.RFC822Name,
+}
 
 
 class CertificateProvider:
@@ -30,7 +33,8 @@ class CertificateProvider:
         if not (names := self._names(certificate)):
             raise Unauthorized(
                 f"the certificate has no {self._kind.upper()} name, which would be the role; get"
-                " one that has")
+                " one that has"
+            )
         return Identity(names[0], certificate.not_valid_after_utc.timestamp())
 
     def _names(self, certificate: x509.Certificate) -> list[Any]:

@@ -32,7 +32,9 @@ with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # p
 ROLE_PREFIX: Final = "ldap:"
 """Keeps a user of the directory who is called `root` from being the cluster's `root`."""
 _ACCOUNT_REFUSED: Final = (
-    exceptions.LDAPUnwillingToPerformResult, exceptions.LDAPConstraintViolationResult)
+    exceptions.LDAPUnwillingToPerformResult,
+    exceptions.LDAPConstraintViolationResult,
+)
 """Results 53 and 19: FreeIPA and 389 Directory Server answer so for disabled and locked users."""
 
 _log = logging.getLogger(__name__)
@@ -73,11 +75,17 @@ class LdapProvider:
     @contextmanager
     def _connected(self, url: SplitResult) -> Iterator[Any]:
         server = ldap3.Server(
-            url.hostname, url.port, use_ssl=url.scheme == "ldaps", tls=self._tls,
-            get_info=ldap3.NONE, connect_timeout=self._timeout_s)
+            url.hostname,
+            url.port,
+            use_ssl=url.scheme == "ldaps",
+            tls=self._tls,
+            get_info=ldap3.NONE,
+            connect_timeout=self._timeout_s,
+        )
         # Following a referral would send the password to whichever server it names.
         connection = ldap3.Connection(
-            server, auto_referrals=False, raise_exceptions=True, receive_timeout=self._timeout_s)
+            server, auto_referrals=False, raise_exceptions=True, receive_timeout=self._timeout_s
+        )
         try:
             connection.open()
             local = is_loopback(server.host) and not self._settings.trust_certs
@@ -96,8 +104,11 @@ class LdapProvider:
             raise ConnectionFailed("the directory refuses --ldap-bind-dn or its password")
         attribute = self._settings.user_attribute
         connection.search(
-            self._base, _equals(attribute, credentials.username), attributes=[attribute],
-            size_limit=2)
+            self._base,
+            _equals(attribute, credentials.username),
+            attributes=[attribute],
+            size_limit=2,
+        )
         users = [one for one in connection.response if one["type"] == "searchResEntry"]
         if len(users) > 1:
             _log.warning("several LDAP entries have %s=%r", attribute, credentials.username)
@@ -133,7 +144,8 @@ class _VerifiedTls(ldap3.Tls):  # type: ignore[misc]
 
     def wrap_socket(self, connection: Any, do_handshake: bool = False) -> None:
         connection.socket = self._context.wrap_socket(
-            connection.socket, server_hostname=connection.server.host)
+            connection.socket, server_hostname=connection.server.host
+        )
 
 
 def _bind(connection: Any, entry: str, password: str) -> bool:

@@ -38,20 +38,23 @@ class OidcProvider:
         if not settings.audience:
             raise InvalidArgument(
                 "--oidc-issuer needs --oidc-audience; otherwise tokens that were issued for any"
-                " other service would be accepted")
+                " other service would be accepted"
+            )
         if settings.jwks_url and len(settings.issuers) > 1:
             raise InvalidArgument("--oidc-jwks-url goes with a single --oidc-issuer")
         if settings.token_file and len(settings.issuers) > 1:
             raise InvalidArgument(
                 "--oidc-token-file goes with a single --oidc-issuer; the others would get the token"
-                " too")
+                " too"
+            )
         self._settings = settings
         self._credentials()
         self._throttle = Throttle(clock)
         self._jwks_url = settings.jwks_url and secure_url(settings.jwks_url, "--oidc-jwks-url")
         self._issuer = issuer if self._jwks_url else secure_url(issuer, "--oidc-issuer")
         self._verifier = Verifier(
-            settings.audience, "", settings.role_claim, settings.groups_claim, must_expire=True)
+            settings.audience, "", settings.role_claim, settings.groups_claim, must_expire=True
+        )
         self._limits = limits
         self._clock = clock
         self._keys: list[Key] = []
@@ -93,17 +96,20 @@ class OidcProvider:
         file, trust_certs = self._settings.token_file, self._settings.trust_certs
         return (
             file and f"Bearer {AuthenticationToken(Path(file)).token()}",
-            client_context(TlsSettings(trust_certs=trust_certs)) if trust_certs else None)
+            client_context(TlsSettings(trust_certs=trust_certs)) if trust_certs else None,
+        )
 
     def _fetch(self) -> None:
         timeout_s, credentials = self._limits.timeout_s, self._credentials()
         with self._throttle.requests():
             url = self._jwks_url or secure_url(
                 discover(self._issuer, timeout_s, *credentials).get("jwks_uri"),
-                f"the jwks_uri of {self._issuer}")
+                f"the jwks_uri of {self._issuer}",
+            )
             listed = fetch(url, timeout_s, None, *credentials).get("keys")
         keys = [*filter(None, map(Key.from_jwk, listed))] if isinstance(listed, list) else []
         if not 1 <= len(keys) <= MAX_KEYS:
             raise ConnectionFailed(
-                f"{url} has {len(keys)} usable public signing keys; expected 1 to {MAX_KEYS}")
+                f"{url} has {len(keys)} usable public signing keys; expected 1 to {MAX_KEYS}"
+            )
         self._keys = keys

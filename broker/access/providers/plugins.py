@@ -17,12 +17,14 @@ def load_provider(name: str, argument: str) -> Provider:
     if name not in installed.names:
         raise InvalidArgument(
             f"no installed package has an entry point {name!r} in the group {GROUP}; available:"
-            f" {', '.join(sorted(installed.names)) or 'none'}")
+            f" {', '.join(sorted(installed.names)) or 'none'}"
+        )
     try:
         provider = installed[name].load()(argument)
     except Exception as error:
         raise InvalidArgument(
-            f"cannot start the provider {name}: {type(error).__name__}: {error}") from error
+            f"cannot start the provider {name}: {type(error).__name__}: {error}"
+        ) from error
     if not isinstance(provider, Provider):
         raise InvalidArgument(f"the provider {name} needs the methods `accepts` and `identify`")
     return provider

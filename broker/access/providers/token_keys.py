@@ -76,7 +76,8 @@ class TokenKeysProvider:
         paths = self._key_files() if self._path.is_dir() else [self._path]
         self._files = {
             path: self._files.get(path) or ReloadedFile(path, lambda one: self._read(str(one)))
-            for path in paths}
+            for path in paths
+        }
         keys: list[Key] = []
         problem = None if paths else InvalidArgument(f"the folder {self._path} has no key")
         for file in self._files.values():

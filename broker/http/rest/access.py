@@ -53,15 +53,30 @@ async def _refused(call: Call) -> list[RefusedClient]:
 
 ROUTES: Final = (
     Route(
-        "GET", f"{ACCESS}/revoked", "access.list", "Revoked tokens, by id", _revoked,
-        answer=dict[str, TokenExpiry]),
+        "GET",
+        f"{ACCESS}/revoked",
+        "access.list",
+        "Revoked tokens, by id",
+        _revoked,
+        answer=dict[str, TokenExpiry],
+    ),
     Route(
-        "PUT", f"{ACCESS}/revoked/{{tokenId}}", "access.revoke", "Revoke a token", _revoke,
-        query=TokenExpiry),
+        "PUT",
+        f"{ACCESS}/revoked/{{tokenId}}",
+        "access.revoke",
+        "Revoke a token",
+        _revoke,
+        query=TokenExpiry,
+    ),
     Route(
-        "DELETE", f"{ACCESS}/revoked/{{tokenId}}", "access.revoke", "Accept a token again",
-        _restore),
+        "DELETE", f"{ACCESS}/revoked/{{tokenId}}", "access.revoke", "Accept a token again", _restore
+    ),
     Route(
-        "GET", f"{ACCESS}/refused", "access.list", "Clients that were refused, or would have been",
-        _refused, answer=list[RefusedClient]),
+        "GET",
+        f"{ACCESS}/refused",
+        "access.list",
+        "Clients that were refused, or would have been",
+        _refused,
+        answer=list[RefusedClient],
+    ),
 )

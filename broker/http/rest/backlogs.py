@@ -62,15 +62,31 @@ async def _unsubscribe(call: Call) -> None:
 
 ROUTES: Final = (
     Route(
-        "PUT", f"{NAMESPACE}/unload", "topics.unload",
-        "Have all topics of a namespace closed and loaded anew", _unload),
+        "PUT",
+        f"{NAMESPACE}/unload",
+        "topics.unload",
+        "Have all topics of a namespace closed and loaded anew",
+        _unload,
+    ),
     Route(
-        "POST", f"{NAMESPACE}/clearBacklog", "subscriptions.clear_backlog",
-        "Acknowledge everything there is now, on all topics of a namespace", _clear),
+        "POST",
+        f"{NAMESPACE}/clearBacklog",
+        "subscriptions.clear_backlog",
+        "Acknowledge everything there is now, on all topics of a namespace",
+        _clear,
+    ),
     Route(
-        "POST", f"{NAMESPACE}/clearBacklog/{{subscription}}", "subscriptions.clear_backlog",
-        "The same for one subscription of each topic", _clear),
+        "POST",
+        f"{NAMESPACE}/clearBacklog/{{subscription}}",
+        "subscriptions.clear_backlog",
+        "The same for one subscription of each topic",
+        _clear,
+    ),
     Route(
-        "POST", f"{NAMESPACE}/unsubscribe/{{subscription}}", "subscriptions.delete",
-        "Delete a subscription of all topics of a namespace", _unsubscribe),
+        "POST",
+        f"{NAMESPACE}/unsubscribe/{{subscription}}",
+        "subscriptions.delete",
+        "Delete a subscription of all topics of a namespace",
+        _unsubscribe,
+    ),
 )

@@ -30,9 +30,12 @@ class Peer(Cluster):
     pulsar_defaults: ClassVar[Defaults] = {
         "authenticationPlugin": ("org.apache.pulsar.client.impl.auth.AuthenticationToken",),
         "brokerClientSslFactoryPlugin": ("org.apache.pulsar.common.util.DefaultPulsarSslFactory",),
-        "brokerClientTlsEnabledWithKeyStore": (False,), "tlsAllowInsecureConnection": (False,),
-        "brokerClientTlsKeyStoreType": ANY_VALUE, "brokerClientTlsTrustStoreType": ANY_VALUE,
-        "peerClusterNames": (), "migrated": (False,),
+        "brokerClientTlsEnabledWithKeyStore": (False,),
+        "tlsAllowInsecureConnection": (False,),
+        "brokerClientTlsKeyStoreType": ANY_VALUE,
+        "brokerClientTlsTrustStoreType": ANY_VALUE,
+        "peerClusterNames": (),
+        "migrated": (False,),
     }
 
     broker_client_tls_enabled: bool = False
@@ -69,15 +72,23 @@ async def cluster_names(call: Call) -> list[str]:
 async def _cluster(call: Call) -> Cluster:
     for one in await call.administration.clusters.list():
         if one.name == call.path["cluster"] and not one.local:
-            return Cluster(**{
-                field + "_tls" * url.lower().startswith(("https", "magnetar+tls")): url
-                for field, url in
-                (("service_url", one.admin_url), ("broker_service_url", one.service_url))})
+            return Cluster(
+                **{
+                    field + "_tls" * url.lower().startswith(("https", "magnetar+tls")): url
+                    for field, url in (
+                        ("service_url", one.admin_url),
+                        ("broker_service_url", one.service_url),
+                    )
+                }
+            )
     check_own_name(call)
     urls = urls_of(await call.administration.members.registrations())
     return Cluster(
-        service_url=urls.http, service_url_tls=urls.https, broker_service_url=urls.grpc,
-        broker_service_url_tls=urls.grpc_tls)
+        service_url=urls.http,
+        service_url_tls=urls.https,
+        broker_service_url=urls.grpc,
+        broker_service_url_tls=urls.grpc_tls,
+    )
 
 
 def _fields(peer: Peer) -> dict[str, str]:
@@ -88,11 +99,13 @@ def _fields(peer: Peer) -> dict[str, str]:
         "token": secret and secret.removeprefix("token:"),
         "tls_trust_certs": peer.broker_client_trust_certs_file_path,
         "tls_certificate": peer.broker_client_certificate_file_path,
-        "tls_key": peer.broker_client_key_file_path}
+        "tls_key": peer.broker_client_key_file_path,
+    }
     encrypted = (given["service_url"] or "").lower().startswith("magnetar+tls")
     if peer.broker_client_tls_enabled and not encrypted:
         raise InvalidArgument(
-            "brokerClientTlsEnabled needs a brokerServiceUrlTls that begins with magnetar+tls://")
+            "brokerClientTlsEnabled needs a brokerServiceUrlTls that begins with magnetar+tls://"
+        )
     return {name: value for name, value in given.items() if value is not None}
 
 
@@ -110,21 +123,35 @@ async def _delete(call: Call) -> None:
 
 async def _fail_over(call: Call) -> FailoverStep:
     status = await call.administration.failover.step(
-        call.namespace, call.query.to, force=call.query.force)
+        call.namespace, call.query.to, force=call.query.force
+    )
     return FailoverStep(
-        waiting=status.waiting, gaps=[*status.gaps],
-        complete_until={one.cluster: one.complete_until_ms for one in status.origins})
+        waiting=status.waiting,
+        gaps=[*status.gaps],
+        complete_until={one.cluster: one.complete_until_ms for one in status.origins},
+    )
 
 
 ROUTES: Final = (
     Route(
-        "GET", "/admin/v2/clusters", "cluster.get", "This cluster's name, then those of its peers",
-        cluster_names, answer=list[str]),
+        "GET",
+        "/admin/v2/clusters",
+        "cluster.get",
+        "This cluster's name, then those of its peers",
+        cluster_names,
+        answer=list[str],
+    ),
     Route("GET", CLUSTER, "cluster.get", "Where a cluster is reached", _cluster, answer=Cluster),
     Route("PUT", CLUSTER, "clusters.change", "Register a peer", _create, body=Peer),
     Route("POST", CLUSTER, "clusters.change", "Change how a peer is reached", _update, body=Peer),
     Route("DELETE", CLUSTER, "clusters.change", "Remove a peer", _delete),
     Route(
-        "POST", "/admin/v2/namespaces/{tenant}/{namespace}/failover", "clusters.failover",
-        "Take the next step of a failover", _fail_over, answer=FailoverStep, query=FailoverTarget),
+        "POST",
+        "/admin/v2/namespaces/{tenant}/{namespace}/failover",
+        "clusters.failover",
+        "Take the next step of a failover",
+        _fail_over,
+        answer=FailoverStep,
+        query=FailoverTarget,
+    ),
 )

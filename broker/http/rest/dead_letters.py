@@ -55,34 +55,62 @@ class Letter(Model):
 
 async def _list(call: Call) -> list[Letter]:
     found = await call.administration.topics.subscriptions.peek(
-        call.topic, call.query.subscription, call.query.max_messages)
+        call.topic, call.query.subscription, call.query.max_messages
+    )
     return [
         Letter(
-            position=position_of(message.message_id), topic=letter.topic,
-            subscription=letter.subscription, attempts=letter.attempts, reason=letter.reason,
-            failed_at_ms=letter.failed_at_ms)
-        for message in found if (letter := DeadLetter.of(message.properties))
+            position=position_of(message.message_id),
+            topic=letter.topic,
+            subscription=letter.subscription,
+            attempts=letter.attempts,
+            reason=letter.reason,
+            failed_at_ms=letter.failed_at_ms,
+        )
+        for message in found
+        if (letter := DeadLetter.of(message.properties))
     ]
 
 
 async def _redrive(call: Call) -> Redriven:
     wanted: Redrive = call.body or Redrive()
-    done = await call.broker.redrive_everywhere(call.principal, RedriveRequest(
-        call.topic, wanted.subscription, wanted.to, max_messages=wanted.max_messages,
-        patience_s=PATIENCE_S))
+    done = await call.broker.redrive_everywhere(
+        call.principal,
+        RedriveRequest(
+            call.topic,
+            wanted.subscription,
+            wanted.to,
+            max_messages=wanted.max_messages,
+            patience_s=PATIENCE_S,
+        ),
+    )
     return Redriven(
-        moved=done.moved, without_target=done.without_target, refused=done.refused,
-        problem=done.problem, targets=done.targets)
+        moved=done.moved,
+        without_target=done.without_target,
+        refused=done.refused,
+        problem=done.problem,
+        targets=done.targets,
+    )
 
 
 ROUTES: Final = (
     Route(
-        "GET", "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/deadLetters", "subscriptions.peek",
-        "The oldest dead letters of a dead-letter topic that are not redriven yet", _list,
-        answer=list[Letter], query=Oldest, subscription=lambda call: call.query.subscription),
+        "GET",
+        "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/deadLetters",
+        "subscriptions.peek",
+        "The oldest dead letters of a dead-letter topic that are not redriven yet",
+        _list,
+        answer=list[Letter],
+        query=Oldest,
+        subscription=lambda call: call.query.subscription,
+    ),
     Route(
-        "POST", "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/redrive", "topics.redrive",
+        "POST",
+        "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/redrive",
+        "topics.redrive",
         "Move messages of a dead-letter topic back; call it again as long as any are moved",
-        _redrive, answer=Redriven, body=Redrive | None,
-        subscription=lambda call: (call.body or Redrive()).subscription),
+        _redrive,
+        answer=Redriven,
+        body=Redrive | None,
+        subscription=lambda call: (call.body or Redrive()).subscription,
+    ),
 )

@@ -34,17 +34,23 @@ def check_fields(
     looks misspelt, an unknown name passes with an empty value, or in a request that only reads."""
     unknown = [name for name in given if name not in known and name not in defaults]
     if len(unknown) > MAX_UNKNOWN:
-        raise web.HTTPBadRequest(text=(
-            f"{unknown[0][:MAX_SHOWN]} and {len(unknown) - 1:,} other names are unknown here;"
-            " /docs shows what this call takes"))
+        raise web.HTTPBadRequest(
+            text=(
+                f"{unknown[0][:MAX_SHOWN]} and {len(unknown) - 1:,} other names are unknown here;"
+                " /docs shows what this call takes"
+            )
+        )
     for name, value in given.items():
         if name in known:
             continue
         if name in defaults:
             harmless = defaults[name]
             if harmless is not ANY_VALUE and value not in (*_EMPTY, *harmless):
-                raise web.HTTPNotImplemented(text=(
-                    f"Magnetar does not support {name} = {str(value)[:MAX_SHOWN]}; leave it out"))
+                raise web.HTTPNotImplemented(
+                    text=(
+                        f"Magnetar does not support {name} = {str(value)[:MAX_SHOWN]}; leave it out"
+                    )
+                )
             continue
         name = name[:MAX_SHOWN]
         near = get_close_matches(name, known, 1, cutoff=0.8)

@@ -33,15 +33,22 @@ def _routes(
         await _check_namespace(call)
         if call.body != default:
             raise web.HTTPNotImplemented(
-                text=f"Magnetar does not support {name} = {json.dumps(call.body)}, only {shown}")
+                text=f"Magnetar does not support {name} = {json.dumps(call.body)}, only {shown}"
+            )
 
     yield Route(
-        "GET", path, "policies.get", f"{name}: always {shown if is_set else 'not set'}", get,
-        answer=body if is_set else body | None)
+        "GET",
+        path,
+        "policies.get",
+        f"{name}: always {shown if is_set else 'not set'}",
+        get,
+        answer=body if is_set else body | None,
+    )
     yield Route(method, path, "policies.set", f"Confirm that {name} is {shown}", confirm, body=body)
     if not is_set:
         yield Route(
-            "DELETE", path, "policies.set", f"Confirm that {name} is not set", _check_namespace)
+            "DELETE", path, "policies.set", f"Confirm that {name} is not set", _check_namespace
+        )
 
 
 ROUTES: Final = (

@@ -32,17 +32,20 @@ def message_response(message: StoredMessage) -> web.Response:
     if message.data_bytes > len(message.data):
         raise MessageTooLarge(
             f"message {message.message_id} has {message.data_bytes} bytes, and administration shows"
-            f" {len(message.data)}; read it with a reader")
+            f" {len(message.data)}; read it with a reader"
+        )
     published = datetime.fromtimestamp(message.publish_timestamp / 1_000, UTC)
     headers = {
         "X-Pulsar-Message-ID": f"{message.message_id.ledger_id}:{message.message_id.entry_id}",
         "X-Pulsar-publish-time": published.isoformat(timespec="milliseconds"),
         "X-Pulsar-sequence-id": str(message.sequence_id),
         "X-Magnetar-Batch-Index": str(message.message_id.batch_index),
-        **_property_headers(message.properties), **_key_headers(message.partition_key),
+        **_property_headers(message.properties),
+        **_key_headers(message.partition_key),
     }
     return web.Response(
-        body=message.data, status=HTTPStatus.OK, content_type=BYTES, headers=headers)
+        body=message.data, status=HTTPStatus.OK, content_type=BYTES, headers=headers
+    )
 
 
 def _property_headers(properties: Mapping[str, str]) -> dict[str, str]:
@@ -67,15 +70,19 @@ def _key_headers(key: str | None) -> dict[str, str]:
         return {"X-Magnetar-Omitted-Key": "true"}
     return {
         "X-Pulsar-partition-key": shown,
-        "X-Pulsar-partition-key-b64-encoded": str(not plain).lower()}
+        "X-Pulsar-partition-key-b64-encoded": str(not plain).lower(),
+    }
 
 
 def position_of(message_id: MessageId | None) -> Position:
     """None: -1:-1, before the first message."""
     found = message_id or MessageId.earliest
     return Position(
-        ledger_id=found.ledger_id, entry_id=found.entry_id, partition_index=found.partition,
-        batch_index=found.batch_index)
+        ledger_id=found.ledger_id,
+        entry_id=found.entry_id,
+        partition_index=found.partition,
+        batch_index=found.batch_index,
+    )
 
 
 def place_of(position: Position | None, topic: str) -> MessageId | InitialPosition:
@@ -87,5 +94,8 @@ def place_of(position: Position | None, topic: str) -> MessageId | InitialPositi
     # Pulsar's tools name the partition in the path only.
     partition = position.partition_index
     return MessageId(
-        TopicName.parse(topic).partition if partition < 0 else partition, position.ledger_id,
-        max(position.entry_id, 0), position.batch_index)
+        TopicName.parse(topic).partition if partition < 0 else partition,
+        position.ledger_id,
+        max(position.entry_id, 0),
+        position.batch_index,
+    )

@@ -75,7 +75,8 @@ class Model(Checked):
     """Names are written in camelCase; numbers as text are taken."""
 
     model_config = ConfigDict(
-        alias_generator=to_camel, populate_by_name=True, coerce_numbers_to_str=True)
+        alias_generator=to_camel, populate_by_name=True, coerce_numbers_to_str=True
+    )
 
 
 class Reason(Model):
@@ -179,21 +180,48 @@ class NamespacePolicies(Checked):
 
     model_config = ConfigDict(populate_by_name=True)
     pulsar_defaults = {
-        **dict.fromkeys((
-            "allowed_clusters", "antiAffinityGroup", "autoSubscriptionCreationOverride",
-            "clusterDispatchRate", "deduplicationSnapshotIntervalSeconds",
-            "delayed_delivery_policies", "entryFilters", "inactive_topic_policies",
-            "offload_deletion_lag_ms", "offload_policies", "properties", "replicatorDispatchRate",
-            "resource_group_name", "subscription_types_enabled"), ()),
-        **dict.fromkeys((
-            "compaction_threshold", "deleted", "dispatcherPauseOnAckStatePersistentEnabled",
-            "encryption_required", "migrated", "schema_validation_enforced",
-            "subscription_expiration_time_minutes"), (0,)),
-        **dict.fromkeys((
-            "is_allow_auto_update_schema", "latency_stats_sample_rate",
-            "schema_auto_update_compatibility_strategy", "schema_compatibility_strategy"),
-            ANY_VALUE),
-        "offload_threshold": (-1, 0), "offload_threshold_in_seconds": (-1, 0),
+        **dict.fromkeys(
+            (
+                "allowed_clusters",
+                "antiAffinityGroup",
+                "autoSubscriptionCreationOverride",
+                "clusterDispatchRate",
+                "deduplicationSnapshotIntervalSeconds",
+                "delayed_delivery_policies",
+                "entryFilters",
+                "inactive_topic_policies",
+                "offload_deletion_lag_ms",
+                "offload_policies",
+                "properties",
+                "replicatorDispatchRate",
+                "resource_group_name",
+                "subscription_types_enabled",
+            ),
+            (),
+        ),
+        **dict.fromkeys(
+            (
+                "compaction_threshold",
+                "deleted",
+                "dispatcherPauseOnAckStatePersistentEnabled",
+                "encryption_required",
+                "migrated",
+                "schema_validation_enforced",
+                "subscription_expiration_time_minutes",
+            ),
+            (0,),
+        ),
+        **dict.fromkeys(
+            (
+                "is_allow_auto_update_schema",
+                "latency_stats_sample_rate",
+                "schema_auto_update_compatibility_strategy",
+                "schema_compatibility_strategy",
+            ),
+            ANY_VALUE,
+        ),
+        "offload_threshold": (-1, 0),
+        "offload_threshold_in_seconds": (-1, 0),
         "subscription_auth_mode": ("None",),
     }
 
@@ -205,7 +233,8 @@ class NamespacePolicies(Checked):
     persistence: Persistence | None = None
     deduplication_enabled: bool | None = Field(default=None, alias="deduplicationEnabled")
     auto_topic_creation: AutoTopicCreation | None = Field(
-        default=None, alias="autoTopicCreationOverride")
+        default=None, alias="autoTopicCreationOverride"
+    )
     auth_policies: Grants | None = None
     max_producers_per_topic: Count | None = None
     max_consumers_per_topic: Count | None = None
@@ -216,13 +245,15 @@ class NamespacePolicies(Checked):
     max_unacked_messages_per_subscription: Limit | None = None
     # By the name of the cluster:
     publish_rate: MapOf[str, PublishRate] | None = Field(
-        default=None, alias="publishMaxMessageRate")
-    dispatch_rate: MapOf[str, DispatchRate] | None = Field(
-        default=None, alias="topicDispatchRate")
+        default=None, alias="publishMaxMessageRate"
+    )
+    dispatch_rate: MapOf[str, DispatchRate] | None = Field(default=None, alias="topicDispatchRate")
     subscription_dispatch_rate: MapOf[str, DispatchRate] | None = Field(
-        default=None, alias="subscriptionDispatchRate")
+        default=None, alias="subscriptionDispatchRate"
+    )
     subscribe_rate: MapOf[str, SubscribeRate] | None = Field(
-        default=None, alias="clusterSubscribeRate")
+        default=None, alias="clusterSubscribeRate"
+    )
 
 
 class PartitionedTopic(Model):

@@ -51,7 +51,8 @@ class _Schemas:
 
     def of(self, kind: Any, mode: JsonSchemaMode) -> Json:
         schema = TypeAdapter(kind).json_schema(
-            ref_template="#/components/schemas/{model}", mode=mode)
+            ref_template="#/components/schemas/{model}", mode=mode
+        )
         self.models |= schema.pop("$defs", {})
         return schema
 
@@ -59,7 +60,10 @@ class _Schemas:
 def _parameters(route: Route, schemas: _Schemas) -> list[Json]:
     found: list[Json] = [
         {
-            "name": name, "in": "path", "required": True, "description": PARTS[name].meaning,
+            "name": name,
+            "in": "path",
+            "required": True,
+            "description": PARTS[name].meaning,
             "schema": schemas.of(PARTS[name].type, "validation"),
         }
         for name in PLACEHOLDER.findall(route.path)
@@ -67,8 +71,12 @@ def _parameters(route: Route, schemas: _Schemas) -> list[Json]:
     if route.query is not None:
         query = schemas.of(route.query, "validation")
         found += [
-            {"name": name, "in": "query", "required": name in query.get("required", ()),
-             "schema": schema}
+            {
+                "name": name,
+                "in": "query",
+                "required": name in query.get("required", ()),
+                "schema": schema,
+            }
             for name, schema in query["properties"].items()
         ]
     return found
@@ -90,20 +98,22 @@ def _operation(route: Route, heading: str, schemas: _Schemas) -> Json:
     problems.setdefault(route.bad_value, "The value is not allowed.")
     reason = {"$ref": "#/components/schemas/Reason"}
     operation: Json = {
-        "operationId": _name_of(route), "tags": [heading], "summary": route.summary,
+        "operationId": _name_of(route),
+        "tags": [heading],
+        "summary": route.summary,
         "x-operation": route.operation,
         "parameters": _parameters(route, schemas),
-        "responses": _successes(route, schemas) | {
-            str(int(status)): {
-                "description": text, "content": {JSON: {"schema": reason}},
-            }
+        "responses": _successes(route, schemas)
+        | {
+            str(int(status)): {"description": text, "content": {JSON: {"schema": reason}}}
             for status, text in problems.items()
         },
     }
     if route.body is not None:
         schema = schemas.of(route.body, "validation")
         operation["requestBody"] = {
-            "required": not _may_be_null(schema), "content": {JSON: {"schema": schema}},
+            "required": not _may_be_null(schema),
+            "content": {JSON: {"schema": schema}},
         }
     return operation
 

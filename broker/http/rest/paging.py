@@ -22,11 +22,11 @@ def next_part(query: Page, page: str) -> str:
     if not page:
         return ""
     wanted = query.model_copy(update={"page": page}).model_dump(by_alias=True)
-    return f"<?{urlencode(wanted)}>; rel=\"next\""
+    return f'<?{urlencode(wanted)}>; rel="next"'
 
 
 def page_of(names: Iterable[str], query: Page) -> Listed:
     """The part that `query` asks for: the next names after `query.page`, sorted."""
     rest = sorted(name for name in names if name > query.page)
-    part = rest[:query.page_size]
+    part = rest[: query.page_size]
     return Listed(part, next_part(query, part[-1] if len(rest) > len(part) else ""))

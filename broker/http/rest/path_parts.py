@@ -35,8 +35,7 @@ PARTS: Final[dict[str, Part]] = {
     "topic": Part(str, "Last part of a topic's name, with `-partition-N` for a partition"),
     "role": Part(str, "Whom a token names"),
     "tokenId": Part(str, "Id of a token, as `magnetar token show` prints it"),
-    "subscription": Part(
-        str, "Name of a subscription; decoded twice, so encode `+` and `%` twice"),
+    "subscription": Part(str, "Name of a subscription; decoded twice, so encode `+` and `%` twice"),
     "ledger": Part(Count, "Ledger of the message"),
     "entry": Part(Count, "Entry of the message"),
     "messages": Part(Count, "How many"),
@@ -73,5 +72,8 @@ def resource_of(path: Mapping[str, Any]) -> Resource:
     namespace = f"{path['tenant']}/{path['namespace']}" if "namespace" in path else ""
     topic = f"{path['domain']}://{namespace}/{path['topic']}" if "topic" in path else ""
     return Resource.named(
-        tenant=path.get("tenant", ""), namespace=namespace, topic=topic,
-        subscription=path.get("subscription", ""))
+        tenant=path.get("tenant", ""),
+        namespace=namespace,
+        topic=topic,
+        subscription=path.get("subscription", ""),
+    )

@@ -28,9 +28,13 @@ async def grants_of(call: Call) -> Grants:
         by_topic.setdefault(one.topic, {})[one.role] = one.actions
         if one.subscription_prefix:
             prefixes.setdefault(one.topic, {})[one.role] = one.subscription_prefix
-    return Grants.model_validate({
-        "namespace_auth": by_topic.pop("", {}), "destination_auth": by_topic,
-        "subscription_prefixes": prefixes or None})
+    return Grants.model_validate(
+        {
+            "namespace_auth": by_topic.pop("", {}),
+            "destination_auth": by_topic,
+            "subscription_prefixes": prefixes or None,
+        }
+    )
 
 
 def wanted_grants(namespace: str, wanted: Grants | None) -> list[Permission]:
@@ -41,8 +45,10 @@ def wanted_grants(namespace: str, wanted: Grants | None) -> list[Permission]:
         if f"{name.tenant}/{name.namespace}" != namespace:
             raise InvalidArgument(f"destination_auth: {name} is not a topic of {namespace}")
     prefixes = {
-        (topic, role): prefix for topic, roles in (wanted.subscription_prefixes or {}).items()
-        for role, prefix in roles.items()}
+        (topic, role): prefix
+        for topic, roles in (wanted.subscription_prefixes or {}).items()
+        for role, prefix in roles.items()
+    }
     grants = [
         Permission(role, tuple(actions), topic, prefixes.get((topic, role), ""))
         for topic, roles in {"": wanted.namespace_auth or {}, **by_topic}.items()
@@ -50,13 +56,15 @@ def wanted_grants(namespace: str, wanted: Grants | None) -> list[Permission]:
     ]
     if len(grants) > MAX_GRANTS or not all(one.role.strip() for one in grants):
         raise InvalidArgument(
-            f"auth_policies has at most {MAX_GRANTS:,} grants, each for a role with a name")
+            f"auth_policies has at most {MAX_GRANTS:,} grants, each for a role with a name"
+        )
     check_roles(one.role for one in grants)
     for prefix in prefixes.values():
         check_prefix(prefix)
     if stray := prefixes.keys() - {(g.topic, g.role) for g in grants if "consume" in g.actions}:
         raise InvalidArgument(
-            f"subscription_prefixes names {min(stray)[1]!r}, which has no grant to consume there")
+            f"subscription_prefixes names {min(stray)[1]!r}, which has no grant to consume there"
+        )
     return grants
 
 
@@ -84,11 +92,17 @@ async def _grant(call: Call) -> None:
     """Pulsar's grants have no prefix, so writing back what was read must keep it."""
     held, prefix = await _grants_of_role(call), ""
     if "consume" in {action.strip().lower() for action in call.body}:
-        prefix = next((
-            held[place].subscription_prefix for place in (_topic(call), "")
-            if place in held and "consume" in held[place].actions), "")
+        prefix = next(
+            (
+                held[place].subscription_prefix
+                for place in (_topic(call), "")
+                if place in held and "consume" in held[place].actions
+            ),
+            "",
+        )
     await call.administration.permissions.grant(
-        call.path["role"], call.body, subscription_prefix=prefix, **_place(call))
+        call.path["role"], call.body, subscription_prefix=prefix, **_place(call)
+    )
 
 
 async def _revoke(call: Call) -> None:
@@ -97,7 +111,8 @@ async def _revoke(call: Call) -> None:
         elsewhere = f"it has one on {min(held) or call.namespace}" if held else "check its name"
         raise ResourceNotFound(
             f"role {call.path['role']!r} has no grant on {_topic(call) or call.namespace};"
-            f" {elsewhere}")
+            f" {elsewhere}"
+        )
     await call.administration.permissions.revoke(call.path["role"], **_place(call))
 
 
@@ -106,13 +121,27 @@ ROUTES: Final = tuple(
     for path, what in ((NAMESPACE, "a namespace"), (TOPIC, "a topic"))
     for route in (
         Route(
-            "GET", path, "permissions.list", f"What each role may do with {what}", _list,
-            answer=dict[str, list[str]]),
+            "GET",
+            path,
+            "permissions.list",
+            f"What each role may do with {what}",
+            _list,
+            answer=dict[str, list[str]],
+        ),
         Route(
-            "POST", f"{path}/{{role}}", "permissions.set",
-            f"Let a role produce to {what}, consume from it, or both", _grant, body=ListOf[str]),
+            "POST",
+            f"{path}/{{role}}",
+            "permissions.set",
+            f"Let a role produce to {what}, consume from it, or both",
+            _grant,
+            body=ListOf[str],
+        ),
         Route(
-            "DELETE", f"{path}/{{role}}", "permissions.set", f"Take back a role's grant on {what}",
-            _revoke),
+            "DELETE",
+            f"{path}/{{role}}",
+            "permissions.set",
+            f"Take back a role's grant on {what}",
+            _revoke,
+        ),
     )
 )

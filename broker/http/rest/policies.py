@@ -73,7 +73,8 @@ async def _set_or_applied(call: Call) -> Found:
 
 async def _applied(call: Call) -> Found:
     return {
-        one.name: one.value for one in await _effective(call)
+        one.name: one.value
+        for one in await _effective(call)
         if (one.name, one.source) != ("retention_minutes", DEFAULT)  # yields to a size that is set
     }
 
@@ -86,7 +87,8 @@ async def _change(
         await tenants.change_topic_policies(TopicName.parse(call.topic), changes, check)
     elif "namespace" in call.path:
         await tenants.change_namespace_policies(
-            call.path["tenant"], call.path["namespace"], changes, check)
+            call.path["tenant"], call.path["namespace"], changes, check
+        )
     else:
         check_own_name(call)
         await tenants.change_cluster_policies(changes)
@@ -108,13 +110,24 @@ def _routes_of(policy: PulsarPolicy, name: str, level: str) -> Iterator[Route]:
 
     path = f"{LEVELS[level]}/{name}"
     yield Route(
-        "GET", path, "policies.get", f"{name} of a {level}", get,
-        answer=policy.body | None, query=Applied)
+        "GET",
+        path,
+        "policies.get",
+        f"{name} of a {level}",
+        get,
+        answer=policy.body | None,
+        query=Applied,
+    )
     yield Route(
-        "POST", path, "policies.set", f"Set {name} of a {level}", set_anew,
-        body=policy.body, bad_value=policy.bad_value)
-    yield Route(
-        "DELETE", path, "policies.set", f"Take {name} of a {level} back", take_back)
+        "POST",
+        path,
+        "policies.set",
+        f"Set {name} of a {level}",
+        set_anew,
+        body=policy.body,
+        bad_value=policy.bad_value,
+    )
+    yield Route("DELETE", path, "policies.set", f"Take {name} of a {level} back", take_back)
 
 
 async def _get_quotas(call: Call) -> dict[QuotaType, BacklogQuota]:
@@ -123,7 +136,8 @@ async def _get_quotas(call: Call) -> dict[QuotaType, BacklogQuota]:
 
 async def _set_quota(call: Call) -> None:
     await _change_quota(
-        call, quota_changes(call.query.backlog_quota_type, call.body, await _found(call)))
+        call, quota_changes(call.query.backlog_quota_type, call.body, await _found(call))
+    )
 
 
 async def _take_quota_back(call: Call) -> None:
@@ -137,8 +151,11 @@ async def _change_quota(call: Call, changes: QuotaChanges) -> None:
         above.append(await policies.of_namespace(*place))
     else:
         below = await policies.of_topics(*place)
-    await _change(call, changes, lambda own: check_eviction(
-        call.query.backlog_quota_type, changes, above, own, below))
+    await _change(
+        call,
+        changes,
+        lambda own: check_eviction(call.query.backlog_quota_type, changes, above, own, below),
+    )
 
 
 async def _set_ttl_of_topic(call: Call) -> None:
@@ -166,14 +183,31 @@ async def _effective(call: Call) -> list[Effective]:
 def _quota_routes(level: str) -> Iterator[Route]:
     base = LEVELS[level]
     yield Route(
-        "GET", f"{base}/backlogQuotaMap", "policies.get", f"Backlog quotas of a {level}",
-        _get_quotas, answer=dict[QuotaType, BacklogQuota], query=Applied)
+        "GET",
+        f"{base}/backlogQuotaMap",
+        "policies.get",
+        f"Backlog quotas of a {level}",
+        _get_quotas,
+        answer=dict[QuotaType, BacklogQuota],
+        query=Applied,
+    )
     yield Route(
-        "POST", f"{base}/backlogQuota", "policies.set", f"Set a backlog quota of a {level}",
-        _set_quota, body=BacklogQuota, query=Quota)
+        "POST",
+        f"{base}/backlogQuota",
+        "policies.set",
+        f"Set a backlog quota of a {level}",
+        _set_quota,
+        body=BacklogQuota,
+        query=Quota,
+    )
     yield Route(
-        "DELETE", f"{base}/backlogQuota", "policies.set",
-        f"Take a backlog quota of a {level} back", _take_quota_back, query=Quota)
+        "DELETE",
+        f"{base}/backlogQuota",
+        "policies.set",
+        f"Take a backlog quota of a {level} back",
+        _take_quota_back,
+        query=Quota,
+    )
 
 
 def _anti_affinity_routes() -> Iterator[Route]:
@@ -192,14 +226,29 @@ def _anti_affinity_routes() -> Iterator[Route]:
 def _own_routes(what: str, base: str) -> Iterator[Route]:
     """Every setting, by the name it has in `magnetar`."""
     yield Route(
-        "GET", f"{base}/policies", "policies.get", f"What is set for {what}, by our names", _get,
-        answer=Policies)
+        "GET",
+        f"{base}/policies",
+        "policies.get",
+        f"What is set for {what}, by our names",
+        _get,
+        answer=Policies,
+    )
     yield Route(
-        "POST", f"{base}/policies", "policies.set",
-        f"Change policies of {what}, by our names; null takes one back", _set, body=PolicyChanges)
+        "POST",
+        f"{base}/policies",
+        "policies.set",
+        f"Change policies of {what}, by our names; null takes one back",
+        _set,
+        body=PolicyChanges,
+    )
     yield Route(
-        "GET", f"{base}/effectivePolicies", "policies.get",
-        f"What holds for {what}, and where it comes from", _effective, answer=list[Effective])
+        "GET",
+        f"{base}/effectivePolicies",
+        "policies.get",
+        f"What holds for {what}, and where it comes from",
+        _effective,
+        answer=list[Effective],
+    )
 
 
 def _routes() -> Iterator[Route]:

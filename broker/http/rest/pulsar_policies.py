@@ -71,7 +71,8 @@ def _retention(found: Found) -> Retention:
     if _is_void(minutes, size):
         minutes = size = 0
     return Retention.model_validate(
-        {"retention_time_in_minutes": minutes, "retention_size_in_mb": size})
+        {"retention_time_in_minutes": minutes, "retention_size_in_mb": size}
+    )
 
 
 def _is_void(minutes: int, size: int) -> bool:
@@ -84,26 +85,31 @@ def _retention_changes(wanted: Retention) -> Changes:
     if _is_void(minutes, size):
         raise InvalidArgument(
             f"{minutes} minutes with {size} MB would keep nothing; give -1 for no limit, or 0 for"
-            " both to turn retention off")
+            " both to turn retention off"
+        )
     return {"retention_minutes": minutes, "retention_bytes": _scaled(size, MIB)}
 
 
 def _persistence(found: Found) -> Persistence:
     """What of the three is not set is shown as 0: inherited."""
-    return Persistence.model_validate({
-        "bookkeeper_ensemble": found.get("ensemble_size", 0),
-        "bookkeeper_write_quorum": found.get("write_quorum", 0),
-        "bookkeeper_ack_quorum": found.get("ack_quorum", 0),
-    })
+    return Persistence.model_validate(
+        {
+            "bookkeeper_ensemble": found.get("ensemble_size", 0),
+            "bookkeeper_write_quorum": found.get("write_quorum", 0),
+            "bookkeeper_ack_quorum": found.get("ack_quorum", 0),
+        }
+    )
 
 
 def _auto_creation(found: Found) -> AutoTopicCreation:
     partitions = found.get("auto_create_partitions", 0)
-    return AutoTopicCreation.model_validate({
-        "allow_auto_topic_creation": found.get("auto_create_topics", True),
-        "topic_type": "partitioned" if partitions else "non-partitioned",
-        "default_num_partitions": partitions or None,
-    })
+    return AutoTopicCreation.model_validate(
+        {
+            "allow_auto_topic_creation": found.get("auto_create_topics", True),
+            "topic_type": "partitioned" if partitions else "non-partitioned",
+            "default_num_partitions": partitions or None,
+        }
+    )
 
 
 def _auto_creation_changes(wanted: AutoTopicCreation) -> Changes:
@@ -111,7 +117,8 @@ def _auto_creation_changes(wanted: AutoTopicCreation) -> Changes:
     if wanted.allow_auto_topic_creation and partitioned != bool(wanted.default_num_partitions):
         raise InvalidArgument(
             "give topicType partitioned together with a defaultNumPartitions of 1 or more, or"
-            " neither")
+            " neither"
+        )
     return {
         "auto_create_topics": wanted.allow_auto_topic_creation,
         "auto_create_partitions": (wanted.default_num_partitions or 0) if partitioned else 0,
@@ -123,7 +130,10 @@ def _plain(
 ) -> PulsarPolicy:
     """One number or switch."""
     return PulsarPolicy(
-        path, topic_path, body, (setting,),
+        path,
+        topic_path,
+        body,
+        (setting,),
         lambda found: found[setting] if body is bool else _units(found[setting], unit),
         lambda value: {setting: value if body is bool else _scaled(value, unit)},
     )
@@ -132,8 +142,13 @@ def _plain(
 def _bound(path: str, topic_path: str | None, setting: str) -> PulsarPolicy:
     """A maximum, for which Pulsar writes no limit only as 0."""
     return PulsarPolicy(
-        path, topic_path, Count, (setting,), lambda found: max(int(found[setting]), 0),
-        lambda value: {setting: value})
+        path,
+        topic_path,
+        Count,
+        (setting,),
+        lambda found: max(int(found[setting]), 0),
+        lambda value: {setting: value},
+    )
 
 
 def _rate(path: str, body: type[Model], **settings: str) -> PulsarPolicy:
@@ -145,18 +160,25 @@ def _rate(path: str, body: type[Model], **settings: str) -> PulsarPolicy:
         return {name: getattr(wanted, field) for field, name in settings.items()}
 
     return PulsarPolicy(
-        path, path, body, tuple(settings.values()),
+        path,
+        path,
+        body,
+        tuple(settings.values()),
         lambda found: body.model_validate(
-            {field: found[name] for field, name in settings.items() if name in found}),
+            {field: found[name] for field, name in settings.items() if name in found}
+        ),
         write,
     )
 
 
 def _dispatch_rate(path: str, prefix: str) -> PulsarPolicy:
     return _rate(
-        path, DispatchRate, dispatch_throttling_rate_in_msg=f"{prefix}_messages",
+        path,
+        DispatchRate,
+        dispatch_throttling_rate_in_msg=f"{prefix}_messages",
         dispatch_throttling_rate_in_byte=f"{prefix}_bytes",
-        rate_period_in_second=f"{prefix}_period_s")
+        rate_period_in_second=f"{prefix}_period_s",
+    )
 
 
 TTL: Final = _plain("messageTTL", "messageTTL", "message_ttl_ms", Count, 1_000)
@@ -164,59 +186,95 @@ BOUNDS: Final = (
     _bound("maxProducersPerTopic", "maxProducers", "max_producers_per_topic"),
     _bound("maxConsumersPerTopic", "maxConsumers", "max_consumers_per_topic"),
     _bound(
-        "maxConsumersPerSubscription", "maxConsumersPerSubscription",
-        "max_consumers_per_subscription"),
+        "maxConsumersPerSubscription",
+        "maxConsumersPerSubscription",
+        "max_consumers_per_subscription",
+    ),
     _bound("maxSubscriptionsPerTopic", "maxSubscriptionsPerTopic", "max_subscriptions_per_topic"),
     replace(_bound("maxTopicsPerNamespace", None, "max_topics_per_namespace"), unset=0),
     _plain(
-        "maxUnackedMessagesPerConsumer", "maxUnackedMessagesOnConsumer",
-        "max_unacked_messages_per_consumer", Limit),
+        "maxUnackedMessagesPerConsumer",
+        "maxUnackedMessagesOnConsumer",
+        "max_unacked_messages_per_consumer",
+        Limit,
+    ),
     _plain(
-        "maxUnackedMessagesPerSubscription", "maxUnackedMessagesOnSubscription",
-        "max_unacked_messages_per_subscription", Limit),
+        "maxUnackedMessagesPerSubscription",
+        "maxUnackedMessagesOnSubscription",
+        "max_unacked_messages_per_subscription",
+        Limit,
+    ),
 )
 RATES: Final = {
     "publish_rate": _rate(
-        "publishRate", PublishRate, publish_throttling_rate_in_msg="publish_rate_messages",
-        publish_throttling_rate_in_byte="publish_rate_bytes"),
+        "publishRate",
+        PublishRate,
+        publish_throttling_rate_in_msg="publish_rate_messages",
+        publish_throttling_rate_in_byte="publish_rate_bytes",
+    ),
     "dispatch_rate": _dispatch_rate("dispatchRate", "dispatch_rate"),
     "subscription_dispatch_rate": _dispatch_rate(
-        "subscriptionDispatchRate", "subscription_dispatch_rate"),
+        "subscriptionDispatchRate", "subscription_dispatch_rate"
+    ),
     "subscribe_rate": _rate(
-        "subscribeRate", SubscribeRate, subscribe_throttling_rate_per_consumer="subscribe_rate",
-        rate_period_in_second="subscribe_rate_period_s"),
+        "subscribeRate",
+        SubscribeRate,
+        subscribe_throttling_rate_per_consumer="subscribe_rate",
+        rate_period_in_second="subscribe_rate_period_s",
+    ),
 }
 RETENTION: Final = PulsarPolicy(
-    "retention", "retention", Retention, ("retention_minutes", "retention_bytes"), _retention,
-    _retention_changes)
+    "retention",
+    "retention",
+    Retention,
+    ("retention_minutes", "retention_bytes"),
+    _retention,
+    _retention_changes,
+)
 OF_NAMESPACE: Final = {
     "retention_policies": RETENTION,
     "message_ttl_in_seconds": TTL,
     "persistence": PulsarPolicy(
-        "persistence", "persistence", Persistence,
-        ("ensemble_size", "write_quorum", "ack_quorum"), _persistence,
+        "persistence",
+        "persistence",
+        Persistence,
+        ("ensemble_size", "write_quorum", "ack_quorum"),
+        _persistence,
         lambda wanted: {
             "ensemble_size": wanted.bookkeeper_ensemble or None,
             "write_quorum": wanted.bookkeeper_write_quorum or None,
             "ack_quorum": wanted.bookkeeper_ack_quorum or None,
-        }, HTTPStatus.BAD_REQUEST),
+        },
+        HTTPStatus.BAD_REQUEST,
+    ),
     "deduplication_enabled": _plain("deduplication", "deduplicationEnabled", "deduplication", bool),
     "auto_topic_creation": PulsarPolicy(
-        "autoTopicCreation", None, AutoTopicCreation,
-        ("auto_create_topics", "auto_create_partitions"), _auto_creation, _auto_creation_changes,
-        HTTPStatus.BAD_REQUEST),
+        "autoTopicCreation",
+        None,
+        AutoTopicCreation,
+        ("auto_create_topics", "auto_create_partitions"),
+        _auto_creation,
+        _auto_creation_changes,
+        HTTPStatus.BAD_REQUEST,
+    ),
     **{bound.settings[0]: bound for bound in BOUNDS},
     **RATES,
 }
 """By their fields in `NamespacePolicies`."""
 REPLICATION: Final = PulsarPolicy(
-    None, "replication", ListOf[str], ("replication_clusters",),
+    None,
+    "replication",
+    ListOf[str],
+    ("replication_clusters",),
     lambda found: [*cluster_names(found["replication_clusters"])],
-    lambda names: {"replication_clusters": names}, HTTPStatus.FORBIDDEN)
+    lambda names: {"replication_clusters": names},
+    HTTPStatus.FORBIDDEN,
+)
 """A namespace has routes of its own for it, which know this cluster's name."""
 MAX_MESSAGE_SIZE: Final = replace(
     _plain(None, "maxMessageSize", "max_message_size_bytes", Count),
-    write=lambda size: {"max_message_size_bytes": size or None})  # 0 is Pulsar's "not set"
+    write=lambda size: {"max_message_size_bytes": size or None},
+)  # 0 is Pulsar's "not set"
 PULSAR_POLICIES: Final = (REPLICATION, *OF_NAMESPACE.values(), MAX_MESSAGE_SIZE)
 
 
@@ -224,7 +282,8 @@ def namespace_policies(found: Found, cluster: str) -> NamespacePolicies:
     """What of ours Pulsar has a name for."""
     fields = {
         field: {cluster: value} if field in RATES else value
-        for field, policy in OF_NAMESPACE.items() if (value := policy.of(found)) is not None
+        for field, policy in OF_NAMESPACE.items()
+        if (value := policy.of(found)) is not None
     }
     return NamespacePolicies.model_validate({**fields, "backlog_quota_map": quotas_of(found)})
 

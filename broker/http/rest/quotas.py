@@ -16,10 +16,12 @@ POLICIES: Final[dict[QuotaPolicy, str]] = {
     "consumer_backlog_eviction": BacklogQuotaPolicy.EVICT_OLDEST,
 }
 LIMITS: Final[dict[QuotaType, str]] = {
-    "destination_storage": "backlog_quota_bytes", "message_age": "backlog_quota_age_ms",
+    "destination_storage": "backlog_quota_bytes",
+    "message_age": "backlog_quota_age_ms",
 }
 _OTHER: Final[dict[QuotaType, QuotaType]] = {
-    "destination_storage": "message_age", "message_age": "destination_storage",
+    "destination_storage": "message_age",
+    "message_age": "destination_storage",
 }
 
 Found = Mapping[str, PolicyValue]
@@ -34,12 +36,16 @@ def quotas_of(found: Found) -> dict[QuotaType, BacklogQuota]:
     if "backlog_quota_bytes" in found:
         size = int(found["backlog_quota_bytes"])
         quotas["destination_storage"] = BacklogQuota(
-            limit_size=size, limit=size, limit_time=-1, policy=policy)
+            limit_size=size, limit=size, limit_time=-1, policy=policy
+        )
     if "backlog_quota_age_ms" in found:
         age_ms = int(found["backlog_quota_age_ms"])
         quotas["message_age"] = BacklogQuota(
-            limit_size=-1, limit=-1, limit_time=-(-age_ms // 1_000) if age_ms > 0 else age_ms,
-            policy=policy)
+            limit_size=-1,
+            limit=-1,
+            limit_time=-(-age_ms // 1_000) if age_ms > 0 else age_ms,
+            policy=policy,
+        )
     return quotas
 
 
@@ -48,18 +54,20 @@ def quota_changes(kind: QuotaType, wanted: BacklogQuota, own: Found) -> QuotaCha
     size = wanted.limit if wanted.limit_size is None else wanted.limit_size
     by_age = kind == "message_age"
     field, limit, other = (
-        ("limitTime", wanted.limit_time, size) if by_age
-        else ("limitSize", size, wanted.limit_time))
+        ("limitTime", wanted.limit_time, size) if by_age else ("limitSize", size, wanted.limit_time)
+    )
     if limit is None or (limit <= 0 < (other or 0)):
         raise InvalidArgument(
             f"a quota of type {kind} needs {field}; for the other limit, use backlogQuotaType"
-            f" {_OTHER[kind]}")
+            f" {_OTHER[kind]}"
+        )
     policy = POLICIES[wanted.policy]
     if by_age:
         limit = limit * 1_000 if limit > 0 else UNLIMITED  # in Pulsar, 0 turns it off
     elif not limit and policy == BacklogQuotaPolicy.EVICT_OLDEST and own.get(LIMITS[kind]) != 0:
         raise InvalidArgument(
-            "a limitSize of 0 would evict every message; give a size, or -1 for no limit")
+            "a limitSize of 0 would evict every message; give a size, or -1 for no limit"
+        )
     return {LIMITS[kind]: limit, POLICY: policy}
 
 
@@ -70,7 +78,10 @@ def quota_taken_back(kind: QuotaType, own: Found) -> QuotaChanges:
 
 
 def check_eviction(
-    kind: QuotaType, changes: QuotaChanges, above: Sequence[Found], own: Found,
+    kind: QuotaType,
+    changes: QuotaChanges,
+    above: Sequence[Found],
+    own: Found,
     below: Sequence[Found] = (),
 ) -> None:
     """Raise InvalidArgument if changing one quota would make a quota evict that was set not to, or
@@ -88,7 +99,8 @@ def check_eviction(
         raise InvalidArgument(
             f"both backlog quotas of a topic share one policy, so this would change whether its"
             f" {min(conflicts)} quota evicts messages; give both the same policy, remove the other"
-            f" quota first, or set {POLICY} for both at /policies")
+            f" quota first, or set {POLICY} for both at /policies"
+        )
 
 
 def _evicts(levels: Sequence[Found]) -> bool:
@@ -101,8 +113,10 @@ def _overruled(levels: Sequence[Found]) -> set[QuotaType]:
     found: set[QuotaType] = set()
     for kind, name in LIMITS.items():
         at = max((index for index, level in enumerate(levels) if name in level), default=None)
-        if at is not None and levels[at][name] != UNLIMITED and (
-            _evicts(levels[:at + 1]) != _evicts(levels)
+        if (
+            at is not None
+            and levels[at][name] != UNLIMITED
+            and (_evicts(levels[: at + 1]) != _evicts(levels))
         ):
             found.add(kind)
     return found

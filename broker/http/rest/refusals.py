@@ -36,8 +36,10 @@ OUT_OF_RANGE: Final = {"greater_than_equal", "less_than_equal"}
 """pydantic's names for a number of the right form, but not an allowed one."""
 
 STATUSES: Final = (
-    ((TopicNotFound, SubscriptionNotFound, MessageNotFound, ResourceNotFound),
-     HTTPStatus.NOT_FOUND),
+    (
+        (TopicNotFound, SubscriptionNotFound, MessageNotFound, ResourceNotFound),
+        HTTPStatus.NOT_FOUND,
+    ),
     ((ResourceExists, BadVersion, AlreadyExists), HTTPStatus.CONFLICT),
     ((InvalidTopicName, TopicTerminated), HTTPStatus.PRECONDITION_FAILED),
     ((NotSupported,), HTTPStatus.METHOD_NOT_ALLOWED),
@@ -65,8 +67,8 @@ def refusal(error: Exception, route: Route) -> web.Response:
         return refused(error.status, error.text or error.reason)
     if isinstance(error, TimeoutError):
         return refused(
-            HTTPStatus.SERVICE_UNAVAILABLE,
-            f"{what} took too long; whether it was done is unknown")
+            HTTPStatus.SERVICE_UNAVAILABLE, f"{what} took too long; whether it was done is unknown"
+        )
     if isinstance(error, ResourceInUse):
         return refused(route.in_use, str(error))
     if isinstance(error, InvalidArgument) and not isinstance(error, InvalidTopicName):
@@ -77,16 +79,12 @@ def refusal(error: Exception, route: Route) -> web.Response:
     if isinstance(error, MagnetarError | NotServing | LedgerError):
         return refused(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
     _log.error("%s failed", what, exc_info=error)
-    return refused(
-        HTTPStatus.INTERNAL_SERVER_ERROR, f"{what} failed; the broker's log says why")
+    return refused(HTTPStatus.INTERNAL_SERVER_ERROR, f"{what} failed; the broker's log says why")
 
 
 def _told(errors: Sequence[Mapping[str, Any]]) -> str:
     """Where and what, of the first few."""
-    found = [
-        f"{'.'.join(map(str, one['loc'])) or 'the value'}: {one['msg']}"
-        for one in errors[:3]
-    ]
+    found = [f"{'.'.join(map(str, one['loc'])) or 'the value'}: {one['msg']}" for one in errors[:3]]
     more = f"; and {len(errors) - 3} more" if len(errors) > 3 else ""
     return "; ".join(found) + more
 
@@ -96,11 +94,13 @@ def no_route(method: str, path: str, allowed: Collection[str]) -> web.Response:
     if allowed:
         methods = ", ".join(sorted(allowed))
         answer = refused(
-            HTTPStatus.METHOD_NOT_ALLOWED, f"{method} is not possible here; use {methods}")
+            HTTPStatus.METHOD_NOT_ALLOWED, f"{method} is not possible here; use {methods}"
+        )
         answer.headers["Allow"] = methods
         return answer
     if missing := missing_feature(path):
         return refused(HTTPStatus.NOT_IMPLEMENTED, f"Magnetar does not support {missing}")
     return refused(
         HTTPStatus.NOT_FOUND,
-        "there is no such path; /docs lists all. A slash within a name is written %2F")
+        "there is no such path; /docs lists all. A slash within a name is written %2F",
+    )

@@ -24,14 +24,22 @@ class Window(Model):
 
 async def _list(call: Call) -> Schedule:
     found = await call.administration.topics.schedule.list(
-        call.topic, from_ms=call.query.from_ms, until_ms=call.query.until_ms,
-        page_size=call.query.page_size, page=call.query.page)
+        call.topic,
+        from_ms=call.query.from_ms,
+        until_ms=call.query.until_ms,
+        page_size=call.query.page_size,
+        page=call.query.page,
+    )
     return Schedule(
         messages=[
             Scheduled(
-                scheduled_id=str(one.scheduled_id), deliver_at_ms=one.deliver_at_ms,
-                producer_name=one.producer_name, publish_time_ms=one.publish_timestamp,
-                size_bytes=one.data_bytes, key=one.key)
+                scheduled_id=str(one.scheduled_id),
+                deliver_at_ms=one.deliver_at_ms,
+                producer_name=one.producer_name,
+                publish_time_ms=one.publish_timestamp,
+                size_bytes=one.data_bytes,
+                key=one.key,
+            )
             for one in found.messages
         ],
         next_page=found.next_page,
@@ -40,24 +48,43 @@ async def _list(call: Call) -> Schedule:
 
 async def _cancel(call: Call) -> Outcome:
     done = await call.administration.topics.schedule.cancel(
-        call.topic, ScheduledId.parse(call.path["scheduled"]))
+        call.topic, ScheduledId.parse(call.path["scheduled"])
+    )
     return Outcome(outcome=done.value)
 
 
 async def _move(call: Call) -> Outcome:
     done = await call.administration.topics.schedule.move(
-        call.topic, ScheduledId.parse(call.path["scheduled"]), call.body.deliver_at_ms)
+        call.topic, ScheduledId.parse(call.path["scheduled"]), call.body.deliver_at_ms
+    )
     return Outcome(outcome=done.value)
 
 
 ROUTES: Final = (
     Route(
-        "GET", SCHEDULE, "schedule.list", "Messages that wait for their time", _list,
-        answer=Schedule, query=Window),
+        "GET",
+        SCHEDULE,
+        "schedule.list",
+        "Messages that wait for their time",
+        _list,
+        answer=Schedule,
+        query=Window,
+    ),
     Route(
-        "DELETE", f"{SCHEDULE}/{{scheduled}}", "schedule.cancel", "Do not deliver a message",
-        _cancel, answer=Outcome),
+        "DELETE",
+        f"{SCHEDULE}/{{scheduled}}",
+        "schedule.cancel",
+        "Do not deliver a message",
+        _cancel,
+        answer=Outcome,
+    ),
     Route(
-        "POST", f"{SCHEDULE}/{{scheduled}}", "schedule.move", "Deliver a message at another time",
-        _move, answer=Outcome, body=Due),
+        "POST",
+        f"{SCHEDULE}/{{scheduled}}",
+        "schedule.move",
+        "Deliver a message at another time",
+        _move,
+        answer=Outcome,
+        body=Due,
+    ),
 )

@@ -33,7 +33,8 @@ BODY_TYPES: Final = "application/json, or leave the header Content-Type out"
 NO_BODIES: Final = (b"", b"{}", b"[]", b'""', b"null")
 PULSAR_PARAMETERS: Final[Defaults] = {
     **dict.fromkeys(
-        ("authoritative", "compareTopicPartitions", "deleteSchema", "force"), ANY_VALUE),
+        ("authoritative", "compareTopicPartitions", "deleteSchema", "force"), ANY_VALUE
+    ),
     **dict.fromkeys(("createLocalTopicOnly", "isGlobal", "updateLocalTopicOnly"), ("false",)),
     "messageTTL": ("0",),
 }
@@ -70,14 +71,25 @@ class _Endpoint:
                 if subscription_of is None:
                     await served.broker.permit(principal, route.operation, resource)
                 call = Call(
-                    principal, served.administration, served.broker, path,
-                    _parsed_query(request, route), await _parsed_body(request, route, self._body))
+                    principal,
+                    served.administration,
+                    served.broker,
+                    path,
+                    _parsed_query(request, route),
+                    await _parsed_body(request, route, self._body),
+                )
                 if subscription_of is not None:
                     await served.broker.permit(
-                        principal, route.operation,
-                        replace(resource, subscription=subscription_of(call)))
-                with nullcontext() if route.method == "GET" else audited(
-                    principal, f"{route.method} {request.rel_url}", self._shown(call.body)
+                        principal,
+                        route.operation,
+                        replace(resource, subscription=subscription_of(call)),
+                    )
+                with (
+                    nullcontext()
+                    if route.method == "GET"
+                    else audited(
+                        principal, f"{route.method} {request.rel_url}", self._shown(call.body)
+                    )
                 ):
                     return _response(route, self._answer, await route.do(call))
 
@@ -86,7 +98,8 @@ class _Endpoint:
         if self._body is None or body is None:
             return ""
         return self._body.dump_json(
-            body, by_alias=True, exclude_unset=True, warnings=False).decode()
+            body, by_alias=True, exclude_unset=True, warnings=False
+        ).decode()
 
 
 class Router:
@@ -95,7 +108,9 @@ class Router:
     def __init__(self, routes: Iterable[Route]) -> None:
         self._endpoints = [(path_pattern(route.path), _Endpoint(route)) for route in routes]
 
-    async def answer(self, request: web.Request, served: HandlerContext | None) -> web.StreamResponse:
+    async def answer(
+        self, request: web.Request, served: HandlerContext | None
+    ) -> web.StreamResponse:
         """`served` is None while the broker starts."""
         allowed, path = set(), request.rel_url.raw_path
         if request.method == "GET":  # in a change, it may stand for a name that was left empty
@@ -156,7 +171,8 @@ def _check_size(text: str) -> None:
     """Count the values of a JSON text without building them. Raises HTTPException."""
     if sum(map(_JSON_TEXT.sub("", text).count, ",[{")) > REQUEST_ITEMS:
         raise web.HTTPBadRequest(
-            text=f"the body has more than {REQUEST_ITEMS:,} values; send fewer")
+            text=f"the body has more than {REQUEST_ITEMS:,} values; send fewer"
+        )
 
 
 def _response(route: Route, answer: TypeAdapter[Any] | None, result: object) -> web.StreamResponse:

@@ -121,22 +121,30 @@ class PartitionedInternal(Model):
 def _subscription(found: SubscriptionStats, details: Details) -> Subscription:
     active = next((one.name for one in found.consumers if one.active), None)
     return Subscription(
-        type=TYPES.get(found.type, found.type.name), msg_backlog=found.backlog_messages,
-        unacked_messages=found.unacknowledged_messages, msg_delayed=found.delayed_messages,
+        type=TYPES.get(found.type, found.type.name),
+        msg_backlog=found.backlog_messages,
+        unacked_messages=found.unacknowledged_messages,
+        msg_delayed=found.delayed_messages,
         msg_rate_out=found.outgoing.messages_per_second,
         msg_throughput_out=found.outgoing.bytes_per_second,
-        msg_out_counter=found.outgoing.messages, bytes_out_counter=found.outgoing.bytes,
+        msg_out_counter=found.outgoing.messages,
+        bytes_out_counter=found.outgoing.bytes,
         total_msg_expired=found.expired_messages,
         active_consumer_name=active if found.type is ConsumerType.Failover else None,
-        is_durable=found.durable, is_replicated=found.replicated,
+        is_durable=found.durable,
+        is_replicated=found.replicated,
         blocked_subscription_on_unacked_msgs=any(
-            one.reason == "subscription_bound" for one in found.blocked),
+            one.reason == "subscription_bound" for one in found.blocked
+        ),
         consumers=[
             Consumer(
-                consumer_name=one.name, available_permits=one.permits,
+                consumer_name=one.name,
+                available_permits=one.permits,
                 msg_out_counter=one.delivered_messages,
-                unacked_messages=one.unacknowledged_messages)
-            for one in found.consumers if not details.exclude_consumers
+                unacked_messages=one.unacknowledged_messages,
+            )
+            for one in found.consumers
+            if not details.exclude_consumers
         ],
         blocked=[one.text for one in found.blocked],
     )
@@ -144,11 +152,14 @@ def _subscription(found: SubscriptionStats, details: Details) -> Subscription:
 
 def _rates(incoming: Traffic, outgoing: Traffic) -> dict[str, float]:
     return {
-        "msg_rate_in": incoming.messages_per_second, "msg_rate_out": outgoing.messages_per_second,
+        "msg_rate_in": incoming.messages_per_second,
+        "msg_rate_out": outgoing.messages_per_second,
         "msg_throughput_in": incoming.bytes_per_second,
         "msg_throughput_out": outgoing.bytes_per_second,
-        "msg_in_counter": incoming.messages, "bytes_in_counter": incoming.bytes,
-        "msg_out_counter": outgoing.messages, "bytes_out_counter": outgoing.bytes,
+        "msg_in_counter": incoming.messages,
+        "bytes_in_counter": incoming.bytes,
+        "msg_out_counter": outgoing.messages,
+        "bytes_out_counter": outgoing.bytes,
         "average_msg_size": incoming.bytes / incoming.messages if incoming.messages else 0.0,
     }
 
@@ -156,42 +167,54 @@ def _rates(incoming: Traffic, outgoing: Traffic) -> dict[str, float]:
 def topic_statistics(found: TopicStats, details: Details) -> Topic:
     """The statistics of one topic, or the sums over its partitions."""
     quotas = [one.quota for one in (found.partitions or (found,)) if one.quota is not None]
-    return Topic.model_validate({
-        **_rates(found.incoming, found.outgoing),
-        "storage_size": found.storage_bytes,
-        "backlog_size": sum(max(one.backlog_bytes, 0) for one in quotas),
-        "owner_broker": found.owner,
-        "topic_creation_time_stamp": found.created_ms,
-        "blocked": [one.text for one in found.blocked],
-        "publishers": [
-            Publisher(producer_name=one.name) for one in found.producers
-            if not details.exclude_publishers],
-        "waiting_publishers": found.waiting_producers,
-        "subscriptions": {one.name: _subscription(one, details) for one in found.subscriptions},
-        "replication": {
-            one.cluster: Replicator(
-                connected=one.connected, msg_rate_out=one.outgoing.messages_per_second,
-                msg_throughput_out=one.outgoing.bytes_per_second,
-                replication_backlog=one.backlog_messages,
-                replication_delay_in_seconds=round(one.backlog_seconds), waiting=one.waiting)
-            for one in found.replication},
-    })
+    return Topic.model_validate(
+        {
+            **_rates(found.incoming, found.outgoing),
+            "storage_size": found.storage_bytes,
+            "backlog_size": sum(max(one.backlog_bytes, 0) for one in quotas),
+            "owner_broker": found.owner,
+            "topic_creation_time_stamp": found.created_ms,
+            "blocked": [one.text for one in found.blocked],
+            "publishers": [
+                Publisher(producer_name=one.name)
+                for one in found.producers
+                if not details.exclude_publishers
+            ],
+            "waiting_publishers": found.waiting_producers,
+            "subscriptions": {one.name: _subscription(one, details) for one in found.subscriptions},
+            "replication": {
+                one.cluster: Replicator(
+                    connected=one.connected,
+                    msg_rate_out=one.outgoing.messages_per_second,
+                    msg_throughput_out=one.outgoing.bytes_per_second,
+                    replication_backlog=one.backlog_messages,
+                    replication_delay_in_seconds=round(one.backlog_seconds),
+                    waiting=one.waiting,
+                )
+                for one in found.replication
+            },
+        }
+    )
 
 
 def partitioned_statistics(found: TopicStats, details: Details, *, each: bool) -> Partitioned:
     """With those of `each` partition, if they are asked for."""
-    return Partitioned.model_validate({
-        **dict(topic_statistics(found, details)),
-        "metadata": PartitionedTopic(partitions=len(found.partitions)),
-        "partitions": {
-            one.topic: topic_statistics(one, details) for one in found.partitions if each},
-    })
+    return Partitioned.model_validate(
+        {
+            **dict(topic_statistics(found, details)),
+            "metadata": PartitionedTopic(partitions=len(found.partitions)),
+            "partitions": {
+                one.topic: topic_statistics(one, details) for one in found.partitions if each
+            },
+        }
+    )
 
 
 def internal_statistics(found: TopicStats, last: Position) -> Internal:
     """`last`: the newest entry."""
     return Internal(
-        number_of_entries=found.entries, total_size=found.storage_bytes,
+        number_of_entries=found.entries,
+        total_size=found.storage_bytes,
         last_confirmed_entry=f"{last.ledger_id}:{last.entry_id}",
         state="Terminated" if found.terminated else "LedgerOpened",
         ledgers=[
@@ -201,7 +224,8 @@ def internal_statistics(found: TopicStats, last: Position) -> Internal:
         cursors={
             one.name: Cursor(
                 messages_backlog=one.backlog_messages,
-                messages_unacknowledged=one.unacknowledged_messages)
+                messages_unacknowledged=one.unacknowledged_messages,
+            )
             for one in found.subscriptions
         },
     )

@@ -57,8 +57,7 @@ async def _skip(call: Call) -> None:
 
 
 async def _expire(call: Call) -> None:
-    await _of(call).expire(
-        call.topic, call.path["subscription"], call.path["seconds"] * 1_000)
+    await _of(call).expire(call.topic, call.path["subscription"], call.path["seconds"] * 1_000)
 
 
 async def _expire_all(call: Call) -> None:
@@ -68,15 +67,15 @@ async def _expire_all(call: Call) -> None:
 
 async def _reset_to_time(call: Call) -> None:
     time_ms = call.path["milliseconds"]
-    await _of(call).seek(
-        call.topic, call.path["subscription"], time_ms or InitialPosition.Earliest)
+    await _of(call).seek(call.topic, call.path["subscription"], time_ms or InitialPosition.Earliest)
 
 
 async def _reset_to_message(call: Call) -> None:
     if isinstance(call.body, ResetPosition) and call.body.excluded:
         raise NotSupported(
             "a subscription goes on at a message, not behind it: name the next one, and leave out"
-            " `excluded`")
+            " `excluded`"
+        )
     await _of(call).seek(call.topic, call.path["subscription"], place_of(call.body, call.topic))
 
 
@@ -99,46 +98,104 @@ async def _peek(call: Call) -> object:
     if len(found) < number:
         raise MessageNotFound(
             f"{call.path['subscription']} of {call.topic} has {len(found)} messages to look at, so"
-            f" there is no number {number}")
+            f" there is no number {number}"
+        )
     return message_response(found[number - 1])
 
 
 ROUTES: Final = (
     Route(
-        "GET", f"{TOPIC}/subscriptions", "subscriptions.list", "Subscriptions of a topic", _list,
-        answer=list[str], query=Page),
+        "GET",
+        f"{TOPIC}/subscriptions",
+        "subscriptions.list",
+        "Subscriptions of a topic",
+        _list,
+        answer=list[str],
+        query=Page,
+    ),
     Route(
-        "PUT", SUBSCRIPTION, "subscriptions.create", "Create a subscription; without a body it"
-        " begins behind the last message", _create, body=Position | None, query=Replicated),
+        "PUT",
+        SUBSCRIPTION,
+        "subscriptions.create",
+        "Create a subscription; without a body it begins behind the last message",
+        _create,
+        body=Position | None,
+        query=Replicated,
+    ),
     Route(
-        "DELETE", SUBSCRIPTION, "subscriptions.delete", "Delete a subscription", _delete,
-        query=Force),
+        "DELETE",
+        SUBSCRIPTION,
+        "subscriptions.delete",
+        "Delete a subscription",
+        _delete,
+        query=Force,
+    ),
     Route(
-        "POST", f"{SUBSCRIPTION}/skip_all", "subscriptions.clear_backlog",
-        "Acknowledge everything there is now", _skip_all),
+        "POST",
+        f"{SUBSCRIPTION}/skip_all",
+        "subscriptions.clear_backlog",
+        "Acknowledge everything there is now",
+        _skip_all,
+    ),
     Route(
-        "POST", f"{SUBSCRIPTION}/skip/{{messages}}", "subscriptions.skip",
-        "Acknowledge the next messages, of each partition so many", _skip),
+        "POST",
+        f"{SUBSCRIPTION}/skip/{{messages}}",
+        "subscriptions.skip",
+        "Acknowledge the next messages, of each partition so many",
+        _skip,
+    ),
     Route(
-        "POST", f"{SUBSCRIPTION}/expireMessages/{{seconds}}", "subscriptions.expire",
-        "Acknowledge what was stored longer ago", _expire),
+        "POST",
+        f"{SUBSCRIPTION}/expireMessages/{{seconds}}",
+        "subscriptions.expire",
+        "Acknowledge what was stored longer ago",
+        _expire,
+    ),
     Route(
-        "POST", f"{TOPIC}/all_subscription/expireMessages/{{seconds}}", "subscriptions.expire",
-        "The same for every subscription", _expire_all),
+        "POST",
+        f"{TOPIC}/all_subscription/expireMessages/{{seconds}}",
+        "subscriptions.expire",
+        "The same for every subscription",
+        _expire_all,
+    ),
     Route(
-        "POST", f"{SUBSCRIPTION}/resetcursor/{{milliseconds}}", "subscriptions.seek",
-        "Go on with the first message stored at or after a time", _reset_to_time),
+        "POST",
+        f"{SUBSCRIPTION}/resetcursor/{{milliseconds}}",
+        "subscriptions.seek",
+        "Go on with the first message stored at or after a time",
+        _reset_to_time,
+    ),
     Route(
-        "POST", f"{SUBSCRIPTION}/resetcursor", "subscriptions.seek", "Go on at a message",
-        _reset_to_message, body=ResetPosition),
+        "POST",
+        f"{SUBSCRIPTION}/resetcursor",
+        "subscriptions.seek",
+        "Go on at a message",
+        _reset_to_message,
+        body=ResetPosition,
+    ),
     Route(
-        "GET", f"{SUBSCRIPTION}/replicatedSubscriptionStatus", "subscriptions.stats",
-        "Whether the subscription is replicated", _is_replicated, answer=dict[str, bool]),
+        "GET",
+        f"{SUBSCRIPTION}/replicatedSubscriptionStatus",
+        "subscriptions.stats",
+        "Whether the subscription is replicated",
+        _is_replicated,
+        answer=dict[str, bool],
+    ),
     Route(
-        "POST", f"{SUBSCRIPTION}/replicatedSubscriptionStatus", "subscriptions.replicate",
-        "Replicate the subscription to the topic's other clusters", _replicate, body=bool),
+        "POST",
+        f"{SUBSCRIPTION}/replicatedSubscriptionStatus",
+        "subscriptions.replicate",
+        "Replicate the subscription to the topic's other clusters",
+        _replicate,
+        body=bool,
+    ),
     Route(
-        "GET", f"{SUBSCRIPTION}/position/{{number}}", "subscriptions.peek",
-        "The payload of the Nth message that is not acknowledged, from 1", _peek, answer=bytes,
-        media=BYTES),
+        "GET",
+        f"{SUBSCRIPTION}/position/{{number}}",
+        "subscriptions.peek",
+        "The payload of the Nth message that is not acknowledged, from 1",
+        _peek,
+        answer=bytes,
+        media=BYTES,
+    ),
 )

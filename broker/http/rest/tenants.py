@@ -32,15 +32,18 @@ async def _tenant(call: Call) -> Tenant:
     tenant = await call.administration.tenants.get_tenant(call.path["tenant"])
     return Tenant(
         admin_roles=[*tenant.admin_roles],
-        allowed_clusters=[*(tenant.allowed_clusters or await cluster_names(call))])
+        allowed_clusters=[*(tenant.allowed_clusters or await cluster_names(call))],
+    )
 
 
 async def _create_tenant(call: Call) -> None:
     wanted: Tenant = call.body or Tenant()
     await _check_clusters(call, wanted)
     await call.administration.tenants.create_tenant(
-        call.path["tenant"], admin_roles=wanted.admin_roles or (),
-        allowed_clusters=wanted.allowed_clusters or ())
+        call.path["tenant"],
+        admin_roles=wanted.admin_roles or (),
+        allowed_clusters=wanted.allowed_clusters or (),
+    )
 
 
 async def _update_tenant(call: Call) -> None:
@@ -48,15 +51,18 @@ async def _update_tenant(call: Call) -> None:
     before = await call.administration.tenants.get_tenant(call.path["tenant"])
     await _check_clusters(call, wanted, before.allowed_clusters)
     await call.administration.tenants.update_tenant(
-        call.path["tenant"], admin_roles=wanted.admin_roles,
-        allowed_clusters=wanted.allowed_clusters)
+        call.path["tenant"],
+        admin_roles=wanted.admin_roles,
+        allowed_clusters=wanted.allowed_clusters,
+    )
 
 
 def _refuse_force(call: Call, inside: str) -> None:
     if call.query.force:
         raise NotSupported(
             f"nothing is deleted together with its {inside}: delete them first, and leave out"
-            " `force`")
+            " `force`"
+        )
 
 
 async def _delete_tenant(call: Call) -> None:
@@ -71,29 +77,34 @@ async def _namespaces(call: Call) -> Listed:
 
 async def _namespace(call: Call) -> NamespacePolicies:
     found = await call.administration.tenants.get_namespace(
-        call.path["tenant"], call.path["namespace"])
-    return namespace_policies(found.policies, call.broker.peers.own_name).model_copy(update={
-        "replication_clusters": await _replication(call), "bundles": Bundles(),
-        "auth_policies": await grants_of(call),
-    })
+        call.path["tenant"], call.path["namespace"]
+    )
+    return namespace_policies(found.policies, call.broker.peers.own_name).model_copy(
+        update={
+            "replication_clusters": await _replication(call),
+            "bundles": Bundles(),
+            "auth_policies": await grants_of(call),
+        }
+    )
 
 
 async def _create_namespace(call: Call) -> None:
     wanted: NamespacePolicies = call.body or NamespacePolicies()
     policies = changes_of(
-        wanted, call.broker.peers.own_name, await call.administration.policies.of_cluster())
+        wanted, call.broker.peers.own_name, await call.administration.policies.of_cluster()
+    )
     policies |= _replicating_to(call, wanted.replication_clusters)
     grants = wanted_grants(call.namespace, wanted.auth_policies)
     await call.administration.tenants.create_namespace(
-        call.path["tenant"], call.path["namespace"], policies)
+        call.path["tenant"], call.path["namespace"], policies
+    )
     if grants:
         await call.administration.permissions.grant_all(call.namespace, grants)
 
 
 async def _delete_namespace(call: Call) -> None:
     _refuse_force(call, "topics")
-    await call.administration.tenants.delete_namespace(
-        call.path["tenant"], call.path["namespace"])
+    await call.administration.tenants.delete_namespace(call.path["tenant"], call.path["namespace"])
 
 
 async def _exists(call: Call) -> None:
@@ -102,7 +113,8 @@ async def _exists(call: Call) -> None:
 
 async def _replication(call: Call) -> object:
     found = await call.administration.tenants.get_namespace(
-        call.path["tenant"], call.path["namespace"])
+        call.path["tenant"], call.path["namespace"]
+    )
     return REPLICATION.of(found.policies) or [call.broker.peers.own_name]
 
 
@@ -114,7 +126,8 @@ def _replicating_to(call: Call, clusters: list[str] | None) -> Changes:
 
 async def _replicate(call: Call) -> None:
     await call.administration.tenants.change_namespace_policies(
-        call.path["tenant"], call.path["namespace"], _replicating_to(call, call.body))
+        call.path["tenant"], call.path["namespace"], _replicating_to(call, call.body)
+    )
 
 
 async def _bundles(call: Call) -> Bundles:
@@ -124,35 +137,83 @@ async def _bundles(call: Call) -> Bundles:
 
 ROUTES: Final = (
     Route(
-        "GET", "/admin/v2/tenants", "tenants.list", "All tenants", _tenants, answer=list[str],
-        query=Page),
+        "GET",
+        "/admin/v2/tenants",
+        "tenants.list",
+        "All tenants",
+        _tenants,
+        answer=list[str],
+        query=Page,
+    ),
     Route("GET", TENANT, "tenants.get", "A tenant", _tenant, answer=Tenant),
     Route("PUT", TENANT, "tenants.create", "Create a tenant", _create_tenant, body=Tenant | None),
     Route("POST", TENANT, "tenants.update", "Change a tenant", _update_tenant, body=Tenant),
     Route(
-        "DELETE", TENANT, "tenants.delete", "Delete a tenant without namespaces", _delete_tenant,
-        query=Force, in_use=HTTPStatus.CONFLICT),
+        "DELETE",
+        TENANT,
+        "tenants.delete",
+        "Delete a tenant without namespaces",
+        _delete_tenant,
+        query=Force,
+        in_use=HTTPStatus.CONFLICT,
+    ),
     Route(
-        "GET", "/admin/v2/namespaces/{tenant}", "namespaces.list", "Namespaces of a tenant",
-        _namespaces, answer=list[str], query=Page),
+        "GET",
+        "/admin/v2/namespaces/{tenant}",
+        "namespaces.list",
+        "Namespaces of a tenant",
+        _namespaces,
+        answer=list[str],
+        query=Page,
+    ),
     Route(
-        "GET", NAMESPACE, "namespaces.get", "A namespace's policies, by Pulsar's names",
-        _namespace, answer=NamespacePolicies),
+        "GET",
+        NAMESPACE,
+        "namespaces.get",
+        "A namespace's policies, by Pulsar's names",
+        _namespace,
+        answer=NamespacePolicies,
+    ),
     Route(
-        "PUT", NAMESPACE, "namespaces.create", "Create a namespace", _create_namespace,
-        body=NamespacePolicies | None),
+        "PUT",
+        NAMESPACE,
+        "namespaces.create",
+        "Create a namespace",
+        _create_namespace,
+        body=NamespacePolicies | None,
+    ),
     Route(
-        "DELETE", NAMESPACE, "namespaces.delete", "Delete a namespace without topics",
-        _delete_namespace, query=Force, in_use=HTTPStatus.CONFLICT),
+        "DELETE",
+        NAMESPACE,
+        "namespaces.delete",
+        "Delete a namespace without topics",
+        _delete_namespace,
+        query=Force,
+        in_use=HTTPStatus.CONFLICT,
+    ),
     Route(
-        "GET", f"{NAMESPACE}/replication", "namespaces.get", "The clusters that have a namespace",
-        _replication, answer=list[str]),
+        "GET",
+        f"{NAMESPACE}/replication",
+        "namespaces.get",
+        "The clusters that have a namespace",
+        _replication,
+        answer=list[str],
+    ),
     Route(
-        "POST", f"{NAMESPACE}/replication", "namespaces.update",
-        "Replicate a namespace between these clusters", _replicate, body=ListOf[str],
-        bad_value=HTTPStatus.FORBIDDEN),
+        "POST",
+        f"{NAMESPACE}/replication",
+        "namespaces.update",
+        "Replicate a namespace between these clusters",
+        _replicate,
+        body=ListOf[str],
+        bad_value=HTTPStatus.FORBIDDEN,
+    ),
     Route(
-        "GET", f"{NAMESPACE}/bundles", "namespaces.get",
-        "Its ranges of topic names: one, since brokers own topics one by one", _bundles,
-        answer=Bundles),
+        "GET",
+        f"{NAMESPACE}/bundles",
+        "namespaces.get",
+        "Its ranges of topic names: one, since brokers own topics one by one",
+        _bundles,
+        answer=Bundles,
+    ),
 )

@@ -79,7 +79,8 @@ def _names(topic: TopicSummary) -> list[str]:
 async def _listed(call: Call, schemes: tuple[str, ...], *, partitioned: bool = False) -> Listed:
     """Whole topics until the answer is long enough."""
     page = await call.administration.topics.topics.list(
-        call.namespace, page_size=call.query.page_size, page=call.query.page)
+        call.namespace, page_size=call.query.page_size, page=call.query.page
+    )
     names: list[str] = []
     after = page.next_page
     for topic in page.topics:
@@ -114,8 +115,7 @@ async def _create_partitioned(call: Call) -> None:
         wanted = PartitionedTopic(partitions=wanted)
     if not wanted.partitions:
         raise InvalidArgument("give 1 or more partitions, or leave /partitions out of the path")
-    await call.administration.topics.topics.create(
-        call.topic, wanted.partitions, wanted.properties)
+    await call.administration.topics.topics.create(call.topic, wanted.partitions, wanted.properties)
 
 
 async def _partitions(call: Call) -> PartitionedTopic:
@@ -130,7 +130,8 @@ async def _partitions(call: Call) -> PartitionedTopic:
         if not call.query.check_allow_auto_creation:
             raise
     made = await call.broker.lookup(
-        call.principal, call.topic, create=call.query.check_allow_auto_creation)
+        call.principal, call.topic, create=call.query.check_allow_auto_creation
+    )
     return PartitionedTopic(partitions=made.partitions)
 
 
@@ -149,7 +150,9 @@ async def _delete(call: Call, *, partitioned: bool = False) -> None:
             if bool((await topics.get(call.topic)).partitions) != partitioned:
                 raise ResourceExists(
                     f"{call.topic} is not partitioned; leave /partitions out of the path"
-                    if partitioned else f"{call.topic} is partitioned; add /partitions to the path")
+                    if partitioned
+                    else f"{call.topic} is partitioned; add /partitions to the path"
+                )
     await topics.delete(call.topic, call.query.force)
 
 
@@ -177,7 +180,8 @@ async def _refuse_partitioned(call: Call) -> None:
         if found.partitions:
             raise NotSupported(
                 f"{name.full} has {found.partitions} partitions; name one, such as"
-                f" {name.with_partition(0).full}")
+                f" {name.with_partition(0).full}"
+            )
 
 
 async def _last_id(call: Call) -> MessageId | None:
@@ -194,11 +198,15 @@ async def _partitioned_internal_statistics(call: Call) -> PartitionedInternal:
     last_ids = await call.administration.topics.messages.last_ids(call.topic)
     last = {one.partition: one for one in last_ids}
     partitions = (await _stats(call)).partitions
-    return PartitionedInternal(metadata=PartitionedTopic(partitions=len(partitions)), partitions={
-        one.topic: internal_statistics(
-            one, position_of(last.get(TopicName.parse(one.topic).partition)))
-        for one in partitions
-    })
+    return PartitionedInternal(
+        metadata=PartitionedTopic(partitions=len(partitions)),
+        partitions={
+            one.topic: internal_statistics(
+                one, position_of(last.get(TopicName.parse(one.topic).partition))
+            )
+            for one in partitions
+        },
+    )
 
 
 async def _last_message_id(call: Call) -> Position:
@@ -237,77 +245,180 @@ async def _truncate(call: Call) -> None:
 
 async def _message(call: Call) -> object:
     place = MessageId(
-        TopicName.parse(call.topic).partition, call.path["ledger"], call.path["entry"],
-        call.query.batch_index)
+        TopicName.parse(call.topic).partition,
+        call.path["ledger"],
+        call.path["entry"],
+        call.query.batch_index,
+    )
     return message_response(await call.administration.topics.messages.get(call.topic, place))
 
 
 ROUTES: Final = (
     Route(
-        "GET", "/admin/v2/namespaces/{tenant}/{namespace}/topics", "topics.list",
-        "Topics of a namespace, each partition by itself", _topics_of_namespace, answer=list[str],
-        query=Domains),
+        "GET",
+        "/admin/v2/namespaces/{tenant}/{namespace}/topics",
+        "topics.list",
+        "Topics of a namespace, each partition by itself",
+        _topics_of_namespace,
+        answer=list[str],
+        query=Domains,
+    ),
     Route(
-        "GET", NAMESPACE, "topics.list", "Topics of a namespace, each partition by itself",
-        _topics, answer=list[str], query=Page),
+        "GET",
+        NAMESPACE,
+        "topics.list",
+        "Topics of a namespace, each partition by itself",
+        _topics,
+        answer=list[str],
+        query=Page,
+    ),
     Route(
-        "GET", f"{NAMESPACE}/partitioned", "topics.list", "Partitioned topics of a namespace",
-        _partitioned_topics, answer=list[str], query=Page),
+        "GET",
+        f"{NAMESPACE}/partitioned",
+        "topics.list",
+        "Partitioned topics of a namespace",
+        _partitioned_topics,
+        answer=list[str],
+        query=Page,
+    ),
     Route(
-        "PUT", TOPIC, "topics.create", "Create a topic without partitions; the body has its"
-        " properties", _create, body=MapOf[str, str] | None),
+        "PUT",
+        TOPIC,
+        "topics.create",
+        "Create a topic without partitions; the body has its properties",
+        _create,
+        body=MapOf[str, str] | None,
+    ),
     Route(
-        "DELETE", TOPIC, "topics.delete", "Delete a topic with its messages", _delete,
-        query=Force),
+        "DELETE", TOPIC, "topics.delete", "Delete a topic with its messages", _delete, query=Force
+    ),
     Route(
-        "GET", f"{TOPIC}/partitions", "topics.get", "How many partitions a topic has; 0: it is not"
-        " partitioned", _partitions, answer=PartitionedTopic, query=Creation),
+        "GET",
+        f"{TOPIC}/partitions",
+        "topics.get",
+        "How many partitions a topic has; 0: it is not partitioned",
+        _partitions,
+        answer=PartitionedTopic,
+        query=Creation,
+    ),
     Route(
-        "GET", f"{TOPIC}/properties", "topics.get", "What was noted when a topic was created",
-        _properties, answer=dict[str, str]),
+        "GET",
+        f"{TOPIC}/properties",
+        "topics.get",
+        "What was noted when a topic was created",
+        _properties,
+        answer=dict[str, str],
+    ),
     Route(
-        "PUT", f"{TOPIC}/partitions", "topics.create", "Create a partitioned topic",
-        _create_partitioned, body=Partitions | PartitionedTopic,
-        bad_value=HTTPStatus.NOT_ACCEPTABLE),
+        "PUT",
+        f"{TOPIC}/partitions",
+        "topics.create",
+        "Create a partitioned topic",
+        _create_partitioned,
+        body=Partitions | PartitionedTopic,
+        bad_value=HTTPStatus.NOT_ACCEPTABLE,
+    ),
     Route(
-        "POST", f"{TOPIC}/partitions", "topics.grow", "Give a topic more partitions", _grow,
-        body=Partitions, bad_value=HTTPStatus.CONFLICT),
+        "POST",
+        f"{TOPIC}/partitions",
+        "topics.grow",
+        "Give a topic more partitions",
+        _grow,
+        body=Partitions,
+        bad_value=HTTPStatus.CONFLICT,
+    ),
     Route(
-        "DELETE", f"{TOPIC}/partitions", "topics.delete", "Delete a topic with its partitions",
-        _delete_partitioned, query=Force),
+        "DELETE",
+        f"{TOPIC}/partitions",
+        "topics.delete",
+        "Delete a topic with its partitions",
+        _delete_partitioned,
+        query=Force,
+    ),
     Route(
-        "GET", f"{TOPIC}/stats", "topics.stats", "Rates, sizes, producers and subscriptions",
-        _statistics, answer=Topic, query=Details),
+        "GET",
+        f"{TOPIC}/stats",
+        "topics.stats",
+        "Rates, sizes, producers and subscriptions",
+        _statistics,
+        answer=Topic,
+        query=Details,
+    ),
     Route(
-        "GET", f"{TOPIC}/partitioned-stats", "topics.stats", "The same of a partitioned topic",
-        _partitioned_statistics, answer=Partitioned, query=EachPartition),
+        "GET",
+        f"{TOPIC}/partitioned-stats",
+        "topics.stats",
+        "The same of a partitioned topic",
+        _partitioned_statistics,
+        answer=Partitioned,
+        query=EachPartition,
+    ),
     Route(
-        "GET", f"{TOPIC}/internalStats", "topics.stats", "A topic's ledgers",
-        _internal_statistics, answer=Internal),
+        "GET",
+        f"{TOPIC}/internalStats",
+        "topics.stats",
+        "A topic's ledgers",
+        _internal_statistics,
+        answer=Internal,
+    ),
     Route(
-        "GET", f"{TOPIC}/partitioned-internalStats", "topics.stats",
-        "The ledgers of each partition", _partitioned_internal_statistics,
-        answer=PartitionedInternal),
+        "GET",
+        f"{TOPIC}/partitioned-internalStats",
+        "topics.stats",
+        "The ledgers of each partition",
+        _partitioned_internal_statistics,
+        answer=PartitionedInternal,
+    ),
     Route(
-        "GET", f"{TOPIC}/lastMessageId", "messages.last_ids", "The newest message; -1: none",
-        _last_message_id, answer=Position),
+        "GET",
+        f"{TOPIC}/lastMessageId",
+        "messages.last_ids",
+        "The newest message; -1: none",
+        _last_message_id,
+        answer=Position,
+    ),
     Route(
-        "GET", f"{TOPIC}/messageid/{{milliseconds}}", "messages.first_ids",
-        "The first message stored at or after a time", _first_message_id, answer=Position),
+        "GET",
+        f"{TOPIC}/messageid/{{milliseconds}}",
+        "messages.first_ids",
+        "The first message stored at or after a time",
+        _first_message_id,
+        answer=Position,
+    ),
     Route(
-        "PUT", f"{TOPIC}/unload", "topics.unload", "Have a topic closed and loaded anew", _unload),
+        "PUT", f"{TOPIC}/unload", "topics.unload", "Have a topic closed and loaded anew", _unload
+    ),
     Route(
-        "POST", f"{TOPIC}/terminate", "topics.terminate", "Let a topic take no more messages, for"
-        " ever; answers its last one", _terminate, answer=Position),
+        "POST",
+        f"{TOPIC}/terminate",
+        "topics.terminate",
+        "Let a topic take no more messages, for ever; answers its last one",
+        _terminate,
+        answer=Position,
+    ),
     Route(
-        "POST", f"{TOPIC}/terminate/partitions", "topics.terminate", "The same of a partitioned"
-        " topic; answers the last message of each partition that has one", _terminate_partitions,
-        answer=dict[int, Position]),
+        "POST",
+        f"{TOPIC}/terminate/partitions",
+        "topics.terminate",
+        "The same of a partitioned topic; answers the last message of each partition that has one",
+        _terminate_partitions,
+        answer=dict[int, Position],
+    ),
     Route(
-        "DELETE", f"{TOPIC}/truncate", "topics.truncate", "Delete all messages of a topic",
-        _truncate),
+        "DELETE",
+        f"{TOPIC}/truncate",
+        "topics.truncate",
+        "Delete all messages of a topic",
+        _truncate,
+    ),
     Route(
-        "GET", f"{TOPIC}/ledger/{{ledger}}/entry/{{entry}}", "messages.get",
-        "The payload of a message; its properties are in headers", _message, answer=bytes,
-        media=BYTES, query=InBatch),
+        "GET",
+        f"{TOPIC}/ledger/{{ledger}}/entry/{{entry}}",
+        "messages.get",
+        "The payload of a message; its properties are in headers",
+        _message,
+        answer=bytes,
+        media=BYTES,
+        query=InBatch,
+    ),
 )

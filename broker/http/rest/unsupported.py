@@ -6,7 +6,8 @@ import re
 from typing import Final
 
 _OWNER: Final = re.compile(
-    r"/admin/v\d/(namespaces/[^/]+/[^/]+/|(non-)?persistent/[^/]+/[^/]+/[^/]+/)?")
+    r"/admin/v\d/(namespaces/[^/]+/[^/]+/|(non-)?persistent/[^/]+/[^/]+/[^/]+/)?"
+)
 """The start of a path, with the names that users choose."""
 
 FEATURES: Final = {
@@ -28,5 +29,5 @@ FEATURES: Final = {
 def missing_feature(path: str) -> str | None:
     """The feature that a path without a route belongs to, if it is one of Pulsar's."""
     owner = _OWNER.match(path)
-    rest = path[owner.end():] if owner else ""
+    rest = path[owner.end() :] if owner else ""
     return next((name for start, name in FEATURES.items() if re.match(start, rest)), None)

@@ -24,7 +24,8 @@ def urls_of(brokers: Collection[BrokerRegistration], listener: str = "") -> Urls
         _url("magnetar", (through_listener(one, one.plain_address) for one in brokers)),
         _url("magnetar+tls", (through_listener(one, one.tls_address) for one in brokers)),
         _url("http", (one.admin_address for one in brokers if one.plain_address)),
-        _url("https", (one.admin_address for one in brokers if one.tls_address)))
+        _url("https", (one.admin_address for one in brokers if one.tls_address)),
+    )
 
 
 def _url(scheme: str, addresses: Iterable[Address | None]) -> str:

@@ -19,7 +19,9 @@ class AccessCalls:
     async def RestoreToken(self, request: pb.RestoreTokenRequest, _: pb.DoneReply) -> None:
         await self._access.restore_token(request.token_id)
 
-    async def ListRevokedTokens(self, _: pb.ListRevokedTokensRequest, reply: pb.RevokedTokensReply) -> None:
+    async def ListRevokedTokens(
+        self, _: pb.ListRevokedTokensRequest, reply: pb.RevokedTokensReply
+    ) -> None:
         for one in await self._access.revoked_tokens():
             fill(reply.tokens.add(), one)
 

@@ -80,4 +80,5 @@ class GrpcPeer:
         except TimeoutError:
             raise OperationTimeout(
                 f"{self._id} did not answer {method} within {timeout_s:g} s (setting"
-                " balance.call_timeout_s)") from None
+                " balance.call_timeout_s)"
+            ) from None

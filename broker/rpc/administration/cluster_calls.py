@@ -32,8 +32,10 @@ class ClusterCalls:
         await self._clusters.delete(request.cluster)
 
     async def Failover(self, request: pb.FailoverRequest, reply: pb.FailoverReply) -> None:
-        fill(reply.status, await self._failover.step(
-            request.namespace, request.to_cluster, force=request.force))
+        fill(
+            reply.status,
+            await self._failover.step(request.namespace, request.to_cluster, force=request.force),
+        )
 
 
 def _given(request: pb.PeerRequest) -> dict[str, str]:

@@ -27,12 +27,15 @@ class OperationCalls:
     ) -> None:
         try:
             proposal = Proposal(
-                OperationKind(request.kind) if request.kind else None, request.subscription,
+                OperationKind(request.kind) if request.kind else None,
+                request.subscription,
                 request.amount if request.HasField("amount") else None,
-                InitialPosition(request.initial_position), request.time_ms,
+                InitialPosition(request.initial_position),
+                request.time_ms,
                 SubscriptionKind(request.type),
                 _settings_of(request.settings) if request.HasField("settings") else None,
-                Joining(request.joining))
+                Joining(request.joining),
+            )
         except ValueError as error:
             raise NotSupported(f"this broker does not know the operation: {error}") from error
         prepared = await self._here.prepare(request.topic, proposal)
@@ -40,8 +43,13 @@ class OperationCalls:
         reply.terminated, reply.skipped_messages = prepared.terminated, prepared.skipped_messages
         for one in prepared.subscriptions:
             reply.subscriptions.add(
-                name=one.name, type=one.type, created_ms=one.created_ms, in_use=one.in_use,
-                replicated=one.replicated, settings=_settings_message(one.settings))
+                name=one.name,
+                type=one.type,
+                created_ms=one.created_ms,
+                in_use=one.in_use,
+                replicated=one.replicated,
+                settings=_settings_message(one.settings),
+            )
 
     async def ApplyOperation(self, request: pb.ApplyOperationRequest, reply: pb.CountReply) -> None:
         reply.count = await self._here.apply(request.topic, request.key, request.operation_id)
@@ -55,18 +63,31 @@ class RemoteOperations:
 
     async def prepare(self, topic: str, proposal: Proposal) -> Prepared:
         request = pb.PrepareOperationRequest(
-            topic=topic, kind=proposal.kind or "", subscription=proposal.subscription,
-            amount=proposal.amount, initial_position=proposal.initial, time_ms=proposal.time_ms,
-            type=proposal.type, joining=proposal.joining,
-            settings=None if proposal.settings is None else _settings_message(proposal.settings))
+            topic=topic,
+            kind=proposal.kind or "",
+            subscription=proposal.subscription,
+            amount=proposal.amount,
+            initial_position=proposal.initial,
+            time_ms=proposal.time_ms,
+            type=proposal.type,
+            joining=proposal.joining,
+            settings=None if proposal.settings is None else _settings_message(proposal.settings),
+        )
         reply = await ask(self._transport, "PrepareOperation", request, pb.PrepareOperationReply)
         subscriptions = tuple(
             PartitionSubscription(
-                one.name, SubscriptionKind(one.type), one.created_ms, one.in_use, one.replicated,
-                _settings_of(one.settings))
-            for one in reply.subscriptions)
+                one.name,
+                SubscriptionKind(one.type),
+                one.created_ms,
+                one.in_use,
+                one.replicated,
+                _settings_of(one.settings),
+            )
+            for one in reply.subscriptions
+        )
         return Prepared(
-            dict(reply.targets), subscriptions, reply.terminated, reply.skipped_messages)
+            dict(reply.targets), subscriptions, reply.terminated, reply.skipped_messages
+        )
 
     async def apply(self, topic: str, key: str, operation_id: str) -> int:
         request = pb.ApplyOperationRequest(topic=topic, key=key, operation_id=operation_id)
@@ -75,12 +96,21 @@ class RemoteOperations:
 
 def _settings_message(settings: SubscriptionSettings) -> pb.SubscriptionSettings:
     return pb.SubscriptionSettings(
-        tags=settings.tags, filter=settings.expression, hold_failed_keys=settings.hold_failed_keys,
-        max_deliveries=settings.max_deliveries, dead_letter_topic=settings.dead_letter_topic,
-        roles=settings.roles)
+        tags=settings.tags,
+        filter=settings.expression,
+        hold_failed_keys=settings.hold_failed_keys,
+        max_deliveries=settings.max_deliveries,
+        dead_letter_topic=settings.dead_letter_topic,
+        roles=settings.roles,
+    )
 
 
 def _settings_of(message: pb.SubscriptionSettings) -> SubscriptionSettings:
     return SubscriptionSettings(
-        message.tags, message.filter, message.hold_failed_keys, message.max_deliveries,
-        message.dead_letter_topic, tuple(message.roles))
+        message.tags,
+        message.filter,
+        message.hold_failed_keys,
+        message.max_deliveries,
+        message.dead_letter_topic,
+        tuple(message.roles),
+    )

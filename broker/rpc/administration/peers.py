@@ -30,7 +30,9 @@ class Peers:
     registered brokers, never from a client. `access` makes the credentials."""
 
     def __init__(
-        self, timeout_s: float, access: Callable[[], AccessControl],
+        self,
+        timeout_s: float,
+        access: Callable[[], AccessControl],
         open_channel: OpenChannel = plain_channel,
     ) -> None:
         self._open_channel = open_channel
@@ -97,8 +99,10 @@ class _Passing:
             await self._reach(peer)
             made: Any = peer.channel.unary_unary(f"/{SERVICE}/{method}")
             reply: bytes = await made(
-                request.SerializeToString(), timeout=self._peers.timeout_s,
-                metadata=self._peers.metadata())
+                request.SerializeToString(),
+                timeout=self._peers.timeout_s,
+                metadata=self._peers.metadata(),
+            )
             return reply
         except grpc.aio.AioRpcError as error:
             if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:

@@ -15,23 +15,43 @@ class PermissionCalls:
     def __init__(self, permissions: PermissionAdministration) -> None:
         self._permissions = permissions
 
-    async def GrantPermission(self, request: pb.GrantPermissionRequest, reply: pb.PermissionsReply) -> None:
+    async def GrantPermission(
+        self, request: pb.GrantPermissionRequest, reply: pb.PermissionsReply
+    ) -> None:
         _check_one_place(request)
-        _answer(reply, await self._permissions.grant(
-            request.role, request.actions, tenant=request.tenant, namespace=request.namespace,
-            topic=request.topic, subscription_prefix=request.subscription_prefix))
+        _answer(
+            reply,
+            await self._permissions.grant(
+                request.role,
+                request.actions,
+                tenant=request.tenant,
+                namespace=request.namespace,
+                topic=request.topic,
+                subscription_prefix=request.subscription_prefix,
+            ),
+        )
 
     async def RevokePermission(
         self, request: pb.RevokePermissionRequest, reply: pb.PermissionsReply
     ) -> None:
         _check_one_place(request)
-        _answer(reply, await self._permissions.revoke(
-            request.role, tenant=request.tenant, namespace=request.namespace, topic=request.topic))
+        _answer(
+            reply,
+            await self._permissions.revoke(
+                request.role,
+                tenant=request.tenant,
+                namespace=request.namespace,
+                topic=request.topic,
+            ),
+        )
 
-    async def ListPermissions(self, request: pb.ListPermissionsRequest, reply: pb.PermissionsReply) -> None:
+    async def ListPermissions(
+        self, request: pb.ListPermissionsRequest, reply: pb.PermissionsReply
+    ) -> None:
         _check_one_place(request)
-        _answer(reply, await self._permissions.list(
-            tenant=request.tenant, namespace=request.namespace))
+        _answer(
+            reply, await self._permissions.list(tenant=request.tenant, namespace=request.namespace)
+        )
 
 
 def _check_one_place(

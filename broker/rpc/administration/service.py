@@ -62,9 +62,12 @@ class AdminService:
         self._timeout_s = limits.timeout_s
         self._admission = administration.admission
         self._groups = (
-            TenantCalls(administration), TopicCalls(administration),
-            PermissionCalls(administration.permissions), BalanceCalls(broker.balancer),
-            AccessCalls(administration.access), ClusterCalls(administration),
+            TenantCalls(administration),
+            TopicCalls(administration),
+            PermissionCalls(administration.permissions),
+            BalanceCalls(broker.balancer),
+            AccessCalls(administration.access),
+            ClusterCalls(administration),
             OperationCalls(administration.here.operations),
             UnclaimedCalls(administration.unclaimed),
         )
@@ -102,12 +105,18 @@ class AdminService:
         return handle
 
     async def _run(
-        self, name: str, frame: bytes, request_type: type[Any], reply: Any, work: Fill,
+        self,
+        name: str,
+        frame: bytes,
+        request_type: type[Any],
+        reply: Any,
+        work: Fill,
         principal: Principal,
     ) -> None:
         if len(frame) > REQUEST_BYTES:
             raise InvalidArgument(
-                f"the request has {len(frame):,} bytes, more than the limit of {REQUEST_BYTES:,}")
+                f"the request has {len(frame):,} bytes, more than the limit of {REQUEST_BYTES:,}"
+            )
         try:
             request = request_type.FromString(frame)
         except DecodeError as error:
@@ -144,7 +153,8 @@ def _check_lengths(request: Any) -> None:
     for name, items in _collections(request):
         if len(items) > REQUEST_ITEMS:
             raise InvalidArgument(
-                f"{name} has {len(items):,} values; send at most {REQUEST_ITEMS:,}")
+                f"{name} has {len(items):,} values; send at most {REQUEST_ITEMS:,}"
+            )
 
 
 def _shown(request: Any) -> str:

@@ -21,14 +21,16 @@ class TenantCalls:
         self._policies = administration.policies
         self._members = administration.members
 
-    async def CreateTenant(
-        self, request: pb.CreateTenantRequest, reply: pb.TenantReply
-    ) -> None:
-        fill(reply.tenant, await self._tenants.create_tenant(
-            request.tenant, admin_roles=tuple(request.admin_roles),
-            allowed_clusters=tuple(request.allowed_clusters),
-            properties=dict(request.properties),
-        ))
+    async def CreateTenant(self, request: pb.CreateTenantRequest, reply: pb.TenantReply) -> None:
+        fill(
+            reply.tenant,
+            await self._tenants.create_tenant(
+                request.tenant,
+                admin_roles=tuple(request.admin_roles),
+                allowed_clusters=tuple(request.allowed_clusters),
+                properties=dict(request.properties),
+            ),
+        )
 
     async def ListTenants(self, _: pb.ListTenantsRequest, reply: pb.NamesReply) -> None:
         reply.names.extend(await self._tenants.list_tenants())
@@ -46,25 +48,17 @@ class TenantCalls:
         policies = {key: policy_of(value) for key, value in request.policies.items()}
         fill(reply.namespace, await self._tenants.create_namespace(tenant, name, policies))
 
-    async def ListNamespaces(
-        self, request: pb.ListNamespacesRequest, reply: pb.NamesReply
-    ) -> None:
+    async def ListNamespaces(self, request: pb.ListNamespacesRequest, reply: pb.NamesReply) -> None:
         reply.names.extend(await self._tenants.list_namespaces(request.tenant))
 
-    async def GetNamespace(
-        self, request: pb.GetNamespaceRequest, reply: pb.NamespaceReply
-    ) -> None:
+    async def GetNamespace(self, request: pb.GetNamespaceRequest, reply: pb.NamespaceReply) -> None:
         found = await self._tenants.get_namespace(*split_namespace(request.namespace))
         fill(reply.namespace, found)
 
-    async def DeleteNamespace(
-        self, request: pb.DeleteNamespaceRequest, _: pb.DoneReply
-    ) -> None:
+    async def DeleteNamespace(self, request: pb.DeleteNamespaceRequest, _: pb.DoneReply) -> None:
         await self._tenants.delete_namespace(*split_namespace(request.namespace))
 
-    async def SetPolicies(
-        self, request: pb.SetPoliciesRequest, reply: pb.PoliciesReply
-    ) -> None:
+    async def SetPolicies(self, request: pb.SetPoliciesRequest, reply: pb.PoliciesReply) -> None:
         changes = {
             change.name: policy_of(change.value) if change.HasField("value") else None
             for change in request.changes
@@ -78,9 +72,7 @@ class TenantCalls:
             await self._tenants.change_cluster_policies(changes)
         await self._get(namespace, topic, reply)
 
-    async def GetPolicies(
-        self, request: pb.GetPoliciesRequest, reply: pb.PoliciesReply
-    ) -> None:
+    async def GetPolicies(self, request: pb.GetPoliciesRequest, reply: pb.PoliciesReply) -> None:
         await self._get(*_level(request), reply)
 
     async def _get(
@@ -103,15 +95,11 @@ class TenantCalls:
         for one in await self._policies.effective(namespace=namespace, topic=topic):
             fill(reply.policies.add(), one)
 
-    async def ListBrokers(
-        self, _: pb.ListBrokersRequest, reply: pb.ListBrokersReply
-    ) -> None:
+    async def ListBrokers(self, _: pb.ListBrokersRequest, reply: pb.ListBrokersReply) -> None:
         for one in await self._members.brokers():
             fill(reply.brokers.add(), one)
 
-    async def ListBookies(
-        self, _: pb.ListBookiesRequest, reply: pb.ListBookiesReply
-    ) -> None:
+    async def ListBookies(self, _: pb.ListBookiesRequest, reply: pb.ListBookiesReply) -> None:
         for one in await self._members.bookies():
             fill(reply.bookies.add(), one)
 

@@ -36,22 +36,24 @@ class TopicCalls:
 
     # --- topics
 
-    async def CreateTopic(
-        self, request: pb.CreateTopicRequest, reply: pb.TopicInfoReply
-    ) -> None:
-        fill(reply.topic, await self._topics.topics.create(
-            request.topic, request.partitions, dict(request.properties)
-        ))
+    async def CreateTopic(self, request: pb.CreateTopicRequest, reply: pb.TopicInfoReply) -> None:
+        fill(
+            reply.topic,
+            await self._topics.topics.create(
+                request.topic, request.partitions, dict(request.properties)
+            ),
+        )
 
     async def GrowTopic(self, request: pb.GrowTopicRequest, reply: pb.TopicInfoReply) -> None:
         fill(reply.topic, await self._topics.topics.grow(request.topic, request.partitions))
 
-    async def ListTopics(
-        self, request: pb.ListTopicsRequest, reply: pb.ListTopicsReply
-    ) -> None:
-        fill(reply, await self._for(request).topics.list(
-            request.namespace, request.pattern, page_size=request.page_size, page=request.page
-        ))
+    async def ListTopics(self, request: pb.ListTopicsRequest, reply: pb.ListTopicsReply) -> None:
+        fill(
+            reply,
+            await self._for(request).topics.list(
+                request.namespace, request.pattern, page_size=request.page_size, page=request.page
+            ),
+        )
 
     async def GetTopic(self, request: pb.TopicRequest, reply: pb.TopicInfoReply) -> None:
         fill(reply.topic, await self._topics.topics.get(request.topic))
@@ -59,9 +61,7 @@ class TopicCalls:
     async def TopicStats(self, request: pb.TopicRequest, reply: pb.TopicStatsReply) -> None:
         fill(reply.stats, await self._for(request).topics.stats(request.topic))
 
-    async def TerminateTopic(
-        self, request: pb.TopicRequest, reply: pb.MessageIdsReply
-    ) -> None:
+    async def TerminateTopic(self, request: pb.TopicRequest, reply: pb.MessageIdsReply) -> None:
         for message_id in await self._for(request).topics.terminate(request.topic):
             reply.message_ids.append(id_message(message_id))
 
@@ -82,12 +82,8 @@ class TopicCalls:
     async def CreateSubscription(
         self, request: pb.CreateSubscriptionRequest, _: pb.DoneReply
     ) -> None:
-        start = (
-            where_of(request.start) if request.HasField("start") else InitialPosition.Latest
-        )
-        await self._for(request).subscriptions.create(
-            request.topic, request.subscription, start
-        )
+        start = where_of(request.start) if request.HasField("start") else InitialPosition.Latest
+        await self._for(request).subscriptions.create(request.topic, request.subscription, start)
 
     async def ListSubscriptions(self, request: pb.TopicRequest, reply: pb.NamesReply) -> None:
         reply.names.extend(await self._for(request).subscriptions.list(request.topic))
@@ -96,9 +92,10 @@ class TopicCalls:
         self, request: pb.SubscriptionRequest, reply: pb.SubscriptionStatsReply
     ) -> None:
         subscriptions = self._for(request).subscriptions
-        fill(reply.stats, await subscriptions.stats(
-            request.topic, request.subscription, member=request.member
-        ))
+        fill(
+            reply.stats,
+            await subscriptions.stats(request.topic, request.subscription, member=request.member),
+        )
 
     async def DeleteSubscription(
         self, request: pb.DeleteSubscriptionRequest, _: pb.DoneReply
@@ -113,44 +110,40 @@ class TopicCalls:
         if request.topic:  # permissions were checked for the topic, not for the namespace
             raise InvalidArgument("a pattern subscription has a namespace, and no topic")
         reply.subscribed_ms = await self._patterns.subscribe(
-            request.namespace, request.pattern, request.subscription, request.member)
+            request.namespace, request.pattern, request.subscription, request.member
+        )
 
     async def Unsubscribe(self, request: pb.SubscriberRequest, _: pb.DoneReply) -> None:
         if request.topic:
             await self._subscribing.leave(request.topic, request.subscription, request.member)
         else:
             await self._patterns.unsubscribe(
-                request.namespace, request.pattern, request.subscription, request.member)
+                request.namespace, request.pattern, request.subscription, request.member
+            )
 
-    async def SeekSubscription(
-        self, request: pb.SeekSubscriptionRequest, _: pb.DoneReply
-    ) -> None:
+    async def SeekSubscription(self, request: pb.SeekSubscriptionRequest, _: pb.DoneReply) -> None:
         if not request.HasField("where"):
             raise InvalidArgument("a seek needs a position or a time")
         await self._for(request).subscriptions.seek(
             request.topic, request.subscription, where_of(request.where), member=request.member
         )
 
-    async def SkipMessages(
-        self, request: pb.SkipMessagesRequest, reply: pb.CountReply
-    ) -> None:
+    async def SkipMessages(self, request: pb.SkipMessagesRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).subscriptions.skip(
             request.topic, request.subscription, request.messages, member=request.member
         )
 
-    async def ReplicateSubscription(self, request: pb.SubscriptionRequest, _reply: pb.DoneReply) -> None:
+    async def ReplicateSubscription(
+        self, request: pb.SubscriptionRequest, _reply: pb.DoneReply
+    ) -> None:
         await self._for(request).subscriptions.replicate(request.topic, request.subscription)
 
-    async def ClearBacklog(
-        self, request: pb.SubscriptionRequest, reply: pb.CountReply
-    ) -> None:
+    async def ClearBacklog(self, request: pb.SubscriptionRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).subscriptions.clear_backlog(
             request.topic, request.subscription, member=request.member
         )
 
-    async def ExpireMessages(
-        self, request: pb.ExpireMessagesRequest, reply: pb.CountReply
-    ) -> None:
+    async def ExpireMessages(self, request: pb.ExpireMessagesRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).subscriptions.expire(
             request.topic, request.subscription, request.older_than_ms, member=request.member
         )
@@ -159,7 +152,10 @@ class TopicCalls:
         self, request: pb.PeekMessagesRequest, reply: pb.PeekMessagesReply
     ) -> None:
         found = await self._for(request).subscriptions.peek(
-            request.topic, request.subscription, request.max_messages, member=request.member,
+            request.topic,
+            request.subscription,
+            request.max_messages,
+            member=request.member,
             after=[id_of(one) for one in request.after],
         )
         for message in found:
@@ -168,12 +164,11 @@ class TopicCalls:
 
     # --- messages
 
-    async def GetMessage(
-        self, request: pb.GetMessageRequest, reply: pb.GetMessageReply
-    ) -> None:
-        fill(reply.message, await self._for(request).messages.get(
-            request.topic, id_of(request.message_id)
-        ))
+    async def GetMessage(self, request: pb.GetMessageRequest, reply: pb.GetMessageReply) -> None:
+        fill(
+            reply.message,
+            await self._for(request).messages.get(request.topic, id_of(request.message_id)),
+        )
 
     async def FirstMessageIds(
         self, request: pb.FirstMessageIdsRequest, reply: pb.MessageIdsReply
@@ -182,9 +177,7 @@ class TopicCalls:
         for message_id in await messages.first_ids(request.topic, request.from_ms):
             reply.message_ids.append(id_message(message_id))
 
-    async def LastMessageIds(
-        self, request: pb.TopicRequest, reply: pb.MessageIdsReply
-    ) -> None:
+    async def LastMessageIds(self, request: pb.TopicRequest, reply: pb.MessageIdsReply) -> None:
         for message_id in await self._for(request).messages.last_ids(request.topic):
             reply.message_ids.append(id_message(message_id))
 
@@ -193,10 +186,16 @@ class TopicCalls:
     async def ListScheduled(
         self, request: pb.ListScheduledRequest, reply: pb.ListScheduledReply
     ) -> None:
-        fill(reply, await self._for(request).schedule.list(
-            request.topic, from_ms=request.from_ms, until_ms=request.until_ms,
-            page_size=request.page_size, page=request.page,
-        ))
+        fill(
+            reply,
+            await self._for(request).schedule.list(
+                request.topic,
+                from_ms=request.from_ms,
+                until_ms=request.until_ms,
+                page_size=request.page_size,
+                page=request.page,
+            ),
+        )
 
     async def CountScheduled(self, request: pb.TopicRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).schedule.count(request.topic)
@@ -204,9 +203,11 @@ class TopicCalls:
     async def CancelScheduled(
         self, request: pb.CancelScheduledRequest, reply: pb.ScheduleOutcomeReply
     ) -> None:
-        reply.outcome = _outcome(await self._for(request).schedule.cancel(
-            request.topic, scheduled_id_of(request.scheduled_id)
-        ))
+        reply.outcome = _outcome(
+            await self._for(request).schedule.cancel(
+                request.topic, scheduled_id_of(request.scheduled_id)
+            )
+        )
 
     async def MoveScheduled(
         self, request: pb.MoveScheduledRequest, reply: pb.ScheduleOutcomeReply
@@ -214,9 +215,11 @@ class TopicCalls:
         at_ms = request.deliver_at_ms
         if request.deliver_after_ms:
             at_ms = min(self._clock.wall_ms() + request.deliver_after_ms, MAX_INT64)
-        reply.outcome = _outcome(await self._for(request).schedule.move(
-            request.topic, scheduled_id_of(request.scheduled_id), at_ms
-        ))
+        reply.outcome = _outcome(
+            await self._for(request).schedule.move(
+                request.topic, scheduled_id_of(request.scheduled_id), at_ms
+            )
+        )
 
 
 def _outcome(outcome: ScheduleOutcome) -> pb.ScheduleOutcome.ValueType:

@@ -69,9 +69,7 @@ class MarkBlock:
 
     __slots__ = ("dues_ms", "sequences", "view")
 
-    def __init__(
-        self, dues_ms: array[int], sequences: array[int], view: EntryView | None
-    ) -> None:
+    def __init__(self, dues_ms: array[int], sequences: array[int], view: EntryView | None) -> None:
         self.dues_ms = dues_ms
         self.sequences = sequences
         self.view = view
@@ -110,8 +108,10 @@ class NameRange(NamedTuple):
     def meets(self, other: NameRange) -> bool:
         """Whether the ranges overlap."""
         return (
-            not self.is_empty and not other.is_empty
-            and self.first <= other.last and other.first <= self.last
+            not self.is_empty
+            and not other.is_empty
+            and self.first <= other.last
+            and other.first <= self.last
         )
 
 
@@ -159,7 +159,7 @@ def _opened(data: Buffer, kind: Kind) -> tuple[int, memoryview]:
         raise CorruptRecord(f"not a block of {kind.name}: version {version}, kind {found}")
     if crc32c(view[4:]) != crc:
         raise CorruptRecord("a block's checksum does not match its bytes")
-    return count, view[_HEAD.size:]
+    return count, view[_HEAD.size :]
 
 
 def encode_messages(sequences: array[int], batch: bytes) -> bytes:
@@ -172,7 +172,7 @@ def decode_messages(data: Buffer) -> MarkBlock:
     count, rest = _opened(data, Kind.MESSAGES)
     try:
         sequences = read_column(rest, 0, "q", count)
-        view = EntryView(rest[8 * count:], verify=False)
+        view = EntryView(rest[8 * count :], verify=False)
         dues_ms = array("q", view.delivery_times_ms())
     except InvalidFrame as error:
         raise CorruptRecord(f"a block of messages does not read: {error}") from error
@@ -222,14 +222,16 @@ def decode_names(data: Buffer) -> list[Name]:
         indexes = read_column(unpacked, 16 * count, "I", count)
         dues_ms = read_column(unpacked, 20 * count, "q", count)
         sequences = read_column(unpacked, 28 * count, "q", count)
-        fates = [Fate(fate) for fate in unpacked[36 * count:]]
+        fates = [Fate(fate) for fate in unpacked[36 * count :]]
     except (InvalidFrame, ValueError, zlib.error) as error:
         raise CorruptRecord(f"a block of names does not read: {error}") from error
     return [
         Name(SchedulePlace(*place), ScheduleMark(*mark), fate)
         for place, mark, fate in zip(
             zip(ledger_ids, entry_ids, indexes, strict=True),
-            zip(dues_ms, sequences, strict=True), fates, strict=True,
+            zip(dues_ms, sequences, strict=True),
+            fates,
+            strict=True,
         )
     ]
 
@@ -238,18 +240,24 @@ def encode_foot(foot: Foot) -> bytes:
     """The last entry of a run."""
     blocks = [len(foot.messages), len(foot.tombstones), len(foot.names)]
     fixed = _FOOT.pack(
-        foot.messages.count, foot.tombstones.count, foot.last.due_ms, foot.last.sequence,
-        foot.message_bytes, *blocks[1:],
+        foot.messages.count,
+        foot.tombstones.count,
+        foot.last.due_ms,
+        foot.last.sequence,
+        foot.message_bytes,
+        *blocks[1:],
     )
     for place in (*foot.names.every, *foot.names.changed):
         fixed += _PLACE.pack(*place)
     columns = [
-        column_bytes(column) for index in (foot.messages, foot.tombstones)
+        column_bytes(column)
+        for index in (foot.messages, foot.tombstones)
         for column in (index.dues_ms, index.sequences, index.before)
     ]
     names = foot.names
     columns += [
-        column_bytes(names.ledger_ids), column_bytes(names.entry_ids),
+        column_bytes(names.ledger_ids),
+        column_bytes(names.entry_ids),
         column_bytes(names.batch_indexes),
     ]
     return _sealed(Kind.FOOT, blocks[0], fixed, *columns)
@@ -269,7 +277,9 @@ def decode_foot(data: Buffer) -> Foot:
             at += _PLACE.size
         columns: list[array[int]] = []
         for count, typecodes in (
-            (message_blocks, "qqq"), (tombstone_blocks, "qqq"), (name_blocks, "qqI")
+            (message_blocks, "qqq"),
+            (tombstone_blocks, "qqq"),
+            (name_blocks, "qqI"),
         ):
             for typecode in typecodes:
                 columns.append(read_column(rest, at, typecode, count))
@@ -278,13 +288,21 @@ def decode_foot(data: Buffer) -> Foot:
         raise CorruptRecord(f"the foot of a run does not read: {error}") from error
     if at != len(rest):
         raise CorruptRecord("the foot of a run has bytes after its end")
-    (dues, sequences, before, tombstone_dues, tombstone_sequences, tombstones_before,
-     ledger_ids, entry_ids, indexes) = columns
+    (
+        dues,
+        sequences,
+        before,
+        tombstone_dues,
+        tombstone_sequences,
+        tombstones_before,
+        ledger_ids,
+        entry_ids,
+        indexes,
+    ) = columns
     return Foot(
         Index(dues, sequences, before, messages),
         Index(tombstone_dues, tombstone_sequences, tombstones_before, tombstones),
-        NameIndex(
-            ledger_ids, entry_ids, indexes, NameRange(*places[:2]), NameRange(*places[2:])
-        ),
-        ScheduleMark(due_ms, sequence), message_bytes,
+        NameIndex(ledger_ids, entry_ids, indexes, NameRange(*places[:2]), NameRange(*places[2:])),
+        ScheduleMark(due_ms, sequence),
+        message_bytes,
     )

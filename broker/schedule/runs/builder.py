@@ -63,7 +63,8 @@ class RunBuilder:
         codec, size = due.view.header.codec, due.view.message_bytes(due.batch_index)
         block = None
         if self._messages and (
-            codec is not self._codec or len(self._messages) >= self._limits.messages
+            codec is not self._codec
+            or len(self._messages) >= self._limits.messages
             or self._message_bytes + size > self._limits.message_bytes
         ):
             block = self.end_messages()
@@ -124,8 +125,11 @@ class RunBuilder:
     def foot(self) -> tuple[Foot, bytes]:
         """The footer and its encoding; call this last."""
         foot = Foot(
-            self._message_index.index(), self._tombstone_index.index(), self._name_index,
-            self._last, self._stored_bytes,
+            self._message_index.index(),
+            self._tombstone_index.index(),
+            self._name_index,
+            self._last,
+            self._stored_bytes,
         )
         return foot, encode_foot(foot)
 

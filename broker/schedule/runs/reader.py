@@ -112,9 +112,7 @@ class RunReader:
                 found.append((mark, tell(mark, Due(view, at, None))))
         return found
 
-    async def buried(
-        self, run: Run, after: ScheduleMark, last: ScheduleMark
-    ) -> set[ScheduleMark]:
+    async def buried(self, run: Run, after: ScheduleMark, last: ScheduleMark) -> set[ScheduleMark]:
         """The run's tombstones, including at least those past `after` and up to `last`."""
         found: set[ScheduleMark] = set()
         index = run.foot.tombstones
@@ -126,7 +124,10 @@ class RunReader:
         return found
 
     async def waiting(
-        self, runs: Sequence[Run], after: ScheduleMark, limit: int,
+        self,
+        runs: Sequence[Run],
+        after: ScheduleMark,
+        limit: int,
         tell: Callable[[ScheduleMark, Due], Told],
     ) -> tuple[list[tuple[ScheduleMark, Told]], ScheduleMark | None]:
         """The messages past `after` that have no tombstone in a run, sorted and mapped by `tell`.

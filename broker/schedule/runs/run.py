@@ -61,7 +61,8 @@ class MarkCursor:
         following = self._number + 1
         found = [] if self._number in self._blocks else [self._number]
         if (
-            following < len(self._index) and following not in self._blocks
+            following < len(self._index)
+            and following not in self._blocks
             and self._index.dues_ms[following] <= until_ms
         ):
             found.append(following)
@@ -175,8 +176,15 @@ class Run:
 
 def last_not_behind(names: NameIndex, place: SchedulePlace) -> int:
     """The last block that begins at or before `place`; -1 if there is none."""
-    return bisect_right(
-        range(len(names)), (*place,), key=lambda number: (
-            names.ledger_ids[number], names.entry_ids[number], names.batch_indexes[number]
-        ),
-    ) - 1
+    return (
+        bisect_right(
+            range(len(names)),
+            (*place,),
+            key=lambda number: (
+                names.ledger_ids[number],
+                names.entry_ids[number],
+                names.batch_indexes[number],
+            ),
+        )
+        - 1
+    )

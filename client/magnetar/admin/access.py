@@ -27,13 +27,17 @@ class Access:
 
     async def revoked_tokens(self) -> tuple[RevokedToken, ...]:
         reply = await ask(
-            self._transport, "ListRevokedTokens", pb.ListRevokedTokensRequest(),
-            pb.RevokedTokensReply)
+            self._transport,
+            "ListRevokedTokens",
+            pb.ListRevokedTokensRequest(),
+            pb.RevokedTokensReply,
+        )
         return tuple(read(RevokedToken, one) for one in reply.tokens)
 
     async def refusals(self) -> tuple[Refusal, ...]:
         """What the running brokers refused, or with `--access-control log` would have refused:
         the latest 1,000 cases, newest first."""
         reply = await ask(
-            self._transport, "ListRefusals", pb.ListRefusalsRequest(), pb.RefusalsReply)
+            self._transport, "ListRefusals", pb.ListRefusalsRequest(), pb.RefusalsReply
+        )
         return tuple(read(Refusal, one) for one in reply.refusals)

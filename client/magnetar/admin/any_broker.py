@@ -34,14 +34,14 @@ class AnyBroker:
                 return answer
             await attempts.failed(answer)
 
-    async def _round(
-        self, method: str, frame: bytes, attempts: Attempts
-    ) -> bytes | MagnetarError:
+    async def _round(self, method: str, frame: bytes, attempts: Attempts) -> bytes | MagnetarError:
         """Ask every broker once: the answer, or why another round may have one."""
         failure: MagnetarError = ConnectionFailed("no broker in the service URL")
         addresses = (
-            self._connections.sites.addresses_for(self._namespace) if self._namespace
-            else self._connections.addresses)
+            self._connections.sites.addresses_for(self._namespace)
+            if self._namespace
+            else self._connections.addresses
+        )
         for offset in range(len(addresses)):
             seed = (self._next_seed + offset) % len(addresses)
             answer = await self._ask(addresses[seed], method, frame, attempts)
@@ -61,7 +61,10 @@ class AnyBroker:
             return error
         try:
             answer = await connections.call_on(
-                channel, address, f"/{SERVICE}/{method}", frame,
+                channel,
+                address,
+                f"/{SERVICE}/{method}",
+                frame,
                 attempts.limit_s(connections.settings.operation_timeout_s),
             )
         except (LinkLost, OperationTimeout) as error:
@@ -69,10 +72,12 @@ class AnyBroker:
                 connections.forget(address)
             if method in REPEATABLE:
                 return error
-            raise type(error)(f"whether {method} was done is unknown, look before trying again:"
-                              f" {error}") from error
+            raise type(error)(
+                f"whether {method} was done is unknown, look before trying again: {error}"
+            ) from error
         # Every reply has its error in the first field.
         told = pb.DoneReply.FromString(answer).error
         again = told.code == broker_pb2.NOT_OWNER or (
-            told.code == broker_pb2.UNAVAILABLE and method in REPEATABLE)
+            told.code == broker_pb2.UNAVAILABLE and method in REPEATABLE
+        )
         return to_exception(told) if again else answer

@@ -43,7 +43,8 @@ class Brokers:
             if loop.time() >= deadline_s:
                 raise OperationTimeout(
                     f"{broker_id} still has {left:,} topics after {timeout_seconds:g} s and goes on"
-                    " draining; its log says why a topic does not move")
+                    " draining; its log says why a topic does not move"
+                )
 
     async def resume(self, broker_id: str) -> None:
         """Let a drained broker take topics again. Raises ResourceNotFound."""

@@ -70,9 +70,7 @@ def fill(message: Any, value: Any) -> None:
 
 def read(kind: type[Value], message: Any) -> Value:
     """The value in a message."""
-    return kind(**{
-        name: _read_field(hint, message, name) for name, hint in _hints(kind).items()
-    })
+    return kind(**{name: _read_field(hint, message, name) for name, hint in _hints(kind).items()})
 
 
 def _read_field(hint: Any, message: Any, name: str) -> Any:
@@ -164,6 +162,4 @@ def scheduled_id_of(message: pb.MessageIdData) -> ScheduledId:
 
 
 def id_of(message: pb.MessageIdData) -> MessageId:
-    return MessageId(
-        message.partition, message.ledger_id, message.entry_id, message.batch_index
-    )
+    return MessageId(message.partition, message.ledger_id, message.entry_id, message.batch_index)

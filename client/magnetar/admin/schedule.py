@@ -22,20 +22,21 @@ class Schedule:
         self._transport = transport
 
     async def list(
-        self, topic: str, *, from_ms: int = 0, until_ms: int = 0, page_size: int = 0,
-        page: str = "",
+        self, topic: str, *, from_ms: int = 0, until_ms: int = 0, page_size: int = 0, page: str = ""
     ) -> SchedulePage:
         """Messages that wait, by time, those due from `from_ms` on and before `until_ms` (0: no
         end), `page_size` at a time (0: as the broker likes). `page` is the `next_page` of the
         answer before."""
         request = pb.ListScheduledRequest(
-            topic=full(topic), page_size=count(page_size, "page_size"), page=page,
+            topic=full(topic),
+            page_size=count(page_size, "page_size"),
+            page=page,
             from_ms=count(from_ms, "from_ms", MAX_INT64),
             until_ms=count(until_ms, "until_ms", MAX_INT64),
         )
         return read(
-            SchedulePage, await ask(self._transport, "ListScheduled", request,
-                                    pb.ListScheduledReply)
+            SchedulePage,
+            await ask(self._transport, "ListScheduled", request, pb.ListScheduledReply),
         )
 
     async def count(self, topic: str) -> int:
@@ -53,14 +54,19 @@ class Schedule:
         )
 
     async def move(
-        self, topic: str, scheduled_id: ScheduledId, deliver_at_ms: int, *,
+        self,
+        topic: str,
+        scheduled_id: ScheduledId,
+        deliver_at_ms: int,
+        *,
         deliver_after_ms: int = 0,
     ) -> ScheduleOutcome:
         """Deliver it at that time instead. MOVED, DELIVERED (too late), CANCELLED (before) or
         UNKNOWN. `deliver_after_ms` above 0 counts instead, by the broker's clock, for brokers that
         know it."""
         request = pb.MoveScheduledRequest(
-            topic=full(topic), scheduled_id=id_message(_checked(scheduled_id)),
+            topic=full(topic),
+            scheduled_id=id_message(_checked(scheduled_id)),
             deliver_at_ms=count(deliver_at_ms, "deliver_at_ms", MAX_INT64),
             deliver_after_ms=count(deliver_after_ms, "deliver_after_ms", MAX_INT64),
         )
@@ -72,13 +78,17 @@ class Schedule:
 def _checked(scheduled_id: object) -> ScheduledId:
     """Raises InvalidArgument for what can name no message that waits."""
     if isinstance(scheduled_id, MessageId):
-        raise InvalidArgument(f"{scheduled_id} is in the topic already: only what was sent with"
-                              " deliver_at or deliver_after, and has a ScheduledId, can wait")
+        raise InvalidArgument(
+            f"{scheduled_id} is in the topic already: only what was sent with"
+            " deliver_at or deliver_after, and has a ScheduledId, can wait"
+        )
     if not isinstance(scheduled_id, ScheduledId):
         raise InvalidArgument(f"give a ScheduledId, not {scheduled_id!r}")
     if scheduled_id.entry_id < 0:
-        raise InvalidArgument(f"{scheduled_id} says only that the message was scheduled before;"
-                              " the schedule's list has its id")
+        raise InvalidArgument(
+            f"{scheduled_id} says only that the message was scheduled before;"
+            " the schedule's list has its id"
+        )
     return scheduled_id
 
 

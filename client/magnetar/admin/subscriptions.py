@@ -5,12 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from magnetar.admin.codec import id_message, id_of, read, where_message
-from magnetar.admin.topic_values import (
-    PeekedMessages,
-    StoredMessage,
-    SubscriptionStats,
-    Where,
-)
+from magnetar.admin.topic_values import PeekedMessages, StoredMessage, SubscriptionStats, Where
 from magnetar.admin.topics import MAX_UINT64, count, full
 from magnetar.admin.transport import Transport, ask
 from magnetar.enums import InitialPosition
@@ -44,16 +39,12 @@ class Subscriptions:
         reply = await ask(self._transport, "ListSubscriptions", request, pb.NamesReply)
         return tuple(reply.names)
 
-    async def stats(
-        self, topic: str, subscription: str, *, member: str = ""
-    ) -> SubscriptionStats:
+    async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
         """Backlog, consumers, and what is in the way."""
         request = pb.SubscriptionRequest(
             topic=full(topic), subscription=subscription, member=member
         )
-        reply = await ask(
-            self._transport, "SubscriptionStats", request, pb.SubscriptionStatsReply
-        )
+        reply = await ask(self._transport, "SubscriptionStats", request, pb.SubscriptionStatsReply)
         return read(SubscriptionStats, reply.stats)
 
     async def delete(
@@ -66,25 +57,22 @@ class Subscriptions:
         )
         await ask(self._transport, "DeleteSubscription", request, pb.DoneReply)
 
-    async def seek(
-        self, topic: str, subscription: str, where: Where, *, member: str = ""
-    ) -> None:
+    async def seek(self, topic: str, subscription: str, where: Where, *, member: str = "") -> None:
         """Go on from a message (which comes again), an end, or a time; connected consumers stay
         and receive from there."""
         request = pb.SeekSubscriptionRequest(
-            topic=full(topic), subscription=subscription, where=where_message(where),
-            member=member,
+            topic=full(topic), subscription=subscription, where=where_message(where), member=member
         )
         await ask(self._transport, "SeekSubscription", request, pb.DoneReply)
 
-    async def skip(
-        self, topic: str, subscription: str, messages: int, *, member: str = ""
-    ) -> int:
+    async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
         """Acknowledge the next so many messages without consuming them, of each partition;
         answers how many there were."""
         request = pb.SkipMessagesRequest(
-            topic=full(topic), subscription=subscription,
-            messages=count(messages, "messages", MAX_UINT64), member=member,
+            topic=full(topic),
+            subscription=subscription,
+            messages=count(messages, "messages", MAX_UINT64),
+            member=member,
         )
         return (await ask(self._transport, "SkipMessages", request, pb.CountReply)).count
 
@@ -106,13 +94,20 @@ class Subscriptions:
         """Acknowledge without consuming what was stored longer ago than that; answers how many.
         What consumers hold stays with them."""
         request = pb.ExpireMessagesRequest(
-            topic=full(topic), subscription=subscription,
-            older_than_ms=count(older_than_ms, "older_than_ms", MAX_UINT64), member=member,
+            topic=full(topic),
+            subscription=subscription,
+            older_than_ms=count(older_than_ms, "older_than_ms", MAX_UINT64),
+            member=member,
         )
         return (await ask(self._transport, "ExpireMessages", request, pb.CountReply)).count
 
     async def peek(
-        self, topic: str, subscription: str, max_messages: int = 1, *, member: str = "",
+        self,
+        topic: str,
+        subscription: str,
+        max_messages: int = 1,
+        *,
+        member: str = "",
         after: Sequence[MessageId] = (),
     ) -> PeekedMessages:
         """The next messages it has not acknowledged, which stay where they are. Fewer than asked
@@ -124,8 +119,10 @@ class Subscriptions:
         For the next page, give the last id of each partition so far as `after`. Raises
         NotSupported if the broker is too old for that."""
         request = pb.PeekMessagesRequest(
-            topic=full(topic), subscription=subscription,
-            max_messages=count(max_messages, "max_messages"), member=member,
+            topic=full(topic),
+            subscription=subscription,
+            max_messages=count(max_messages, "max_messages"),
+            member=member,
             after=map(id_message, after),
         )
         reply = await ask(self._transport, "PeekMessages", request, pb.PeekMessagesReply)

@@ -18,13 +18,19 @@ class Tenants:
         self._transport = transport
 
     async def create(
-        self, tenant: str, *, admin_roles: Sequence[str] = (),
-        allowed_clusters: Sequence[str] = (), properties: Mapping[str, str] | None = None,
+        self,
+        tenant: str,
+        *,
+        admin_roles: Sequence[str] = (),
+        allowed_clusters: Sequence[str] = (),
+        properties: Mapping[str, str] | None = None,
     ) -> TenantInfo:
         """A tenant, with who may administer it, and in which clusters it may be (none named:
         all). Raises ResourceExists."""
         request = pb.CreateTenantRequest(
-            tenant=tenant, admin_roles=admin_roles, allowed_clusters=allowed_clusters,
+            tenant=tenant,
+            admin_roles=admin_roles,
+            allowed_clusters=allowed_clusters,
             properties=properties or {},
         )
         reply = await ask(self._transport, "CreateTenant", request, pb.TenantReply)
@@ -114,7 +120,5 @@ class Policies:
     ) -> tuple[EffectivePolicy, ...]:
         """Every policy as it holds there, with the level it comes from."""
         request = pb.GetPoliciesRequest(namespace=namespace, topic=topic and full(topic))
-        reply = await ask(
-            self._transport, "EffectivePolicies", request, pb.EffectivePoliciesReply
-        )
+        reply = await ask(self._transport, "EffectivePolicies", request, pb.EffectivePoliciesReply)
         return tuple(read(EffectivePolicy, one) for one in reply.policies)

@@ -62,7 +62,8 @@ class Traffic:
 
     def __add__(self, other: Traffic) -> Traffic:
         return Traffic(
-            self.messages + other.messages, self.bytes + other.bytes,
+            self.messages + other.messages,
+            self.bytes + other.bytes,
             self.messages_per_second + other.messages_per_second,
             self.bytes_per_second + other.bytes_per_second,
         )

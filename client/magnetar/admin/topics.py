@@ -41,7 +41,8 @@ class Topics:
         """A topic; with 0 partitions one that has none. Raises ResourceExists, and
         ResourceNotFound without its namespace."""
         request = pb.CreateTopicRequest(
-            topic=full(topic), partitions=count(partitions, "partitions"),
+            topic=full(topic),
+            partitions=count(partitions, "partitions"),
             properties=properties or {},
         )
         reply = await ask(self._transport, "CreateTopic", request, pb.TopicInfoReply)
@@ -64,8 +65,7 @@ class Topics:
         `next_page` of the answer before. Raises ResourceNotFound.
         """
         request = pb.ListTopicsRequest(
-            namespace=namespace, pattern=pattern, page_size=count(page_size, "page_size"),
-            page=page,
+            namespace=namespace, pattern=pattern, page_size=count(page_size, "page_size"), page=page
         )
         return read(
             TopicPage, await ask(self._transport, "ListTopics", request, pb.ListTopicsReply)
@@ -101,8 +101,7 @@ class Topics:
         """Have the owner close the topic, all partitions. Clients connect again by themselves, and
         the topic is loaded anew. Raises TopicNotFound, NotSupported for one that is only in memory.
         """
-        await ask(
-            self._transport, "UnloadTopic", pb.TopicRequest(topic=full(topic)), pb.DoneReply)
+        await ask(self._transport, "UnloadTopic", pb.TopicRequest(topic=full(topic)), pb.DoneReply)
 
     async def delete(self, topic: str, force: bool = False) -> None:
         """Delete a topic with its messages, policies and grants, all partitions together.

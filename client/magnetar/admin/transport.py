@@ -11,18 +11,52 @@ from magnetar.wire import broker_pb2
 from magnetar.wire.errors import to_exception
 
 SERVICE = "magnetar.v1.Admin"
-READS = frozenset({
-    "ListPermissions", "ListTenants", "GetTenant", "ListNamespaces", "GetNamespace", "GetPolicies",
-    "EffectivePolicies", "ListTopics", "GetTopic", "TopicStats", "ListSubscriptions",
-    "SubscriptionStats", "PeekMessages", "GetMessage", "FirstMessageIds", "LastMessageIds",
-    "ListBrokers", "ListBookies", "ListUnclaimed", "WhySpace", "ListScheduled", "CountScheduled",
-    "ListRevokedTokens", "ListRefusals", "GetBrokerLoad", "ListClusters",
-})
+READS = frozenset(
+    {
+        "ListPermissions",
+        "ListTenants",
+        "GetTenant",
+        "ListNamespaces",
+        "GetNamespace",
+        "GetPolicies",
+        "EffectivePolicies",
+        "ListTopics",
+        "GetTopic",
+        "TopicStats",
+        "ListSubscriptions",
+        "SubscriptionStats",
+        "PeekMessages",
+        "GetMessage",
+        "FirstMessageIds",
+        "LastMessageIds",
+        "ListBrokers",
+        "ListBookies",
+        "ListUnclaimed",
+        "WhySpace",
+        "ListScheduled",
+        "CountScheduled",
+        "ListRevokedTokens",
+        "ListRefusals",
+        "GetBrokerLoad",
+        "ListClusters",
+    }
+)
 """Calls that change nothing."""
 REPEATABLE = READS | {
-    "CancelScheduled", "MoveScheduled", "GrantPermission", "RevokePermission", "RevokeToken",
-    "RestoreToken", "RenameCluster", "UpdateCluster", "Failover", "ShareSettings", "DrainBroker",
-    "SubscribePattern", "Unsubscribe"}
+    "CancelScheduled",
+    "MoveScheduled",
+    "GrantPermission",
+    "RevokePermission",
+    "RevokeToken",
+    "RestoreToken",
+    "RenameCluster",
+    "UpdateCluster",
+    "Failover",
+    "ShareSettings",
+    "DrainBroker",
+    "SubscribePattern",
+    "Unsubscribe",
+}
 """Calls that end the same when they are made twice, so that they are made again when an answer
 was lost."""
 

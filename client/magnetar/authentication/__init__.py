@@ -70,4 +70,5 @@ def _password(username: str) -> str:
         return password
     raise InvalidArgument(
         f"the user {username!r} needs a password: set {PASSWORD_VARIABLE} or"
-        f" {PASSWORD_FILE_VARIABLE}, or use `magnetar --password-file FILE COMMAND`")
+        f" {PASSWORD_FILE_VARIABLE}, or use `magnetar --password-file FILE COMMAND`"
+    )

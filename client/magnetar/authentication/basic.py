@@ -15,7 +15,10 @@ class AuthenticationBasic:
     """
 
     def __init__(
-        self, username: str | None = None, password: str | None = None, method: str = "basic",
+        self,
+        username: str | None = None,
+        password: str | None = None,
+        method: str = "basic",
         auth_params_string: str | None = None,
     ) -> None:
         if auth_params_string is not None:

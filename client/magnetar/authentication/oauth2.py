@@ -78,9 +78,11 @@ class AuthenticationOauth2:
             lifetime_ms = 1000 * float(response.get("expires_in") or DEFAULT_LIFETIME_S)
         except (KeyError, TypeError, ValueError):
             raise Unauthorized(
-                f"the response of {self._issuer} has no valid access_token or expires_in") from None
+                f"the response of {self._issuer} has no valid access_token or expires_in"
+            ) from None
         self._token = _Token(
-            header, began_ms + RENEW_AT * lifetime_ms, began_ms + DISCARD_AT * lifetime_ms)
+            header, began_ms + RENEW_AT * lifetime_ms, began_ms + DISCARD_AT * lifetime_ms
+        )
 
     def _request(self, parameters: dict[str, str], provider: dict[str, Any]) -> dict[str, Any]:
         url = secure_url(provider.get("token_endpoint"), f"the token_endpoint of {self._issuer}")
@@ -94,8 +96,13 @@ class AuthenticationOauth2:
         refusals = []
         for method in sorted(methods, key=lambda one: one != self._last_method):
             try:
-                response = fetch(url, TIMEOUT_S, form | client) if method == _POST else fetch(
-                    url, TIMEOUT_S, form, basic_header(*map(quote_plus, client.values())))
+                response = (
+                    fetch(url, TIMEOUT_S, form | client)
+                    if method == _POST
+                    else fetch(
+                        url, TIMEOUT_S, form, basic_header(*map(quote_plus, client.values()))
+                    )
+                )
             except ClientRefused as error:
                 refusals.append(str(error))
             else:
@@ -109,7 +116,8 @@ class AuthenticationOauth2:
         for name in ("issuer_url", "client_id", "client_secret"):
             if not found.get(name):
                 raise InvalidArgument(
-                    f"OAuth2 needs {name}, in its parameters or in the file that private_key names")
+                    f"OAuth2 needs {name}, in its parameters or in the file that private_key names"
+                )
         return found
 
 

@@ -20,7 +20,9 @@ def fields_of(text: str | bytes, what: str) -> dict[str, str]:
         raise InvalidArgument(f"{what} must be a JSON object, not a {type(found).__name__}")
     return {
         re.sub("(?<=[a-z])(?=[A-Z])", "_", name).lower(): value
-        for name, value in found.items() if isinstance(value, str)}
+        for name, value in found.items()
+        if isinstance(value, str)
+    }
 
 
 def path_of(location: str) -> Path:

@@ -32,13 +32,15 @@ class AuthenticationToken:
             self._get = lambda: text
         elif isinstance(token, os.PathLike):
             self._get = ReloadedFile(
-                Path(token), lambda path: _checked(text_of(path), str(path))).read
+                Path(token), lambda path: _checked(text_of(path), str(path))
+            ).read
         elif callable(token):
             function = token
             self._get = lambda: _checked(function(), "what the function returned for a token")
         else:
             raise InvalidArgument(
-                f"a token is a text, a function or a Path, not {type(token).__name__}")
+                f"a token is a text, a function or a Path, not {type(token).__name__}"
+            )
 
     def token(self) -> str:
         """The token as it is now. Raises InvalidArgument when there is none."""
@@ -54,5 +56,6 @@ def _checked(text: object, where: str) -> str:
     if not _TOKEN.fullmatch(found):
         raise InvalidArgument(
             f"{where} is empty or no token; `magnetar token create` prints one: one line of"
-            " letters, digits and dots")
+            " letters, digits and dots"
+        )
     return found

@@ -33,8 +33,7 @@ HINT_NOBODY_THERE: Final = (
     "; is it running there, and is the address right? `magnetar standalone --data DIR` "
     "starts a server; --url, MAGNETAR_SERVICE_URL or --metadata name another"
 )
-_OF_KUBERNETES: Final = re.compile(
-    r"MAGNETAR_(\w+_)?(SERVICE_(HOST|PORT)|PORT_\d+_(TCP|UDP|SCTP))")
+_OF_KUBERNETES: Final = re.compile(r"MAGNETAR_(\w+_)?(SERVICE_(HOST|PORT)|PORT_\d+_(TCP|UDP|SCTP))")
 
 
 class Commands(TyperGroup):
@@ -73,7 +72,8 @@ app = typer.Typer(
     help="Publish, consume and run a Magnetar cluster.",
     no_args_is_help=True,
     context_settings={
-        "auto_envvar_prefix": "MAGNETAR", "help_option_names": ["-h", "--help"],
+        "auto_envvar_prefix": "MAGNETAR",
+        "help_option_names": ["-h", "--help"],
         "token_normalize_func": spelt_here,
     },
     pretty_exceptions_enable=False,
@@ -91,18 +91,28 @@ def _print_version(wanted: bool) -> None:
 def settings(
     context: typer.Context,
     config: Annotated[
-        Path | None, typer.Option(
-            envvar="MAGNETAR_CONFIG", help="TOML file with a table of options for each command.")
+        Path | None,
+        typer.Option(
+            envvar="MAGNETAR_CONFIG", help="TOML file with a table of options for each command."
+        ),
     ] = None,
     context_name: Annotated[
-        str, typer.Option(
-            "--context", metavar="NAME", envvar="MAGNETAR_CONTEXT",
-            autocompletion=completion.contexts, help="Saved context instead of the current one.")
+        str,
+        typer.Option(
+            "--context",
+            metavar="NAME",
+            envvar="MAGNETAR_CONTEXT",
+            autocompletion=completion.contexts,
+            help="Saved context instead of the current one.",
+        ),
     ] = "",
     tls_trust_certs: Annotated[
-        str, typer.Option(
-            metavar="FILE", envvar=TRUST_VARIABLE,
-            help="Certificate authorities for magnetar+tls:// URLs instead of the system's.")
+        str,
+        typer.Option(
+            metavar="FILE",
+            envvar=TRUST_VARIABLE,
+            help="Certificate authorities for magnetar+tls:// URLs instead of the system's.",
+        ),
     ] = "",
     token_file: credentials.TokenFile = "",
     oauth2_file: credentials.Oauth2File = "",
@@ -111,9 +121,14 @@ def settings(
     tls_certificate: credentials.Certificate = "",
     tls_key: credentials.Key = "",
     _version: Annotated[
-        bool, typer.Option(
-            "--version", callback=_print_version, is_eager=True, show_envvar=False,
-            help="Print the version.")
+        bool,
+        typer.Option(
+            "--version",
+            callback=_print_version,
+            is_eager=True,
+            show_envvar=False,
+            help="Print the version.",
+        ),
     ] = False,
 ) -> None:
     """Options come from the command line, then MAGNETAR_<COMMAND>_<OPTION>, then the file."""
@@ -164,8 +179,11 @@ def _forget_service_links() -> None:
 def _told(error: MagnetarError) -> str:
     """By the name of its class in `magnetar.errors`, with a hint when no server was reached."""
     name = next(one.__name__ for one in type(error).__mro__ if one.__module__ == errors.__name__)
-    reached = error.from_broker or not isinstance(error, ConnectionFailed) or isinstance(
-        error, NotSupported)
+    reached = (
+        error.from_broker
+        or not isinstance(error, ConnectionFailed)
+        or isinstance(error, NotSupported)
+    )
     return f"{name}: {error}{'' if reached else HINT_NOBODY_THERE}"
 
 

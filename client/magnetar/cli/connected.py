@@ -63,7 +63,8 @@ def _as_pattern(name: TopicName) -> str:
     expression = re.sub(r"(?<!\.)\*", ".*", name.local)
     return (
         "; for all topics that match, write --pattern"
-        f" '{name.tenant}/{name.namespace}/{expression}'")
+        f" '{name.tenant}/{name.namespace}/{expression}'"
+    )
 
 
 def now_ms() -> int:
@@ -79,8 +80,10 @@ def alike(admin: Admin, name: TopicName) -> str:
     there: dict[str, str] = {}
     with suppress(MagnetarError):
         page = admin.topics.list(f"{name.tenant}/{name.namespace}", page_size=TOPICS_COMPARED)
-        there = {local.lower(): local for local in (
-            TopicName.parse(one.name).local for one in page.topics)
-            if local != name.local and _DIGITS.sub("", local) != _DIGITS.sub("", name.local)}
+        there = {
+            local.lower(): local
+            for local in (TopicName.parse(one.name).local for one in page.topics)
+            if local != name.local and _DIGITS.sub("", local) != _DIGITS.sub("", name.local)
+        }
     found = get_close_matches(name.local.lower(), there, 1, ALIKE)
     return "".join(f"; there is {there[one]}" for one in found)

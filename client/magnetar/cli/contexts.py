@@ -29,15 +29,18 @@ from magnetar.runtime.small_files import decoded
 app = typer.Typer(help="Save the URLs and credentials of clusters.", no_args_is_help=True)
 
 _NAME: Final = typer.Argument(
-    metavar="NAME", help="Name of the context.", autocompletion=completion.contexts)
+    metavar="NAME", help="Name of the context.", autocompletion=completion.contexts
+)
 _TYPED: Final = f"{__name__}.typed"
 
 
 def _connection_options(command: Any) -> list[Any]:
     """The global options that reach clients through a variable."""
     return [
-        option for option in command.find_root().command.params
-        if option.envvar and option.name not in ("config", "context_name")]
+        option
+        for option in command.find_root().command.params
+        if option.envvar and option.name not in ("config", "context_name")
+    ]
 
 
 class _WithConnectionOptions(TyperCommand):
@@ -82,12 +85,19 @@ def add(
     context: typer.Context,
     name: Annotated[str, _NAME],
     url: Annotated[str, typer.Option(help="magnetar://host:port[,host:port…]")],
-    token_stdin: Annotated[bool, typer.Option(
-        "--token-stdin", help="Read a token from stdin or a prompt, and save it.")] = False,
-    password_stdin: Annotated[bool, typer.Option(
-        "--password-stdin", help="Read a password from stdin or a prompt, and save it.")] = False,
-    replace: Annotated[bool, typer.Option(
-        "--replace", help="Replace a context of this name.")] = False,
+    token_stdin: Annotated[
+        bool,
+        typer.Option("--token-stdin", help="Read a token from stdin or a prompt, and save it."),
+    ] = False,
+    password_stdin: Annotated[
+        bool,
+        typer.Option(
+            "--password-stdin", help="Read a password from stdin or a prompt, and save it."
+        ),
+    ] = False,
+    replace: Annotated[
+        bool, typer.Option("--replace", help="Replace a context of this name.")
+    ] = False,
 ) -> None:
     """Save a context. Only typed options are saved, and of a file only its path.
 
@@ -146,10 +156,14 @@ def list_contexts(context: typer.Context, output: OutputFormat = Format.TABLE) -
     public = {option.envvar for option in _connection_options(context)}  # no option takes a secret
     rows = [
         {
-            "name": name, "current": name == saved.current, "url": variables[URL_VARIABLE],
+            "name": name,
+            "current": name == saved.current,
+            "url": variables[URL_VARIABLE],
             "options": {
                 key.removeprefix("MAGNETAR_").lower(): value if key in public else "(hidden)"
-                for key, value in sorted(variables.items()) if key != URL_VARIABLE},
+                for key, value in sorted(variables.items())
+                if key != URL_VARIABLE
+            },
         }
         for name, variables in sorted(saved.contexts.items())
     ]

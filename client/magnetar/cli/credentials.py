@@ -19,20 +19,44 @@ from magnetar.authentication import (
 from magnetar.cli.parsing.option_sources import source_of
 from magnetar.errors import InvalidArgument
 
-TokenFile = Annotated[str, typer.Option(
-    metavar="FILE", envvar=TOKEN_FILE_VARIABLE,
-    help="Your token; MAGNETAR_TOKEN can hold the token itself.")]
-Oauth2File = Annotated[str, typer.Option(
-    metavar="FILE", envvar=OAUTH2_FILE_VARIABLE,
-    help="JSON with issuer_url, client_id, client_secret and audience.")]
-Username = Annotated[str, typer.Option(
-    metavar="NAME", envvar=USERNAME_VARIABLE,
-    help="Your name in the brokers' password file or LDAP directory.")]
-PasswordFile = Annotated[str, typer.Option(
-    metavar="FILE", envvar=PASSWORD_FILE_VARIABLE,
-    help="Your password; MAGNETAR_PASSWORD can hold the password itself.")]
-Certificate = Annotated[str, typer.Option(
-    metavar="FILE", envvar=CERTIFICATE_VARIABLE, help="Your certificate, for mutual TLS.")]
+TokenFile = Annotated[
+    str,
+    typer.Option(
+        metavar="FILE",
+        envvar=TOKEN_FILE_VARIABLE,
+        help="Your token; MAGNETAR_TOKEN can hold the token itself.",
+    ),
+]
+Oauth2File = Annotated[
+    str,
+    typer.Option(
+        metavar="FILE",
+        envvar=OAUTH2_FILE_VARIABLE,
+        help="JSON with issuer_url, client_id, client_secret and audience.",
+    ),
+]
+Username = Annotated[
+    str,
+    typer.Option(
+        metavar="NAME",
+        envvar=USERNAME_VARIABLE,
+        help="Your name in the brokers' password file or LDAP directory.",
+    ),
+]
+PasswordFile = Annotated[
+    str,
+    typer.Option(
+        metavar="FILE",
+        envvar=PASSWORD_FILE_VARIABLE,
+        help="Your password; MAGNETAR_PASSWORD can hold the password itself.",
+    ),
+]
+Certificate = Annotated[
+    str,
+    typer.Option(
+        metavar="FILE", envvar=CERTIFICATE_VARIABLE, help="Your certificate, for mutual TLS."
+    ),
+]
 Key = Annotated[str, typer.Option(metavar="FILE", envvar=KEY_VARIABLE, help="Its private key.")]
 
 
@@ -40,9 +64,12 @@ def export(context: typer.Context) -> None:
     """A typed option overrides whichever identity the environment has. Raises InvalidArgument."""
     ours = (*VARIABLES, PASSWORD_FILE_VARIABLE, CERTIFICATE_VARIABLE, KEY_VARIABLE)
     typed = {
-        str(option.envvar): context.params[option.name] for option in context.command.params
-        if option.name and option.envvar in ours
-        and source_of(context, option.name) == "COMMANDLINE"}
+        str(option.envvar): context.params[option.name]
+        for option in context.command.params
+        if option.name
+        and option.envvar in ours
+        and source_of(context, option.name) == "COMMANDLINE"
+    }
     identities = typed.keys() & VARIABLES
     if len(identities) > 1:
         raise InvalidArgument("give only one of --token-file, --oauth2-file and --username")

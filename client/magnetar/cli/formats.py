@@ -38,8 +38,8 @@ class Format(StrEnum):
 
 
 OutputFormat = Annotated[
-    Format, typer.Option(
-        "-o", "--output", case_sensitive=False, help="Text for people, or JSON or YAML.")
+    Format,
+    typer.Option("-o", "--output", case_sensitive=False, help="Text for people, or JSON or YAML."),
 ]
 _JSON_SWITCH = option("json", bool, False, help="Same as -o json.")
 _CONTEXT = inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)

@@ -16,13 +16,16 @@ from magnetar.errors import InvalidArgument
 ServiceUrl = Annotated[
     str,
     typer.Option(
-        "--url", envvar=URL_VARIABLE, callback=apply_context,
-        help="magnetar://host:port[,host:port…]; without it, that of the current context."
+        "--url",
+        envvar=URL_VARIABLE,
+        callback=apply_context,
+        help="magnetar://host:port[,host:port…]; without it, that of the current context.",
     ),
 ]
 TOPIC_HELP = "Name, or persistent://tenant/namespace/topic."
-Topic = Annotated[str, typer.Argument(
-    metavar="TOPIC", help=TOPIC_HELP, autocompletion=completion.topics)]
+Topic = Annotated[
+    str, typer.Argument(metavar="TOPIC", help=TOPIC_HELP, autocompletion=completion.topics)
+]
 Properties = Annotated[
     list[str] | None,
     typer.Option("-p", "--property", metavar="KEY=VALUE", help="Property; can be repeated."),
@@ -31,16 +34,22 @@ Filter = Annotated[
     str,
     typer.Option(
         callback=checked_filter,
-        help="Only matching messages, for example price > 100 AND region IN ('eu', 'us')."),
+        help="Only matching messages, for example price > 100 AND region IN ('eu', 'us').",
+    ),
 ]
 Tags = Annotated[
     str,
     typer.Option(
-        "--tags", "--tag", callback=checked_tags,
-        help="Only messages with these tags, for example TagA || TagB; * means all."),
+        "--tags",
+        "--tag",
+        callback=checked_tags,
+        help="Only messages with these tags, for example TagA || TagB; * means all.",
+    ),
 ]
-Count = Annotated[int, typer.Option(
-    "-n", "--count", min=0, help="Stop after this many messages; 0 means no limit.")]
+Count = Annotated[
+    int,
+    typer.Option("-n", "--count", min=0, help="Stop after this many messages; 0 means no limit."),
+]
 DEFAULT_URL = "magnetar://127.0.0.1:6650"
 TIMEOUT_S = 10.0
 """How long a command waits for a server; a person waits, so less than a program would."""

@@ -22,7 +22,9 @@ def add_plugins(app: typer.Typer) -> None:
         except Exception as error:
             typer.echo(
                 f"magnetar: without the commands of {_distribution(entry_point)} "
-                f"({entry_point.value}): {type(error).__name__}: {error}", err=True)
+                f"({entry_point.value}): {type(error).__name__}: {error}",
+                err=True,
+            )
 
 
 def _distribution(entry_point: EntryPoint) -> str:

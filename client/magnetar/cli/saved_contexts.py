@@ -54,7 +54,8 @@ class SavedContexts:
             ):
                 return cls(current, contexts)
         raise InvalidArgument(
-            f"{path} is not a file of contexts of version {VERSION}; correct or delete it")
+            f"{path} is not a file of contexts of version {VERSION}; correct or delete it"
+        )
 
     def write(self) -> None:
         """Replace the file atomically by one that only its owner can read."""
@@ -74,13 +75,19 @@ class SavedContexts:
         if name not in self.contexts:
             raise InvalidArgument(
                 f"there is no context {name!r}; saved are: {', '.join(self.contexts) or 'none'}."
-                " `magnetar context add` saves one")
+                " `magnetar context add` saves one"
+            )
         return self.contexts[name]
 
 
 def _is_context(value: object) -> bool:
-    return isinstance(value, dict) and URL_VARIABLE in value and all(
-        name.startswith("MAGNETAR_") and isinstance(text, str) for name, text in value.items())
+    return (
+        isinstance(value, dict)
+        and URL_VARIABLE in value
+        and all(
+            name.startswith("MAGNETAR_") and isinstance(text, str) for name, text in value.items()
+        )
+    )
 
 
 def apply_context(command: typer.Context, url: str) -> str:

@@ -18,7 +18,15 @@ from typing import Final
 
 from magnetar.errors import NotSupported
 
-SERVER_PACKAGES: Final = ("serverlib", "metadata", "ledger", "bookie", "tenants", "broker", "server")
+SERVER_PACKAGES: Final = (
+    "serverlib",
+    "metadata",
+    "ledger",
+    "bookie",
+    "tenants",
+    "broker",
+    "server",
+)
 INSTALLED: Final = "_server"
 """The folder inside `magnetar` into which `setup.py` puts the rooms."""
 
@@ -28,7 +36,7 @@ _FOR_SERVERS: Final = re.compile(r"""extra == ["']server["']""")
 
 
 def load_server_packages() -> None:
-    """Make the names in `SERVER_PACKAGES` mean the servers' parts, in this process and in those it starts.
+    """Make `SERVER_PACKAGES` importable in this process and its children.
 
     Raises `NotSupported` where only the client's libraries are installed."""
     require_libraries()

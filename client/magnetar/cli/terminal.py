@@ -64,7 +64,8 @@ def guarded_output() -> Iterator[None]:
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
         sys.exit(
             f"magnetar: cannot write {error.filename or 'the output'}: {error.strerror}; free some"
-            " space, or write to another place")
+            " space, or write to another place"
+        )
     finally:
         sys.stdout, sys.stderr = streams
 
@@ -78,7 +79,7 @@ def write_exactly(content: bytes) -> None:
     """Write all of these bytes to stdout, unchanged, or raise OSError."""
     left = memoryview(content)
     while left:  # with PYTHONUNBUFFERED, a write may take only a part
-        left = left[sys.stdout.buffer.write(left):]
+        left = left[sys.stdout.buffer.write(left) :]
     sys.stdout.buffer.flush()
 
 

@@ -60,7 +60,8 @@ def use_grpc(user: object) -> None:
         except (ImportError, OSError) as error:
             raise NotSupported(
                 "this process was forked from one that had links, and gRPC cannot be loaded anew"
-                f" ({error}): fork before the first link, or start processes by `spawn`") from error
+                f" ({error}): fork before the first link, or start processes by `spawn`"
+            ) from error
         _replace(grpc, again)
         _stale = False
     _used = True
@@ -117,14 +118,15 @@ class _Finder:
     def __init__(self, path: str) -> None:
         self._path = path
 
-    def find_spec(self, name: str, _path: object = None, _target: object = None) -> (
-        ModuleSpec | None
-    ):
+    def find_spec(
+        self, name: str, _path: object = None, _target: object = None
+    ) -> ModuleSpec | None:
         """See importlib.abc.MetaPathFinder."""
         if name != _LIBRARY:
             return None
         return spec_from_file_location(
-            name, self._path, loader=ExtensionFileLoader(name, self._path))
+            name, self._path, loader=ExtensionFileLoader(name, self._path)
+        )
 
 
 @contextmanager

@@ -30,6 +30,7 @@ def where_it_lives(
     """Make `close` do nothing if the object's event loop is closed or belongs to a parent process:
     its connections no longer exist. Raises WrongEventLoop if the object belongs to another running
     loop."""
+
     @wraps(close)
     async def closing(self: One) -> None:
         if not self._connections.left_behind:
@@ -50,7 +51,9 @@ class Closable(ABC):
         return self
 
     async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None,
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
         await self.close()

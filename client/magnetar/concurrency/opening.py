@@ -35,7 +35,9 @@ class Opening(Coroutine[Any, Any, Part], Generic[Part]):
         return await self._part.__aenter__()
 
     async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None,
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
         assert self._part is not None
@@ -72,6 +74,7 @@ def opening(
     method: Callable[Concatenate[Owner, Given], Coroutine[Any, Any, Part]],
 ) -> Callable[Concatenate[Owner, Given], Opening[Part]]:
     """Decorates a client's method that opens something."""
+
     @wraps(method)
     def call(self: Owner, /, *given: Given.args, **named: Given.kwargs) -> Opening[Part]:
         return Opening(method(self, *given, **named), method.__name__)

@@ -99,9 +99,7 @@ def for_grpc(grpc: ModuleType) -> Iterator[None]:
         library.threading = patched
 
 
-def wait_in_greenlet(
-    loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Result]
-) -> Result:
+def wait_in_greenlet(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Result]) -> Result:
     """Run work in another thread's loop and wait; this thread's other greenlets keep running."""
     hub = import_module("gevent").get_hub()
     done = hub.loop.async_()

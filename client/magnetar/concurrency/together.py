@@ -43,8 +43,7 @@ async def last_chance(serving: Coroutine[Any, Any, None], done: Coroutine[Any, A
     """
     tasks = [asyncio.get_running_loop().create_task(one) for one in (serving, done)]
     try:
-        await asyncio.wait(
-            tasks, timeout=LAST_CHANCE_S, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait(tasks, timeout=LAST_CHANCE_S, return_when=asyncio.FIRST_COMPLETED)
     finally:
         for task in tasks:
             task.cancel()

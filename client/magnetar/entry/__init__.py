@@ -27,20 +27,35 @@ from magnetar.entry.prefix import (
     encode_prefix,
     parse_prefix,
 )
-from magnetar.entry.provenance import (
-    Provenance,
-    SchedulePlace,
-    encode_provenance,
-    parse_provenance,
-)
+from magnetar.entry.provenance import Provenance, SchedulePlace, encode_provenance, parse_provenance
 from magnetar.entry.retime import with_delivery_times
 from magnetar.entry.select import indexes_of, select
 from magnetar.entry.view import EntryView
 
 __all__ = [
-    "FORMAT_VERSION", "MAX_MESSAGES_A_BATCH", "MAX_UNCOMPRESSED_BYTES", "Codec", "Columns",
-    "EntryHeader", "EntryView", "Flag", "Origin", "Prefix", "Provenance", "ScheduleMark",
-    "SchedulePlace", "batch_flags", "check", "encode_batch", "encode_prefix",
-    "encode_provenance", "gather", "indexes_of", "parse_header", "parse_prefix",
-    "parse_provenance", "select", "with_delivery_times",
+    "FORMAT_VERSION",
+    "MAX_MESSAGES_A_BATCH",
+    "MAX_UNCOMPRESSED_BYTES",
+    "Codec",
+    "Columns",
+    "EntryHeader",
+    "EntryView",
+    "Flag",
+    "Origin",
+    "Prefix",
+    "Provenance",
+    "ScheduleMark",
+    "SchedulePlace",
+    "batch_flags",
+    "check",
+    "encode_batch",
+    "encode_prefix",
+    "encode_provenance",
+    "gather",
+    "indexes_of",
+    "parse_header",
+    "parse_prefix",
+    "parse_provenance",
+    "select",
+    "with_delivery_times",
 ]

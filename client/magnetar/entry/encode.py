@@ -133,14 +133,28 @@ def encode_batch(
         parts += payloads
     else:
         payload = compress(b"".join(payloads), codec)
-        codec, payload = (codec, payload) if len(payload) < size else (
-            Codec.NONE, b"".join(payloads))
+        codec, payload = (
+            (codec, payload) if len(payload) < size else (Codec.NONE, b"".join(payloads))
+        )
         stored = len(payload)
         parts.append(payload)
     name = producer_name.encode()
-    parts[0] = HEADER.pack(
-        0, FORMAT_VERSION, codec, flags, first_sequence_id, last_sequence_id, count,
-        publish_time_ms, size, stored, len(properties), len(name),
-    )[CRC_BYTES:] + name
+    parts[0] = (
+        HEADER.pack(
+            0,
+            FORMAT_VERSION,
+            codec,
+            flags,
+            first_sequence_id,
+            last_sequence_id,
+            count,
+            publish_time_ms,
+            size,
+            stored,
+            len(properties),
+            len(name),
+        )[CRC_BYTES:]
+        + name
+    )
     body = b"".join(parts)
     return crc32c(body).to_bytes(CRC_BYTES, "little") + body

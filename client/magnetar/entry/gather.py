@@ -48,7 +48,9 @@ def gather(
     given = [crc for crc in checksums if crc is not None]
     view = messages[0][0]
     return encode_batch(
-        "", 0, [view.payload(index) for view, index in messages],
+        "",
+        0,
+        [view.payload(index) for view, index in messages],
         publish_time_ms=view.header.publish_time_ms,
         codec=codecs.pop() if len(codecs) == 1 else Codec.NONE,
         columns=Columns(

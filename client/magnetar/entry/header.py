@@ -62,8 +62,20 @@ def parse_header(buffer: Buffer) -> EntryHeader:
     """The header, in constant time and without looking at the checksum; raises InvalidFrame."""
     if len(buffer) < HEADER.size:
         raise InvalidFrame(f"an entry of {len(buffer)} bytes is shorter than its header")
-    (_, version, codec, flags, first, last, count, time_ms, uncompressed, stored, properties,
-     name_bytes) = HEADER.unpack_from(buffer)
+    (
+        _,
+        version,
+        codec,
+        flags,
+        first,
+        last,
+        count,
+        time_ms,
+        uncompressed,
+        stored,
+        properties,
+        name_bytes,
+    ) = HEADER.unpack_from(buffer)
     if version != FORMAT_VERSION:
         raise InvalidFrame(f"entry format version {version} is not known here; upgrade the reader")
     if codec >= len(CODECS) or flags & ~KNOWN_FLAGS:
@@ -78,12 +90,22 @@ def parse_header(buffer: Buffer) -> EntryHeader:
         raise InvalidFrame("the sections are larger than the entry")
     _check_numbers(first, last, count, flags, properties, uncompressed)
     try:
-        name = str(buffer[HEADER.size:columns_start], "utf-8")
+        name = str(buffer[HEADER.size : columns_start], "utf-8")
     except UnicodeDecodeError as error:
         raise InvalidFrame("the producer name is not UTF-8") from error
     return EntryHeader(
-        name, first, last, count, CODECS[codec], time_ms, flags, uncompressed, stored, properties,
-        columns_start, columns_bytes,
+        name,
+        first,
+        last,
+        count,
+        CODECS[codec],
+        time_ms,
+        flags,
+        uncompressed,
+        stored,
+        properties,
+        columns_start,
+        columns_bytes,
     )
 
 
@@ -149,7 +171,7 @@ def check_columns(view: memoryview, header: EntryHeader) -> dict[int, int]:
         if ids[0] != header.first_sequence_id or ids[-1] != header.last_sequence_id or not ordered:
             raise InvalidFrame("the sequence ids do not grow from first to last")
     if flags & Flag.PROPERTIES:
-        section = view[end:end + header.properties_bytes]
+        section = view[end : end + header.properties_bytes]
         if sum(read_column(section, 0, "I", count)) + count * 4 != header.properties_bytes:
             raise InvalidFrame("the properties blocks do not fill their section")
     return starts

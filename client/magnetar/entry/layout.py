@@ -76,12 +76,14 @@ class Flag:
 KNOWN_FLAGS: Final = 4095
 CODECS: Final = tuple(Codec)
 NUMERIC_COLUMNS: Final = (
-    (Flag.LENGTHS, "I"), (Flag.CHECKSUMS, "I"), (Flag.SEQUENCE_IDS, "q"),
-    (Flag.EVENT_TIMES, "q"), (Flag.DELIVER_AT, "q"), (Flag.EXPIRES, "q"),
+    (Flag.LENGTHS, "I"),
+    (Flag.CHECKSUMS, "I"),
+    (Flag.SEQUENCE_IDS, "q"),
+    (Flag.EVENT_TIMES, "q"),
+    (Flag.DELIVER_AT, "q"),
+    (Flag.EXPIRES, "q"),
 )
-TEXT_COLUMNS: Final = (
-    Flag.PARTITION_KEYS, Flag.ORDERING_KEYS, Flag.TAGS, Flag.PROVENANCE,
-)
+TEXT_COLUMNS: Final = (Flag.PARTITION_KEYS, Flag.ORDERING_KEYS, Flag.TAGS, Flag.PROVENANCE)
 ITEM_BYTES: Final = {"I": 4, "q": 8}
 
 if array("I").itemsize != 4 or array("q").itemsize != 8:  # pragma: no cover

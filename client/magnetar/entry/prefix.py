@@ -1,11 +1,11 @@
 """What the broker puts before a batch when it appends it, with a checksum of its own.
 
-    u32 crc32c      over the rest of the prefix
-    u8  version 1, u8 flags, u16 bytes of the whole prefix
-    u64 owner epoch, i64 append time in ms, i64 ordinal of the first message
-    i64 ordinal of the first message at its origin        when flag 1
-    u64 ledger, i64 entry, u8 length and cluster name     when flag 2: where it came from
-    i64 due time in ms, i64 number in the schedule        when flag 4: the last one fired with it
+u32 crc32c      over the rest of the prefix
+u8  version 1, u8 flags, u16 bytes of the whole prefix
+u64 owner epoch, i64 append time in ms, i64 ordinal of the first message
+i64 ordinal of the first message at its origin        when flag 1
+u64 ledger, i64 entry, u8 length and cluster name     when flag 2: where it came from
+i64 due time in ms, i64 number in the schedule        when flag 4: the last one fired with it
 """
 
 from __future__ import annotations
@@ -79,8 +79,13 @@ def encode_prefix(prefix: Prefix) -> bytes:
         rest += _MARK.pack(*prefix.mark)
     try:
         fixed = _FIXED.pack(
-            0, _VERSION, flags, _FIXED.size + len(rest), prefix.owner_epoch,
-            prefix.append_time_ms, prefix.first_ordinal,
+            0,
+            _VERSION,
+            flags,
+            _FIXED.size + len(rest),
+            prefix.owner_epoch,
+            prefix.append_time_ms,
+            prefix.first_ordinal,
         )
     except struct.error as error:
         raise InvalidArgument(f"prefix out of range: {error}") from error
@@ -119,7 +124,7 @@ def _parse_optional(view: memoryview, flags: int, prefix: Prefix) -> Prefix:
         if flags & _HAS_ORIGIN:
             ledger_id, entry_id, length = _ORIGIN.unpack_from(view, at)
             at += _ORIGIN.size
-            origin = Origin(str(view[at:at + length], "utf-8"), ledger_id, entry_id)
+            origin = Origin(str(view[at : at + length], "utf-8"), ledger_id, entry_id)
             at += length
         if flags & _HAS_MARK:
             mark = ScheduleMark(*_MARK.unpack_from(view, at))

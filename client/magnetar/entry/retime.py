@@ -16,5 +16,5 @@ def with_delivery_times(buffer: Buffer, times_ms: Sequence[int]) -> bytes:
     view = memoryview(buffer)
     start = check_columns(view, parse_header(view))[Flag.DELIVER_AT]
     column = column_bytes(array("q", times_ms))
-    body = b"".join((view[CRC_BYTES:start], column, view[start + len(column):]))
+    body = b"".join((view[CRC_BYTES:start], column, view[start + len(column) :]))
     return crc32c(body).to_bytes(CRC_BYTES, "little") + body

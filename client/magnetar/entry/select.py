@@ -19,7 +19,11 @@ def indexes_of(bits: int) -> list[int]:
 
 
 def select(
-    view: EntryView, indexes: Sequence[int], *, derived: bool = True, producer_name: str = "",
+    view: EntryView,
+    indexes: Sequence[int],
+    *,
+    derived: bool = True,
+    producer_name: str = "",
     sequence_shift: int = 0,
 ) -> bytes:
     """The client part with only the messages at `indexes` (growing, not empty).

@@ -47,8 +47,8 @@ class EntryView:
             payload = self._open_payload()
         offsets = self._offsets
         if offsets is None:
-            return payload[index * self._size:(index + 1) * self._size]
-        return payload[offsets[index]:offsets[index + 1]]
+            return payload[index * self._size : (index + 1) * self._size]
+        return payload[offsets[index] : offsets[index + 1]]
 
     def message_bytes(self, index: int) -> int:
         """Size of the message: its bytes, its texts and its properties as stored."""
@@ -78,7 +78,7 @@ class EntryView:
         payload = self._payload if self._payload is not None else self._open_payload()
         if self._offsets is None:
             size = self._size
-            return [payload[index * size:(index + 1) * size] for index in range(self.count)]
+            return [payload[index * size : (index + 1) * size] for index in range(self.count)]
         return [payload[start:end] for start, end in pairwise(self._offsets)]
 
     def sequence_id(self, index: int) -> int:
@@ -122,7 +122,8 @@ class EntryView:
     def keys(self) -> Sequence[str | None] | None:
         """Each message's `key`; None if no message has one."""
         columns = [
-            self.texts(flag) for flag in (Flag.ORDERING_KEYS, Flag.PARTITION_KEYS)
+            self.texts(flag)
+            for flag in (Flag.ORDERING_KEYS, Flag.PARTITION_KEYS)
             if self.header.flags & flag
         ]
         if len(columns) < 2:
@@ -189,7 +190,7 @@ class EntryView:
 
     def _open_payload(self) -> bytes:
         header = self.header
-        stored = self._buffer[len(self._buffer) - header.stored_bytes:]
+        stored = self._buffer[len(self._buffer) - header.stored_bytes :]
         payload = decompress(stored, header.codec, header.uncompressed_bytes)
         if header.flags & Flag.LENGTHS:
             offsets = list(accumulate(self.numbers(Flag.LENGTHS), initial=0))
@@ -243,7 +244,7 @@ class EntryView:
         if NO_TEXT in lengths:
             present = [0 if length == NO_TEXT else length for length in lengths]
         ends = list(accumulate(present, initial=0))
-        blob = bytes(self._buffer[at:at + ends[-1]])
+        blob = bytes(self._buffer[at : at + ends[-1]])
         texts: list[str | None]
         if blob.isascii():  # one character a byte
             text = blob.decode("ascii")
@@ -269,10 +270,10 @@ def _read_properties(block: bytes) -> dict[str, str]:
         return {}
     at, texts = 2, []
     for _ in range(2 * int.from_bytes(block[:2], "little")):
-        length = int.from_bytes(block[at:at + 4], "little")
+        length = int.from_bytes(block[at : at + 4], "little")
         if at + 4 + length > len(block):
             raise InvalidFrame("a property ends beyond its block")
-        texts.append(_decoded(block[at + 4:at + 4 + length]))
+        texts.append(_decoded(block[at + 4 : at + 4 + length]))
         at += 4 + length
     if at != len(block):
         raise InvalidFrame("the properties do not fill their block")

@@ -40,9 +40,14 @@ class Handling:
     _connections: Connections
 
     def on(
-        self, topics: Topics | None, subscription: str, *,
-        consumer_type: ConsumerType = ConsumerType.Shared, concurrency: int = 1,
-        stop_timeout_s: float = STOP_TIMEOUT_S, **options: Any,
+        self,
+        topics: Topics | None,
+        subscription: str,
+        *,
+        consumer_type: ConsumerType = ConsumerType.Shared,
+        concurrency: int = 1,
+        stop_timeout_s: float = STOP_TIMEOUT_S,
+        **options: Any,
     ) -> Callable[[Function], Function]:
         """Bind an `async def handler(message)` to a subscription; `run` serves it.
 
@@ -58,10 +63,17 @@ class Handling:
         A new subscription starts at `initial_position`; the stored messages that it skips are
         counted in a warning.
         """
+
         def bind(handler: Function) -> Function:
             self._all_listeners().add(
-                topics, subscription, handler, consumer_type=consumer_type,
-                concurrency=concurrency, stop_timeout_s=stop_timeout_s, options=options)
+                topics,
+                subscription,
+                handler,
+                consumer_type=consumer_type,
+                concurrency=concurrency,
+                stop_timeout_s=stop_timeout_s,
+                options=options,
+            )
             return handler
 
         return bind
@@ -90,8 +102,13 @@ class Handling:
             await self._listeners.stop()
 
     async def request(
-        self, topic: str, content: bytes, timeout: Delay = REQUEST_TIMEOUT_S, *,
-        properties: Mapping[str, str] | None = None, partition_key: str | None = None,
+        self,
+        topic: str,
+        content: bytes,
+        timeout: Delay = REQUEST_TIMEOUT_S,
+        *,
+        properties: Mapping[str, str] | None = None,
+        partition_key: str | None = None,
     ) -> Message:
         """Send a request and wait for the reply; see `reply` for the other side.
 
@@ -100,10 +117,15 @@ class Handling:
         raises.
         """
         return await self._all_requests().request(
-            topic, content, timeout, properties, partition_key)
+            topic, content, timeout, properties, partition_key
+        )
 
     def reply(
-        self, topics: Topics | None, subscription: str = "repliers", *, concurrency: int = 1,
+        self,
+        topics: Topics | None,
+        subscription: str = "repliers",
+        *,
+        concurrency: int = 1,
         **options: Any,
     ) -> Callable[[Answering], Answering]:
         """Bind an `async def handler(message)` that returns the reply to each request: bytes, a
@@ -117,11 +139,18 @@ class Handling:
         def bind(handler: Answering) -> Answering:
             if not is_asynchronous(handler):
                 raise InvalidArgument(
-                    "a handler is an `async def`; plain functions are for magnetar.sync")
+                    "a handler is an `async def`; plain functions are for magnetar.sync"
+                )
             self._all_listeners().add(
-                topics, subscription, self._all_requests().replier(handler),
-                consumer_type=consumer_type, concurrency=concurrency, stop_timeout_s=stop_timeout_s,
-                options=options, expiry_clock=self._connections.clock)
+                topics,
+                subscription,
+                self._all_requests().replier(handler),
+                consumer_type=consumer_type,
+                concurrency=concurrency,
+                stop_timeout_s=stop_timeout_s,
+                options=options,
+                expiry_clock=self._connections.clock,
+            )
             return handler
 
         return bind
@@ -157,8 +186,11 @@ class Handling:
         if self._requests is None:
             settings = self._connections.settings
             self._requests = Requests(
-                self.subscribe, self.create_producer, self._connections.random,
-                authenticated=bool(settings.authentication or settings.tls.certificate))
+                self.subscribe,
+                self.create_producer,
+                self._connections.random,
+                authenticated=bool(settings.authentication or settings.tls.certificate),
+            )
         return self._requests
 
     def _all_listeners(self) -> Listeners:

@@ -25,7 +25,8 @@ class Inbox:
         self._last_id = 0
         self.late = 0
         self._reading = asyncio.get_running_loop().create_task(
-            self._read(), name=f"magnetar replies at {consumer.topic}")
+            self._read(), name=f"magnetar replies at {consumer.topic}"
+        )
 
     @property
     def topic(self) -> str:

@@ -62,8 +62,15 @@ class Listener:
     """
 
     def __init__(
-        self, name: str, subscribe: Subscribe, handler: Handler, *, concurrency: int,
-        keeps_order: bool, holds_keys: bool, stop_timeout_s: float,
+        self,
+        name: str,
+        subscribe: Subscribe,
+        handler: Handler,
+        *,
+        concurrency: int,
+        keeps_order: bool,
+        holds_keys: bool,
+        stop_timeout_s: float,
         expiry_clock: Clock | None = None,
     ) -> None:
         self.name = name
@@ -120,9 +127,12 @@ class Listener:
             _log.warning(
                 "%s: the new subscription skips the topic's %d stored message(s); to handle them,"
                 " create it with initial_position=InitialPosition.Earliest, or seek it back now",
-                self.name, skipped)
+                self.name,
+                skipped,
+            )
         self._fetching = asyncio.get_running_loop().create_task(
-            self._fetch(self._consumer), name=f"magnetar listener {self.name}")
+            self._fetch(self._consumer), name=f"magnetar listener {self.name}"
+        )
         self._fetching.add_done_callback(self._log_error)
 
     async def finished(self) -> None:
@@ -144,7 +154,8 @@ class Listener:
         """Start `stop` without waiting for it; no handler is called from now on."""
         if self._consumer is not None and self._fetching is not None and self._stopping is None:
             self._stopping = asyncio.get_running_loop().create_task(
-                self._stop(self._consumer, self._fetching))
+                self._stop(self._consumer, self._fetching)
+            )
             self._stopping.add_done_callback(self._log_error)
 
     async def _stop(self, consumer: Consumer, fetching: asyncio.Task[None]) -> None:
@@ -171,7 +182,8 @@ class Listener:
             await asyncio.wait(self._running, timeout=CANCELLED_S)
         if self._running:
             _log.error(
-                "%d handlers of %s go on after they were cancelled", len(self._running), self.name)
+                "%d handlers of %s go on after they were cancelled", len(self._running), self.name
+            )
             self._interrupted += [call.message for call in self._running.values()]
             self._running = {}
         if self._claim is not None:
@@ -221,12 +233,15 @@ class Listener:
 
     def _begin(self) -> None:
         loop = asyncio.get_running_loop()
-        while self._stopping is None and len(self._running) < self._concurrency and (
-            message := self._lanes.next()
-        ) is not None:
+        while (
+            self._stopping is None
+            and len(self._running) < self._concurrency
+            and (message := self._lanes.next()) is not None
+        ):
             call, context = _Call(message), self._context.copy()
             task = loop.create_task(
-                self._handle(call), name=f"handler of {self.name}", context=context)
+                self._handle(call), name=f"handler of {self.name}", context=context
+            )
             self._running[task] = call
             task.add_done_callback(self._done, context=context)
 
@@ -258,8 +273,9 @@ class Listener:
             failure: str | None = "the handler was cancelled"
         elif (error := task.exception()) is not None:
             failure = failure_text(error)
-            _log.warning("%s: the handler of %s failed", self.name, call.message.message_id,
-                         exc_info=error)
+            _log.warning(
+                "%s: the handler of %s failed", self.name, call.message.message_id, exc_info=error
+            )
         else:
             failure = None
         try:

@@ -32,14 +32,22 @@ class Listeners:
         self._starting: asyncio.Task[None] | None = None
 
     def add(
-        self, topics: Topics | None, subscription: str, handler: Handler, *,
-        consumer_type: ConsumerType, concurrency: int, stop_timeout_s: float,
-        options: dict[str, Any], expiry_clock: Clock | None = None,
+        self,
+        topics: Topics | None,
+        subscription: str,
+        handler: Handler,
+        *,
+        consumer_type: ConsumerType,
+        concurrency: int,
+        stop_timeout_s: float,
+        options: dict[str, Any],
+        expiry_clock: Clock | None = None,
     ) -> Listener:
         """Bind a handler, which the next `start` starts. Raises InvalidArgument."""
         if not is_asynchronous(handler):
             raise InvalidArgument(
-                "a handler is an `async def`; plain functions are for magnetar.sync")
+                "a handler is an `async def`; plain functions are for magnetar.sync"
+            )
         if concurrency < 1 or stop_timeout_s < 0:
             raise InvalidArgument("concurrency must be at least 1, and stop_timeout_s at least 0")
         if not subscription:
@@ -51,15 +59,22 @@ class Listeners:
             token = NEXT_IS_PAUSED.set(True)
             try:
                 return await self._subscribe(
-                    topics, subscription, consumer_type=consumer_type, **options)
+                    topics, subscription, consumer_type=consumer_type, **options
+                )
             finally:
                 NEXT_IS_PAUSED.reset(token)
 
         what = options.get("pattern") if topics is None else topics
         listener = Listener(
-            f"{what} ({subscription})", subscribe, handler, concurrency=concurrency,
-            keeps_order=consumer_type is not ConsumerType.Shared, holds_keys=holds_keys,
-            stop_timeout_s=stop_timeout_s, expiry_clock=expiry_clock)
+            f"{what} ({subscription})",
+            subscribe,
+            handler,
+            concurrency=concurrency,
+            keeps_order=consumer_type is not ConsumerType.Shared,
+            holds_keys=holds_keys,
+            stop_timeout_s=stop_timeout_s,
+            expiry_clock=expiry_clock,
+        )
         self._bound.append(listener)
         return listener
 
@@ -73,10 +88,12 @@ class Listeners:
         if any(listener.stopping and listener.is_calling for listener in self._bound):
             raise InvalidArgument(
                 "a handler cannot start listeners while its own is stopping; start them after"
-                " run() has returned")
+                " run() has returned"
+            )
         async with self._changing:
             starting = self._starting = asyncio.get_running_loop().create_task(
-                self._start(), name="magnetar start of listeners")
+                self._start(), name="magnetar start of listeners"
+            )
             try:
                 await asyncio.wait({starting})
             finally:
@@ -151,7 +168,8 @@ async def _cancel_all(tasks: Sequence[asyncio.Task[Any]]) -> None:
 
 async def _stop_all(listeners: list[Listener]) -> None:
     results = await asyncio.gather(
-        *(listener.stop() for listener in listeners), return_exceptions=True)
+        *(listener.stop() for listener in listeners), return_exceptions=True
+    )
     errors = [result for result in results if isinstance(result, BaseException)]
     for error in errors[1:]:
         _log.error("a listener did not stop well: %r", error)
@@ -162,4 +180,5 @@ async def _stop_all(listeners: list[Listener]) -> None:
 def is_asynchronous(handler: object) -> bool:
     """Whether calling it returns an awaitable."""
     return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(
-        getattr(handler, "__call__", None))  # noqa: B004
+        getattr(handler, "__call__", None)  # noqa: B004
+    )

@@ -54,8 +54,10 @@ class Requests:
     """The requests of one client, with an inbox for each namespace it sends requests in."""
 
     def __init__(
-        self, subscribe: Callable[..., Awaitable[Consumer]],
-        create_producer: Callable[[str], Awaitable[AnyProducer]], random: Random,
+        self,
+        subscribe: Callable[..., Awaitable[Consumer]],
+        create_producer: Callable[[str], Awaitable[AnyProducer]],
+        random: Random,
         authenticated: bool = False,
     ) -> None:
         self._authenticated = authenticated
@@ -74,7 +76,11 @@ class Requests:
         return self._late_before + sum(inbox.late for inbox in self._inboxes.values())
 
     async def request(
-        self, topic: str, content: bytes, timeout: Delay, properties: Mapping[str, str] | None,
+        self,
+        topic: str,
+        content: bytes,
+        timeout: Delay,
+        properties: Mapping[str, str] | None,
         partition_key: str | None,
     ) -> Message:
         """See Handling.request."""
@@ -94,7 +100,11 @@ class Requests:
             ) from error
 
     async def _ask(
-        self, topic: str, content: bytes, deadline_s: float, properties: Mapping[str, str],
+        self,
+        topic: str,
+        content: bytes,
+        deadline_s: float,
+        properties: Mapping[str, str],
         partition_key: str | None,
     ) -> Message:
         inbox = await self._inbox(TopicName.parse(topic))
@@ -102,9 +112,12 @@ class Requests:
         left_s = max(deadline_s - asyncio.get_running_loop().time(), 0.001)
         try:
             ticket = await self._producers.send(
-                topic, content,
+                topic,
+                content,
                 {**properties, REPLY_TO: inbox.topic, CORRELATION_ID: correlation_id},
-                partition_key, left_s)
+                partition_key,
+                left_s,
+            )
 
             def sent(ticket: Ticket) -> None:
                 try:
@@ -143,8 +156,10 @@ class Requests:
         try:
             # From the earliest: where the topic moved, replies may be there before this consumer.
             return await self._subscribe(
-                f"non-persistent://{namespace}/{name}", SUBSCRIPTION,
-                initial_position=InitialPosition.Earliest)
+                f"non-persistent://{namespace}/{name}",
+                SUBSCRIPTION,
+                initial_position=InitialPosition.Earliest,
+            )
         except TopicNotFound as error:
             error.args = (f"a request needs a topic for its reply: {error}",)
             raise
@@ -154,21 +169,28 @@ class Requests:
 
         An exception is the requester's to handle: it is told, and the request is done with.
         """
+
         async def handle(message: Message) -> None:
             try:
                 self._check_tenant(message)
             except InvalidArgument as error:  # delivering it again would not help
                 _log.warning(
-                    "dropped the request %s of %s: %s", message.message_id, message.topic_name,
-                    error)
+                    "dropped the request %s of %s: %s",
+                    message.message_id,
+                    message.topic_name,
+                    error,
+                )
                 return
             try:
                 answer = await handler(message)
                 reply = answer if isinstance(answer, Reply) else Reply(answer or b"")
             except Exception as error:
                 _log.warning(
-                    "a request of %s failed: %s", message.topic_name, message.message_id,
-                    exc_info=error)
+                    "a request of %s failed: %s",
+                    message.topic_name,
+                    message.message_id,
+                    exc_info=error,
+                )
                 reply = _error_reply(failure_text(error))
             if REPLY_TO in message.properties:
                 await self._answer(message, reply)
@@ -200,8 +222,11 @@ class Requests:
         if reply_to is None or correlation_id is None:
             raise InvalidArgument("the message asks for no reply: it has no property 'reply_to'")
         self._check_tenant(request)
-        await (await self._producers.send(
-            reply_to, content, {**(properties or {}), CORRELATION_ID: correlation_id}))
+        await (
+            await self._producers.send(
+                reply_to, content, {**(properties or {}), CORRELATION_ID: correlation_id}
+            )
+        )
 
     async def close(self) -> None:
         """End the inboxes; whoever waits for a reply gets AlreadyClosed."""
@@ -219,7 +244,8 @@ class Requests:
         tenant = TopicName.parse(request.topic_name).tenant
         if TopicName.parse(reply_to).tenant != tenant:
             raise InvalidArgument(
-                f"the reply topic {reply_to!r} is outside the request's tenant {tenant}")
+                f"the reply topic {reply_to!r} is outside the request's tenant {tenant}"
+            )
 
 
 def _error_reply(text: str) -> Reply:

@@ -47,7 +47,9 @@ class Attempts:
             raise failure
         left_s = self.left_s
         if (
-            left_s is not None and left_s < NO_TIME_S and isinstance(failure, OperationTimeout)
+            left_s is not None
+            and left_s < NO_TIME_S
+            and isinstance(failure, OperationTimeout)
             and self._failure is not None
         ):
             raise self._failure from failure

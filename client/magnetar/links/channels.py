@@ -53,8 +53,11 @@ class Channels:
         if self._url.tls and self._tls.certificate:
             with suppress(OSError, InvalidArgument):  # half renewed: the previous one stays
                 versions = [
-                    (status.st_mtime_ns, status.st_size, status.st_ino) for status in map(
-                        os.stat, (self._tls.certificate, self._tls.key or self._tls.certificate))]
+                    (status.st_mtime_ns, status.st_size, status.st_ino)
+                    for status in map(
+                        os.stat, (self._tls.certificate, self._tls.key or self._tls.certificate)
+                    )
+                ]
                 if versions != self._file_versions:
                     self._certificate = self._tls.key_and_chain()[1] or b""
                     self._file_versions = versions
@@ -100,7 +103,8 @@ class Channels:
         """Files that are only half renewed must not end a producer that reconnects."""
         try:
             self._credentials = grpc.ssl_channel_credentials(
-                trusted_roots(self._tls.trust_certs), *self._tls.key_and_chain())
+                trusted_roots(self._tls.trust_certs), *self._tls.key_and_chain()
+            )
         except InvalidArgument as error:
             if self._credentials is None:
                 raise
@@ -118,8 +122,11 @@ class Channels:
         """After a failed call, drop the address's channels, so that the next call opens a new one
         and does not wait for gRPC's own back-off. If there are several, connected ones are kept."""
         channels = self._by_address.pop(address, [])
-        connected = [] if len(channels) == 1 else [
-            one for one in channels if one.get_state() is grpc.ChannelConnectivity.READY]
+        connected = (
+            []
+            if len(channels) == 1
+            else [one for one in channels if one.get_state() is grpc.ChannelConnectivity.READY]
+        )
         if connected:
             self._by_address[address] = connected
         for channel in channels:
@@ -177,8 +184,7 @@ async def _calls_ended() -> None:
     the program's next event loop, which prints "Event loop is closed"."""
     in_use = sum(one._calls.total() for one in _open)
     while len(left := [task for task in asyncio.all_tasks() if _is_call(task)]) > in_use:
-        done, _ = await asyncio.wait(
-            left, timeout=CALLS_END_S, return_when=asyncio.FIRST_COMPLETED)
+        done, _ = await asyncio.wait(left, timeout=CALLS_END_S, return_when=asyncio.FIRST_COMPLETED)
         if not done:
             return
 

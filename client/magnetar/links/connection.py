@@ -56,7 +56,8 @@ PRODUCE = SERVICE + "Produce"
 CONSUME = SERVICE + "Consume"
 WATCH_TOPICS = SERVICE + "WatchTopics"
 _HELLO = pb.HelloRequest(
-    protocol_version=PROTOCOL_VERSION, client_version=__version__).SerializeToString()
+    protocol_version=PROTOCOL_VERSION, client_version=__version__
+).SerializeToString()
 
 Result = TypeVar("Result")
 
@@ -66,7 +67,8 @@ _HUNG_UP = re.compile("Socket closed|reset by peer|Broken pipe|End of TCP stream
 _NO_TLS = "if the broker requires TLS, begin its URL with magnetar+tls://"
 _NO_CERTIFICATE = (
     "if the broker requires a client certificate, give one from an authority that it trusts"
-    " (tls_certificate_file_path)")
+    " (tls_certificate_file_path)"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,22 +119,26 @@ def _translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
     if "http1.x" in text:
         return WrongPort(
             f"{address} speaks HTTP/1: it is a server's --http-port, or another program's; clients"
-            f" connect to a broker's own port, by default {DEFAULT_PORT}")
+            f" connect to a broker's own port, by default {DEFAULT_PORT}"
+        )
     if "WRONG_VERSION_NUMBER" in text:
         return WrongPort(
             f"{address} takes no encrypted links: begin its URL with magnetar://, or name the"
-            " broker's --tls-port, or the port of the load balancer that ends the encryption")
+            " broker's --tls-port, or the port of the load balancer that ends the encryption"
+        )
     if "Hostname Verification" in text or "is not in peer certificate" in text:
         return WrongPort(
             f"the certificate of {address} is for another host, so nothing was sent; connect by a"
             " name that the certificate has, or give that name as tls_server_name or"
-            f" {SERVER_NAME_VARIABLE}")
+            f" {SERVER_NAME_VARIABLE}"
+        )
     if "certificate has expired" in text:
         text += "; the broker's operator must renew it"
     elif "CERTIFICATE_VERIFY_FAILED" in text:
         text += (
             "; name the authority that signed it with tls_trust_certs_file_path,"
-            f" {TRUST_VARIABLE}, or `magnetar --tls-trust-certs FILE COMMAND`")
+            f" {TRUST_VARIABLE}, or `magnetar --tls-trust-certs FILE COMMAND`"
+        )
     return LinkLost(text)
 
 
@@ -141,7 +147,8 @@ def _check_size(request: bytes) -> None:
     if len(request) > MAX_FRAME_BYTES:
         raise InvalidArgument(
             f"the request has {len(request):,} bytes, more than the limit of {MAX_FRAME_BYTES:,};"
-            " shorten its filter, names or properties")
+            " shorten its filter, names or properties"
+        )
 
 
 def _cancelled(error: asyncio.CancelledError, address: str) -> BaseException:
@@ -274,8 +281,7 @@ class Connections:
     @property
     def left_behind(self) -> bool:
         """Whether its event loop is closed, or belongs to a parent process."""
-        return self._loop is not None and (
-            self._loop.is_closed() or self._process != os.getpid())
+        return self._loop is not None and (self._loop.is_closed() or self._process != os.getpid())
 
     def enter(self) -> None:
         """Raise WrongEventLoop unless the caller runs in the event loop of the first use.
@@ -291,15 +297,25 @@ class Connections:
             self._loop, self._process = loop, os.getpid()
         elif loop is not self._loop:
             raise WrongEventLoop(
-                made_before_fork(self._process) if self._process != os.getpid() else
-                "this belongs to another event loop, where it was first used: make a client in"
-                " each, or one of magnetar.sync for all threads")
+                made_before_fork(self._process)
+                if self._process != os.getpid()
+                else "this belongs to another event loop, where it was first used: make a client in"
+                " each, or one of magnetar.sync for all threads"
+            )
         _here.loop = loop
 
     async def open_stream(
-        self, topic: str, method: str, first_frame: Open, opened: Opened,
-        deadline_s: float | None, *, unreachable: str = "", must_exist: bool = False,
-        retry: tuple[type[MagnetarError], ...] = RETRYABLE, moved_to: str = "",
+        self,
+        topic: str,
+        method: str,
+        first_frame: Open,
+        opened: Opened,
+        deadline_s: float | None,
+        *,
+        unreachable: str = "",
+        must_exist: bool = False,
+        retry: tuple[type[MagnetarError], ...] = RETRYABLE,
+        moved_to: str = "",
     ) -> Stream:
         """Find the topic's owner and open a stream to it; repeat until that succeeds.
 
@@ -308,9 +324,21 @@ class Connections:
         another attempt cannot cure, and ConnectionFailed or OperationTimeout at the deadline.
         With `moved_to`, the first attempt goes to that address without a lookup.
         """
-        return await self.with_valid_credentials(partial(
-            self._open_stream, topic, method, first_frame, opened, deadline_s, unreachable,
-            must_exist, retry, moved_to), deadline_s)
+        return await self.with_valid_credentials(
+            partial(
+                self._open_stream,
+                topic,
+                method,
+                first_frame,
+                opened,
+                deadline_s,
+                unreachable,
+                must_exist,
+                retry,
+                moved_to,
+            ),
+            deadline_s,
+        )
 
     async def with_valid_credentials(
         self, operation: Callable[[], Awaitable[Result]], deadline_s: float | None = None
@@ -329,8 +357,16 @@ class Connections:
             await self.clock.sleep(pause_s)
 
     async def _open_stream(
-        self, topic: str, method: str, first_frame: Open, opened: Opened, deadline_s: float | None,
-        unreachable: str, must_exist: bool, retry: tuple[type[MagnetarError], ...], moved_to: str,
+        self,
+        topic: str,
+        method: str,
+        first_frame: Open,
+        opened: Opened,
+        deadline_s: float | None,
+        unreachable: str,
+        must_exist: bool,
+        retry: tuple[type[MagnetarError], ...],
+        moved_to: str,
     ) -> Stream:
         attempts, attempt_s = self._attempts(deadline_s), self.settings.attempt_timeout_s
         while True:
@@ -368,7 +404,8 @@ class Connections:
                 raise failure
             # Told of an owner that cannot be reached, another broker may already serve.
             await attempts.failed(
-                failure, again_at_once=bool(unreachable) and unreachable != told_before)
+                failure, again_at_once=bool(unreachable) and unreachable != told_before
+            )
 
     async def owner_of(self, topic: str, unreachable: str = "") -> Owner:
         """Look up the topic's owner once. Raises OperationTimeout and the errors of a lookup."""
@@ -387,7 +424,8 @@ class Connections:
         """The number of partitions; 0 if the topic is not partitioned. Creates a missing topic,
         unless it `must_exist`. Raises the errors of `open_stream`."""
         return await self.with_valid_credentials(
-            partial(self._partitions_of, topic, deadline_s, must_exist), deadline_s)
+            partial(self._partitions_of, topic, deadline_s, must_exist), deadline_s
+        )
 
     async def _partitions_of(self, topic: str, deadline_s: float, must_exist: bool) -> int:
         attempts = self._attempts(deadline_s)
@@ -431,7 +469,8 @@ class Connections:
         settings = replace(self.settings, site_provider=None)
         return [
             Connections(ServiceUrl(site, self._url.tls), settings, self.clock, self.random)
-            for site in self._url.sites]
+            for site in self._url.sites
+        ]
 
     def backoff(self) -> Backoff:
         """A new series of pauses between attempts to reach a broker."""
@@ -440,7 +479,8 @@ class Connections:
     def credential_retries(self) -> CredentialRetries:
         """For one operation or watch."""
         return CredentialRetries(
-            self.settings.authentication, self.clock, self.settings.operation_timeout_s)
+            self.settings.authentication, self.clock, self.settings.operation_timeout_s
+        )
 
     def _attempts(self, deadline_s: float | None) -> Attempts:
         return Attempts(self.clock, self.random, deadline_s, self.backoff())
@@ -474,7 +514,8 @@ class Connections:
         self, topic: str, unreachable: str, must_exist: bool = False
     ) -> tuple[str, pb.LookupReply]:
         request = pb.LookupRequest(
-            topic=topic, unreachable_address=unreachable, must_exist=must_exist)
+            topic=topic, unreachable_address=unreachable, must_exist=must_exist
+        )
         return await self.sites.look_up(topic, partial(self._ask_in_turn, request))
 
     async def _ask_in_turn(
@@ -525,21 +566,33 @@ class Connections:
 
     async def _renew(self, address: str, request: bytes, presented: Presented) -> bytes:
         return await self.call_on(
-            await self.reach(address), address, RENEW_CREDENTIALS, request,
-            self.settings.attempt_timeout_s, presented[0])
+            await self.reach(address),
+            address,
+            RENEW_CREDENTIALS,
+            request,
+            self.settings.attempt_timeout_s,
+            presented[0],
+        )
 
     def _metadata(self, method: str, header: str) -> tuple[tuple[str, str], ...]:
         """What goes with a call that begins now."""
         request = request_id.given_or_new(request_id.current(), self.random)
         _log.debug("calling %s as request %s", method, request, extra={"request_id": request})
         headers = {
-            request_id.HEADER: request, "authorization": header,
-            LISTENER_HEADER: self.settings.listener_name}
+            request_id.HEADER: request,
+            "authorization": header,
+            LISTENER_HEADER: self.settings.listener_name,
+        }
         return tuple((name, value) for name, value in headers.items() if value)
 
     async def call_on(
-        self, channel: grpc.aio.Channel, address: str, method: str, request: bytes,
-        timeout_s: float, header: str | None = None,
+        self,
+        channel: grpc.aio.Channel,
+        address: str,
+        method: str,
+        request: bytes,
+        timeout_s: float,
+        header: str | None = None,
     ) -> bytes:
         """Make one call. After LinkLost or OperationTimeout its outcome is unknown."""
         _check_size(request)
@@ -549,7 +602,8 @@ class Connections:
                 if header is None:
                     header = await header_of(self.settings.authentication)
                 reply: bytes = await call(
-                    request, timeout=timeout_s, metadata=self._metadata(method, header))
+                    request, timeout=timeout_s, metadata=self._metadata(method, header)
+                )
             return reply
         except grpc.aio.AioRpcError as error:
             raise _translated(error, address) from error
@@ -577,7 +631,8 @@ class Connections:
             with self._channels.call(channel):
                 header = await header_of(self.settings.authentication)
                 call = self._channels.stream(
-                    channel, begin(metadata=self._metadata(method, header)))
+                    channel, begin(metadata=self._metadata(method, header))
+                )
             self._renewals.follow(address, call, (header, self._channels.certificate_of(channel)))
             return Stream(call, address, channel)
         except grpc.aio.UsageError as error:
@@ -587,7 +642,8 @@ class Connections:
         _check_size(frame)
         channel = await self.reach(address)
         stream = await self._begin(
-            channel, address, method, lambda **more: channel.stream_stream(method)(**more))
+            channel, address, method, lambda **more: channel.stream_stream(method)(**more)
+        )
         try:
             await stream.write(frame)
         except BaseException:
@@ -615,8 +671,7 @@ class Connections:
             return known
         channel = self._channels.open(address)
         try:
-            frame = await self.call_on(
-                channel, address, SERVICE + "Hello", _HELLO, self._seed_s())
+            frame = await self.call_on(channel, address, SERVICE + "Hello", _HELLO, self._seed_s())
             version = pb.HelloReply.FromString(frame).protocol_version
             if version < 1:
                 raise NotSupported(f"{address} does not support this client's protocol version")

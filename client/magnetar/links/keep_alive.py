@@ -89,4 +89,5 @@ async def _until_silent(
         ):
             raise LinkLost(
                 f"{stream.address}: no data for {silent * interval_s:g} s, although the broker"
-                f" sends some every {interval_s:g} s; the broker or the connection hangs")
+                f" sends some every {interval_s:g} s; the broker or the connection hangs"
+            )

@@ -99,9 +99,13 @@ class KeptLink(ABC):
             try:
                 await last_chance(self._keep_link(), self._leave())
             finally:
-                self._finish(AlreadyClosed(
-                    f"the {self._kind}'s task was cancelled, as all are at the end of asyncio.run"
-                    f"{self._left_undone}"))
+                self._finish(
+                    AlreadyClosed(
+                        f"the {self._kind}'s task was cancelled, as all are at the end of"
+                        " asyncio.run"
+                        f"{self._left_undone}"
+                    )
+                )
             raise
         except MagnetarError as error:
             self._finish(error)
@@ -116,7 +120,8 @@ class KeptLink(ABC):
                 self._stream = await self._reconnect()
             before, relayed = self._progress, self._stream.relayed
             error = await until_one_fails(
-                *self._serve(self._stream), *self._keep_alive.watch(self._stream))
+                *self._serve(self._stream), *self._keep_alive.watch(self._stream)
+            )
             self._drop_link()
             if self._said_goodbye(error):
                 return

@@ -25,7 +25,12 @@ class OwnerCalls:
         self._cluster = 0
 
     async def call(
-        self, method: str, request: Open, read: Callable[[bytes], Reply], *, answer_s: float,
+        self,
+        method: str,
+        request: Open,
+        read: Callable[[bytes], Reply],
+        *,
+        answer_s: float,
         patience_s: float,
     ) -> Reply:
         """Ask, again until there is an answer, which `read` takes or raises.
@@ -51,7 +56,8 @@ class OwnerCalls:
         owner = await self._find()
         channel = await self._connections.reach(owner.address)
         stream = await self._connections.answers_to(
-            channel, owner.address, SERVICE + method, request(owner.relay))
+            channel, owner.address, SERVICE + method, request(owner.relay)
+        )
         try:
             while True:
                 yield await stream.read()
@@ -72,7 +78,8 @@ class OwnerCalls:
         if cluster != connections.sites.cluster_of(self.topic):
             raise NotOwner(f"{self.topic} has moved to another site")
         return await connections.call_on(
-            channel, owner.address, SERVICE + method, request(owner.relay), answer_s)
+            channel, owner.address, SERVICE + method, request(owner.relay), answer_s
+        )
 
     async def _find(self) -> Owner:
         if self._owner is None:

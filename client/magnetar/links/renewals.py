@@ -43,7 +43,9 @@ class Renewals:
     """`current` returns the client's credentials, and `call` sends a request with them."""
 
     def __init__(
-        self, clock: Clock, current: Callable[[], Awaitable[Presented]],
+        self,
+        clock: Clock,
+        current: Callable[[], Awaitable[Presented]],
         call: Callable[[str, bytes, Presented], Awaitable[bytes]],
     ) -> None:
         self._clock = clock
@@ -87,7 +89,8 @@ class Renewals:
         try:
             while at.streams:
                 at.pause = pause = asyncio.ensure_future(
-                    self._clock.sleep(max(at.due_s - self._clock.monotonic_s(), 0)))
+                    self._clock.sleep(max(at.due_s - self._clock.monotonic_s(), 0))
+                )
                 await asyncio.wait([pause])
                 if not pause.cancelled() and at.streams:
                     await self._try_renewing(address, at)
@@ -111,10 +114,11 @@ class Renewals:
         presented, problem = await self._current(), ""
         outdated = [name for name, stream in streams.items() if stream.presented != presented]
         for first in range(0, len(outdated), MAX_STREAMS_PER_RENEWAL):
-            stream_ids = outdated[first:first + MAX_STREAMS_PER_RENEWAL]
+            stream_ids = outdated[first : first + MAX_STREAMS_PER_RENEWAL]
             request = pb.RenewCredentialsRequest(stream_ids=stream_ids).SerializeToString()
             reply = pb.RenewCredentialsReply.FromString(
-                await self._call(address, request, presented))
+                await self._call(address, request, presented)
+            )
             if reply.HasField("error"):
                 raise to_exception(reply.error)
             for stream_id in streams.keys() & stream_ids:

@@ -52,7 +52,8 @@ def _address(part: str, text: str) -> str:
     if "://" in part:
         raise InvalidArgument(
             f"in the service URL {text!r}: write the scheme once, with commas between brokers and"
-            " semicolons between sites, as in 'magnetar://east1,east2;west1'")
+            " semicolons between sites, as in 'magnetar://east1,east2;west1'"
+        )
     try:
         return str(Address.parse(part, DEFAULT_PORT))
     except ValueError as error:

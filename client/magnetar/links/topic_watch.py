@@ -36,7 +36,10 @@ class WatchStream:
     """Keeps a stream of changes open, to any broker, until it is stopped."""
 
     def __init__(
-        self, connections: Connections, request: Request, told: Callable[[Topics], None],
+        self,
+        connections: Connections,
+        request: Request,
+        told: Callable[[Topics], None],
         failed: Callable[[MagnetarError], None],
     ) -> None:
         self._connections = connections
@@ -47,7 +50,8 @@ class WatchStream:
         self._anew = self._answered = False
         self._credential_retries = connections.credential_retries()
         self._task = asyncio.get_running_loop().create_task(
-            self._run(), name="magnetar watch of topics")
+            self._run(), name="magnetar watch of topics"
+        )
 
     def ask_anew(self) -> None:
         """Open a new stream, because the request has changed."""
@@ -69,8 +73,11 @@ class WatchStream:
                 await self._follow(backoff)
             except Exception as error:
                 if not self._anew and not self._may_retry(error):
-                    self._failed(error if isinstance(error, MagnetarError) else MagnetarError(
-                        f"the watch of topics failed: {error!r}"))
+                    self._failed(
+                        error
+                        if isinstance(error, MagnetarError)
+                        else MagnetarError(f"the watch of topics failed: {error!r}")
+                    )
                     return
                 _log.debug("a stream of watched topics ended: %s", error)
             await clock.sleep(COLLECT_S if self._anew else backoff.next_s())
@@ -95,8 +102,8 @@ class WatchStream:
             backoff.reset()
             self._take(first)
             raise await until_one_fails(
-                self._read(stream),
-                *watching(stream, self._connections.clock, first.keep_alive_ms))
+                self._read(stream), *watching(stream, self._connections.clock, first.keep_alive_ms)
+            )
         except LinkLost:
             if not answered and not self._anew:
                 self._connections.forget(stream.address)
@@ -129,7 +136,8 @@ class TopicWatches:
         named = self._named.get(key)
         if named is None:
             named = self._named[key] = _NamedTopics(
-                self._connections, key, lambda: self._forget(key))
+                self._connections, key, lambda: self._forget(key)
+            )
         named.add(topic.full, seen)
 
         def cancel() -> None:
@@ -139,7 +147,10 @@ class TopicWatches:
         return cancel
 
     def by_pattern(
-        self, namespace: str, pattern: str, told: Callable[[Topics], None],
+        self,
+        namespace: str,
+        pattern: str,
+        told: Callable[[Topics], None],
         failed: Callable[[MagnetarError], None],
     ) -> Callable[[], None]:
         """Report all matching topics of the namespace, now and after each change. `failed` is
@@ -209,7 +220,9 @@ class _NamedTopics:
     def _failed(self, error: MagnetarError) -> None:
         _log.warning(
             "topics of %s are not watched, so new partitions are found by reopening only: %s",
-            self._namespace, error)
+            self._namespace,
+            error,
+        )
         self._given_up()
 
 

@@ -41,7 +41,8 @@ class ClientTls:
         if not self.certificate:
             return None, None
         return load_pair(
-            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), self.certificate, self.key or self.certificate)
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), self.certificate, self.key or self.certificate
+        )
 
 
 def trusted_roots(path: str | None) -> bytes | None:

@@ -36,9 +36,7 @@ def _ignore(*_: object) -> None:
 class MergedReceive(Generic[Link]):
     """Receives from any of its links, which may be added and removed."""
 
-    def __init__(
-        self, trouble: Trouble[Link], enter: Callable[[], None] = lambda: None
-    ) -> None:
+    def __init__(self, trouble: Trouble[Link], enter: Callable[[], None] = lambda: None) -> None:
         self._trouble = trouble
         self._enter = enter
         """Raises WrongEventLoop outside the event loop of the links."""
@@ -147,9 +145,7 @@ class MergedReceive(Generic[Link]):
         Raises OperationTimeout."""
         self._enter()
         try:
-            async with asyncio.timeout(
-                None if timeout_millis is None else timeout_millis / 1000
-            ):
+            async with asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000):
                 while not self._is_enough(enough, enough_bytes):
                     await self._receivers.wait()
         except TimeoutError as error:
@@ -169,9 +165,7 @@ class MergedReceive(Generic[Link]):
         """Wait for messages; none is lost if this is cancelled."""
         self._enter()
         try:
-            async with asyncio.timeout(
-                None if timeout_millis is None else timeout_millis / 1000
-            ):
+            async with asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000):
                 while not (found := self._take(most, most_bytes)):
                     self._tell()
                     await self._receivers.wait()
@@ -208,8 +202,11 @@ class MergedReceive(Generic[Link]):
                 break
             most -= len(found)
             if most_bytes is not None:
-                most_bytes = max(most_bytes - sum(
-                    [message.entry.view.message_bytes(message.index) for message in found]), 0)
+                most_bytes = max(
+                    most_bytes
+                    - sum([message.entry.view.message_bytes(message.index) for message in found]),
+                    0,
+                )
             self._left -= len(found)
             if self._left <= 0:
                 self._ready.rotate(-1)
@@ -244,8 +241,11 @@ class MergedReceive(Generic[Link]):
             size_bytes += link.ready_bytes
         if count >= enough or (enough_bytes is not None and size_bytes >= enough_bytes):
             return True
-        return bool(self._links) and all(
-            isinstance(link.trouble, EndOfTopic) for link in self._links) and self.has_all_links()
+        return (
+            bool(self._links)
+            and all(isinstance(link.trouble, EndOfTopic) for link in self._links)
+            and self.has_all_links()
+        )
 
     @property
     def _all_at_end(self) -> bool:

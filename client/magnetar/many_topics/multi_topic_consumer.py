@@ -45,8 +45,11 @@ class MultiTopicConsumer(Consumer):
     """
 
     def __init__(
-        self, connections: Connections, watches: TopicWatches,
-        choice: tuple[TopicName, ...] | TopicPattern, options: ConsumerOptions,
+        self,
+        connections: Connections,
+        watches: TopicWatches,
+        choice: tuple[TopicName, ...] | TopicPattern,
+        options: ConsumerOptions,
     ) -> None:
         self._choice = choice
         self._options = options
@@ -55,7 +58,8 @@ class MultiTopicConsumer(Consumer):
         self._paused = options.paused
         self._active = False
         self._members: TopicMembers[TopicConsumer] = TopicMembers(
-            connections, watches, choice, self._make, TopicConsumer.close, self._joined)
+            connections, watches, choice, self._make, TopicConsumer.close, self._joined
+        )
         self._merged = self._members.merged
         self.poison_guard = self._merged.poison_guard = PoisonGuard(connections.clock)
         if options.shares_out and options.window is not None:
@@ -71,8 +75,10 @@ class MultiTopicConsumer(Consumer):
         if later:
             # All of its messages came after this subscription began.
             options = replace(
-                options, initial_position=InitialPosition.Earliest,
-                reconnecting=not isinstance(self._choice, TopicPattern))
+                options,
+                initial_position=InitialPosition.Earliest,
+                reconnecting=not isinstance(self._choice, TopicPattern),
+            )
         if name.partition >= 0 and self._members.takes_all(name.base):
             options = replace(options, whole_topic=True)
         one = topic_consumer(self._connections, name, options)
@@ -144,7 +150,9 @@ class MultiTopicConsumer(Consumer):
         return message
 
     async def receive_many(
-        self, max_messages: int = 1000, timeout_millis: int | None = None,
+        self,
+        max_messages: int = 1000,
+        timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
         """See Consumer."""
@@ -159,7 +167,8 @@ class MultiTopicConsumer(Consumer):
         if not self.poison_guard.needed:
             messages = await self._merged.receive_many(most, timeout_millis, most_bytes)
         return messages or await self.poison_guard.receive(
-            _Topics(self._members), most, timeout_millis, most_bytes)
+            _Topics(self._members), most, timeout_millis, most_bytes
+        )
 
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
         """See Consumer."""
@@ -167,10 +176,12 @@ class MultiTopicConsumer(Consumer):
         most, most_bytes = policy.max_num_message, policy.max_num_bytes or None
         with suppress(OperationTimeout):
             await self._merged.until_enough(
-                policy.timeout_ms or None, most or BATCH_MESSAGES, most_bytes)
+                policy.timeout_ms or None, most or BATCH_MESSAGES, most_bytes
+            )
         if self.poison_guard.needed and self._merged.any_ready:
             messages = await self.poison_guard.receive(
-                _Topics(self._members), most or BATCH_MESSAGES, None, most_bytes)
+                _Topics(self._members), most or BATCH_MESSAGES, None, most_bytes
+            )
         else:
             messages = self._merged.take(most or BATCH_MESSAGES, most_bytes)
         self._remember_all(messages)
@@ -205,9 +216,13 @@ class MultiTopicConsumer(Consumer):
 
     def acknowledge_many(self, messages: Iterable[Message | MessageId]) -> Acknowledgements:
         """See Consumer."""
-        return Acknowledgements(chain.from_iterable(
-            owner.acknowledge_many(own).groups
-            for owner, own in groupby(messages, self._owner) if owner is not None))
+        return Acknowledgements(
+            chain.from_iterable(
+                owner.acknowledge_many(own).groups
+                for owner, own in groupby(messages, self._owner)
+                if owner is not None
+            )
+        )
 
     def acknowledge_cumulative(self, message: Message | MessageId) -> Acknowledgement:
         """See Consumer; this applies only to the message's own topic or partition."""
@@ -246,8 +261,7 @@ class MultiTopicConsumer(Consumer):
         if isinstance(where, MessageId) and where not in ends:
             owner = self._owner(where)
             if owner is not None:
-                await owner.seek(
-                    where, start_message_id_inclusive=start_message_id_inclusive)
+                await owner.seek(where, start_message_id_inclusive=start_message_id_inclusive)
             return
         await self._members.refresh()
         await self._members.for_all(lambda one: one.seek(where))
@@ -266,8 +280,9 @@ class MultiTopicConsumer(Consumer):
         self._refuse_if_ended()
         await self._members.refresh()
         topics = list(self._members.links)
-        return dict(zip(
-            topics, await self._members.for_all(lambda one: one.last_message_id()), strict=True))
+        return dict(
+            zip(topics, await self._members.for_all(lambda one: one.last_message_id()), strict=True)
+        )
 
     async def unsubscribe(self) -> None:
         """Delete the subscription in every topic, and close the consumer. Raises ConsumerBusy, and
@@ -275,7 +290,8 @@ class MultiTopicConsumer(Consumer):
         self._refuse_if_ended()
         if len(self._members.bases) > 1:
             await self._members.for_all(
-                lambda one: self._stored.refuse_if_shared(TopicName.parse(one.topic)))
+                lambda one: self._stored.refuse_if_shared(TopicName.parse(one.topic))
+            )
         for topic in map(TopicName.parse, self._members.bases):
             if self._members.takes_all(topic):
                 await self._stored.delete(topic)
@@ -310,7 +326,8 @@ class MultiTopicConsumer(Consumer):
         if isinstance(what, Message):
             name_text = what.topic_name
             if not (
-                name_text in self._members.links or what.entry.ledger_id in self._ledgers
+                name_text in self._members.links
+                or what.entry.ledger_id in self._ledgers
                 or self._members.why_ended(name_text)
             ):
                 raise of_other_topic(what, self.topic)
@@ -327,7 +344,8 @@ class MultiTopicConsumer(Consumer):
         topic = self._ledgers.get(what.ledger_id)
         if topic is None:
             raise InvalidArgument(
-                f"{what} may be of any topic: give the message itself, or an id received here")
+                f"{what} may be of any topic: give the message itself, or an id received here"
+            )
         return topic
 
     def _remember_all(self, messages: list[Message]) -> None:
@@ -378,8 +396,7 @@ class _Topics:
         return self._members.merged.take(most, most_bytes)
 
     async def begin(self, messages: Iterable[Message]) -> None:
-        await all_done([
-            one.begin(own) for one, own in self._by_topic(messages)])
+        await all_done([one.begin(own) for one, own in self._by_topic(messages)])
 
     def give_back(self, messages: Iterable[Message]) -> None:
         for one, own in self._by_topic(messages):

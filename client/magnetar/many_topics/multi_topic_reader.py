@@ -29,8 +29,12 @@ class MultiTopicReader(Closable):
     """
 
     def __init__(
-        self, connections: Connections, watches: TopicWatches, topic: TopicName,
-        make_reader: MakeReader, start: Start,
+        self,
+        connections: Connections,
+        watches: TopicWatches,
+        topic: TopicName,
+        make_reader: MakeReader,
+        start: Start,
     ) -> None:
         self._connections = connections
         self._topic = topic
@@ -41,7 +45,8 @@ class MultiTopicReader(Closable):
             return make_reader(name, begin)
 
         self._members: TopicMembers[Reader] = TopicMembers(
-            connections, watches, (topic,), make, Reader.close)
+            connections, watches, (topic,), make, Reader.close
+        )
         self._merged = self._members.merged
 
     async def open(self, deadline_s: float) -> None:
@@ -68,7 +73,9 @@ class MultiTopicReader(Closable):
         return await self._merged.receive(timeout_millis)
 
     async def read_many(
-        self, max_messages: int = 1000, timeout_millis: int | None = None,
+        self,
+        max_messages: int = 1000,
+        timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
         """Read all available messages; waits for at least one. Raises what `read_next` raises."""
@@ -79,15 +86,15 @@ class MultiTopicReader(Closable):
         found = await self.last_message_ids()
         if len(found) == 1:
             return next(iter(found.values()))
-        raise InvalidArgument(
-            f"{len(found)} partitions are read; use last_message_ids()")
+        raise InvalidArgument(f"{len(found)} partitions are read; use last_message_ids()")
 
     async def last_message_ids(self) -> dict[str, MessageId | None]:
         """The id of the last message of each partition, by full name; None if it is empty."""
         await self._members.refresh()
         topics = list(self._members.links)
-        return dict(zip(
-            topics, await self._members.for_all(lambda one: one.last_message_id()), strict=True))
+        return dict(
+            zip(topics, await self._members.for_all(lambda one: one.last_message_id()), strict=True)
+        )
 
     async def has_message_available(self) -> bool:
         """Whether the topic has messages that were not read yet.
@@ -99,7 +106,8 @@ class MultiTopicReader(Closable):
         known = len(self._members.links)
         await self._members.refresh()
         return len(self._members.links) != known and any(
-            await self._members.for_all(Reader.has_message_available))
+            await self._members.for_all(Reader.has_message_available)
+        )
 
     async def seek(
         self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
@@ -156,13 +164,15 @@ def _starts_of(start: Start) -> Callable[[int], Place]:
     if isinstance(start, MessageId):
         raise InvalidArgument(
             f"{start} is of one partition: to go on in all of them, give a list with one id each;"
-            " to read one of them, name it as the topic")
+            " to read one of them, name it as the topic"
+        )
     _check_messages(start)
     places: dict[int, Place] = {}
     for one in start:
         if one.partition < 0 or one.partition in places:
             raise InvalidArgument(
-                f"{one}: begin with at most one message of each partition, and no others")
+                f"{one}: begin with at most one message of each partition, and no others"
+            )
         places[one.partition] = one
     return lambda partition: places.get(partition, InitialPosition.Earliest)
 
@@ -170,4 +180,5 @@ def _starts_of(start: Start) -> Callable[[int], Place]:
 def _check_messages(start: object) -> None:
     if not isinstance(start, Sequence) or not all(isinstance(one, MessageId) for one in start):
         raise InvalidArgument(
-            f"a reader begins at an InitialPosition, a MessageId or a list of them, not {start!r}")
+            f"a reader begins at an InitialPosition, a MessageId or a list of them, not {start!r}"
+        )

@@ -25,9 +25,14 @@ class OwnDeadLetters:
             own |= {default_dead_letter_topic(name, self.subscription) for name in topics}
             own |= {name for name in dead if self._origin_matches(name, expression)}
             own |= {
-                name for name in dead
-                if any(name[:dash.start()] in own for dash in re.finditer("-", name)
-                       if dash.end() < len(name) - len(DEAD_SUFFIX))}
+                name
+                for name in dead
+                if any(
+                    name[: dash.start()] in own
+                    for dash in re.finditer("-", name)
+                    if dash.end() < len(name) - len(DEAD_SUFFIX)
+                )
+            }
         return {name: partitions for name, partitions in topics.items() if name not in own}
 
     def _origin_matches(self, name: str, expression: str) -> bool:

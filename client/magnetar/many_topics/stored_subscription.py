@@ -42,32 +42,41 @@ class StoredSubscription:
         """Return when the pattern subscription began; 0 if that is not recorded."""
         with suppress(*NOT_STORED):
             reply = await ask(
-                AnyBroker(self._connections, pattern.namespace), "SubscribePattern",
-                self._request(pattern), pb.SubscribePatternReply)
+                AnyBroker(self._connections, pattern.namespace),
+                "SubscribePattern",
+                self._request(pattern),
+                pb.SubscribePatternReply,
+            )
             return reply.subscribed_ms
         return 0
 
     async def end(self, pattern: TopicPattern) -> None:
         with suppress(*NOT_STORED):
             await ask(
-                AnyBroker(self._connections, pattern.namespace), "Unsubscribe",
-                self._request(pattern), pb.DoneReply)
+                AnyBroker(self._connections, pattern.namespace),
+                "Unsubscribe",
+                self._request(pattern),
+                pb.DoneReply,
+            )
 
     async def refuse_if_shared(self, topic: TopicName) -> None:
         """Raise ConsumerBusy if it has several consumers in this topic or partition."""
         request = pb.SubscriptionRequest(
-            topic=topic.full, subscription=self._name, member=self._member)
+            topic=topic.full, subscription=self._name, member=self._member
+        )
         with suppress(NotSupported, SubscriptionNotFound, TopicNotFound, Unauthorized):
             async with self._checks:
                 reply = await ask(
-                    self._broker_of(topic), "SubscriptionStats", request, pb.SubscriptionStatsReply)
+                    self._broker_of(topic), "SubscriptionStats", request, pb.SubscriptionStatsReply
+                )
             if len(reply.stats.consumers) > 1:
                 raise ConsumerBusy(f"other consumers use subscription {self._name!r}")
 
     async def delete(self, topic: TopicName) -> None:
         """Delete it in all partitions or, with ConsumerBusy, in none."""
         request = pb.SubscriberRequest(
-            topic=topic.full, subscription=self._name, member=self._member)
+            topic=topic.full, subscription=self._name, member=self._member
+        )
         with suppress(NotSupported, SubscriptionNotFound):
             await ask(self._broker_of(topic), "Unsubscribe", request, pb.DoneReply)
 
@@ -76,5 +85,8 @@ class StoredSubscription:
 
     def _request(self, pattern: TopicPattern) -> pb.SubscriberRequest:
         return pb.SubscriberRequest(
-            namespace=pattern.namespace, pattern=pattern.expression, subscription=self._name,
-            member=self._member)
+            namespace=pattern.namespace,
+            pattern=pattern.expression,
+            subscription=self._name,
+            member=self._member,
+        )

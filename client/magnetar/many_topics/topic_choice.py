@@ -41,7 +41,8 @@ class TopicPattern:
         if len(parts) != 3 or not parts[2] or "://" in parts[2]:
             raise InvalidArgument(
                 f"the pattern {text!r} is not {SCHEME}tenant/namespace/EXPRESSION; a pattern is"
-                " for the topics of one namespace")
+                " for the topics of one namespace"
+            )
         tenant, namespace, local = parts
         check_name(tenant, "tenant")
         check_name(namespace, "namespace")

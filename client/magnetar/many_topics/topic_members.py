@@ -37,8 +37,12 @@ class TopicMembers(Generic[Link]):
     """Keeps a link to each topic and partition, and follows which ones exist."""
 
     def __init__(
-        self, connections: Connections, watches: TopicWatches,
-        choice: tuple[TopicName, ...] | TopicPattern, make: Make[Link], close: Close[Link],
+        self,
+        connections: Connections,
+        watches: TopicWatches,
+        choice: tuple[TopicName, ...] | TopicPattern,
+        make: Make[Link],
+        close: Close[Link],
         joined: Callable[[Link], None] = lambda _link: None,
     ) -> None:
         self._connections = connections
@@ -48,8 +52,7 @@ class TopicMembers(Generic[Link]):
         self._close = close
         self._joined = joined
         """Called when a link is open, before it delivers anything."""
-        self.merged: MergedReceive[Link] = MergedReceive(
-            self._trouble, connections.enter)
+        self.merged: MergedReceive[Link] = MergedReceive(self._trouble, connections.enter)
         self.merged.has_all_links = self._has_all_links
         self.links: dict[str, Link] = {}
         """Links by the full name of the topic or partition. Properties that other threads may read,
@@ -98,14 +101,16 @@ class TopicMembers(Generic[Link]):
             await self.close()
             raise
         self._following = asyncio.get_running_loop().create_task(
-            self._follow(), name="magnetar topics of a consumer")
+            self._follow(), name="magnetar topics of a consumer"
+        )
 
     async def for_all(self, work: Callable[[Link], Coroutine[Any, Any, Any]]) -> list[Any]:
         """Run an action for all links concurrently; raises the first error, with the name of its
         topic."""
         links = dict(self.links)
         results = await asyncio.gather(
-            *(work(link) for link in links.values()), return_exceptions=True)
+            *(work(link) for link in links.values()), return_exceptions=True
+        )
         for topic, result in zip(links, results, strict=True):
             if isinstance(result, MagnetarError):
                 raise of_topic(result, topic)
@@ -162,8 +167,7 @@ class TopicMembers(Generic[Link]):
         for name, count in zip(names, counts, strict=True):
             self._partitions[name.full] = count
             if count:
-                self._unwatch.append(
-                    self._watches.by_name(name, partial(self._grown, name)))
+                self._unwatch.append(self._watches.by_name(name, partial(self._grown, name)))
 
     async def _count_partitions(self) -> None:
         room = asyncio.Semaphore(OPENED_AT_ONCE)
@@ -172,7 +176,8 @@ class TopicMembers(Generic[Link]):
             async with room:
                 with suppress(TopicNotFound):  # its links report that
                     found = await self._connections.partitions_of(
-                        full, self._deadline_s(), must_exist=True)
+                        full, self._deadline_s(), must_exist=True
+                    )
                     if full in self._partitions:
                         self._grown(TopicName.parse(full), found)
 
@@ -188,7 +193,8 @@ class TopicMembers(Generic[Link]):
 
     def _deadline_s(self) -> float:
         return (
-            self._connections.clock.monotonic_s() + self._connections.settings.operation_timeout_s)
+            self._connections.clock.monotonic_s() + self._connections.settings.operation_timeout_s
+        )
 
     def _grown(self, name: TopicName, partitions: int | None) -> None:
         if partitions is not None and partitions > self._partitions[name.full]:
@@ -211,13 +217,15 @@ class TopicMembers(Generic[Link]):
                 self.merged.report(error)
 
         self._unwatch.append(
-            self._watches.by_pattern(pattern.namespace, pattern.expression, told, failed))
+            self._watches.by_pattern(pattern.namespace, pattern.expression, told, failed)
+        )
         try:
             async with asyncio.timeout(deadline_s - self._connections.clock.monotonic_s()):
                 await first
         except TimeoutError as error:
             raise OperationTimeout(
-                f"no broker answered in time which topics match {pattern.text!r}") from error
+                f"no broker answered in time which topics match {pattern.text!r}"
+            ) from error
 
     # Coming and going.
 
@@ -262,10 +270,10 @@ class TopicMembers(Generic[Link]):
             wanted = {name.full: name for name in expanded(self._partitions)}
             if isinstance(self._choice, TopicPattern):
                 self._drop(self.links.keys() - wanted.keys())
-                self._ended = {
-                    full: error for full, error in self._ended.items() if full in wanted}
+                self._ended = {full: error for full, error in self._ended.items() if full in wanted}
             missing = [
-                name for full, name in wanted.items()
+                name
+                for full, name in wanted.items()
                 if full not in self.links and full not in self._ended
             ]
             return await self._open_some(missing, self._deadline_s(), later=True)

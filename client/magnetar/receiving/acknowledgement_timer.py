@@ -14,9 +14,7 @@ from magnetar.runtime.clock import Clock
 class AcknowledgementTimer(AcknowledgementTimeouts):
     """Calls `give_up` with each overdue message."""
 
-    def __init__(
-        self, timeout_s: float, clock: Clock, give_up: Callable[[Message], None]
-    ) -> None:
+    def __init__(self, timeout_s: float, clock: Clock, give_up: Callable[[Message], None]) -> None:
         super().__init__(timeout_s)
         self._clock = clock
         self._give_up = give_up
@@ -40,8 +38,7 @@ class AcknowledgementTimer(AcknowledgementTimeouts):
     def _arm(self, now_s: float) -> None:
         due_s = self.next_due_s
         if self._timer is None and due_s is not None and not self._stopped:
-            self._timer = asyncio.get_running_loop().call_later(
-                max(due_s - now_s, 0), self._report)
+            self._timer = asyncio.get_running_loop().call_later(max(due_s - now_s, 0), self._report)
 
     def _report(self) -> None:
         self._timer = None

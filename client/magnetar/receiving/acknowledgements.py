@@ -24,8 +24,7 @@ POSITIONS_A_REQUEST = 10_000
 class Acknowledgement:
     """A group of acknowledgements; await it to know that they are durable."""
 
-    __slots__ = (
-        "_future", "_on_awaited", "cumulative", "done", "entries", "epoch", "error", "ids")
+    __slots__ = ("_future", "_on_awaited", "cumulative", "done", "entries", "epoch", "error", "ids")
 
     def __init__(self, on_awaited: Callable[[], None] = lambda: None) -> None:
         self._on_awaited = on_awaited
@@ -108,9 +107,7 @@ class Acknowledgements:
 class Acknowledger:
     """Collects, numbers and settles groups for one consumer."""
 
-    def __init__(
-        self, queue: ReceiveQueue, on_awaited: Callable[[], None] = lambda: None
-    ) -> None:
+    def __init__(self, queue: ReceiveQueue, on_awaited: Callable[[], None] = lambda: None) -> None:
         self._queue = queue
         self._on_awaited = on_awaited
         self._open: Acknowledgement | None = None
@@ -213,8 +210,7 @@ class Acknowledger:
             for position, bits in self._bitmaps.items():
                 self._queue.acknowledged(position, bits)
             if (last := group.cumulative) is not None:
-                self._queue.acknowledged_up_to(
-                    (last.ledger_id, last.entry_id), last.batch_index)
+                self._queue.acknowledged_up_to((last.ledger_id, last.entry_id), last.batch_index)
         group.finish(error)
         return True
 
@@ -231,9 +227,12 @@ class Acknowledger:
         assert group is not None
         self._request_id = request_id
         self._bitmaps = group.bitmaps()
-        request = pb.Acknowledge(request_id=request_id, individual=[
-            position_of(position, bits, group.epoch) for position, bits in self._bitmaps.items()
-        ])
+        request = pb.Acknowledge(
+            request_id=request_id,
+            individual=[
+                position_of(position, bits, group.epoch) for position, bits in self._bitmaps.items()
+            ],
+        )
         if (last := group.cumulative) is not None:
             request.cumulative.CopyFrom(cumulative_position(last))
         return request
@@ -248,8 +247,11 @@ def _reach(message_id: MessageId) -> tuple[int, int, float]:
 def cumulative_position(last: MessageId) -> pb.Position:
     """The position to send for a cumulative acknowledgement."""
     return pb.Position(
-        ledger_id=last.ledger_id, entry_id=last.entry_id, batch_index=last.batch_index,
-        epoch=epoch_of(last))
+        ledger_id=last.ledger_id,
+        entry_id=last.entry_id,
+        batch_index=last.batch_index,
+        epoch=epoch_of(last),
+    )
 
 
 def position_of(position: Position, bits: int | None, epoch: int | None = None) -> pb.Position:

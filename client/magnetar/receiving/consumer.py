@@ -68,13 +68,17 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._returns = Returns(self.topic, queue, self._return)
         self._acknowledger = Acknowledger(queue, self._awaited)
         self._collecting = Collecting(
-            connections.clock, options.ack_grouping_time_ms / 1000, self._wake)
+            connections.clock, options.ack_grouping_time_ms / 1000, self._wake
+        )
         self._said_in_hand: dict[Position, int] = {}
         """The messages in hand as told to the broker on reconnecting; it does not deliver them
         again."""
         timeout_ms = options.unacked_messages_timeout_ms
-        self._timeouts = AcknowledgementTimer(
-            timeout_ms / 1000, connections.clock, self._give_up_waiting) if timeout_ms else None
+        self._timeouts = (
+            AcknowledgementTimer(timeout_ms / 1000, connections.clock, self._give_up_waiting)
+            if timeout_ms
+            else None
+        )
         self._active = self._site_changed = False
         self.share_poison_guard(PoisonGuard(connections.clock))
 
@@ -130,8 +134,11 @@ class TopicConsumer(ConsumerLink, Consumer):
             bits[position] = bits.get(position, 0) | 1 << message.index
         positions = [position_of(*one) for one in bits.items()]
         with suppress(SiteChanged):
-            await self._ask(lambda request, request_id: request.begin.CopyFrom(
-                pb.Begin(request_id=request_id, positions=positions)))
+            await self._ask(
+                lambda request, request_id: request.begin.CopyFrom(
+                    pb.Begin(request_id=request_id, positions=positions)
+                )
+            )
 
     async def receive(self, timeout_millis: int | None = None) -> Message:
         """See Consumer."""
@@ -141,7 +148,9 @@ class TopicConsumer(ConsumerLink, Consumer):
         return message
 
     async def receive_many(
-        self, max_messages: int = 1000, timeout_millis: int | None = None,
+        self,
+        max_messages: int = 1000,
+        timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
         """See Consumer."""
@@ -189,13 +198,15 @@ class TopicConsumer(ConsumerLink, Consumer):
         most = policy.max_num_message or self._queue.full_at
         try:
             await self._wait_for_message(
-                policy.timeout_ms or None, most, policy.max_num_bytes or None)
+                policy.timeout_ms or None, most, policy.max_num_bytes or None
+            )
         except OperationTimeout:
             if not self._queue.count:
                 return []
         if self.poison_guard.needed:
             messages = await self.poison_guard.receive(
-                _Topic(self), most, None, policy.max_num_bytes or None)
+                _Topic(self), most, None, policy.max_num_bytes or None
+            )
         else:
             messages = self._pop_many(most, policy.max_num_bytes or None)
         if self._timeouts is not None:
@@ -244,11 +255,13 @@ class TopicConsumer(ConsumerLink, Consumer):
         if self._options.shares_out:
             raise InvalidArgument(
                 "cumulative acknowledgement is not possible if several consumers share the"
-                " messages; acknowledge each message")
+                " messages; acknowledge each message"
+            )
         if self._options.holds_keys:
             raise InvalidArgument(
                 "cumulative acknowledgement is not possible with hold_failed_keys, since earlier"
-                " messages may wait for a failed one; acknowledge each message")
+                " messages may wait for a failed one; acknowledge each message"
+            )
         check_topic(message, self.topic)
         message_id = id_of(message)
         if self._is_foreign(message):
@@ -257,7 +270,8 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._wake()
         if self._timeouts is not None:
             self._timeouts.settled_up_to(
-                (message_id.ledger_id, message_id.entry_id), message_id.batch_index)
+                (message_id.ledger_id, message_id.entry_id), message_id.batch_index
+            )
         return group
 
     def negative_acknowledge(
@@ -309,15 +323,16 @@ class TopicConsumer(ConsumerLink, Consumer):
     async def last_message_id(self) -> MessageId | None:
         """See Consumer."""
         reply = await self._ask(
-            lambda request, request_id: setattr(request, "last_message_id_request", request_id))
+            lambda request, request_id: setattr(request, "last_message_id_request", request_id)
+        )
         last = reply.last_message_id
         return None if last.empty else message_id_of(self._topic.partition, last.position)
 
     async def unsubscribe(self) -> None:
         """See Consumer."""
         deadline_s = (
-            self._connections.clock.monotonic_s()
-            + self._connections.settings.operation_timeout_s)
+            self._connections.clock.monotonic_s() + self._connections.settings.operation_timeout_s
+        )
         while not await self._say(lambda request: setattr(request, "unsubscribe", True)):
             if isinstance(self._end, SubscriptionNotFound):
                 break  # the answer was lost, or another partition's came first
@@ -427,7 +442,9 @@ class TopicConsumer(ConsumerLink, Consumer):
     def _fill(self, request: pb.ConsumeRequest) -> bool:
         anything = False
         if self._acknowledger.sendable and (
-            self._returns.sendable or self._unsent or self._queue.permits_due
+            self._returns.sendable
+            or self._unsent
+            or self._queue.permits_due
             or not self._collects()
         ):
             group = self._acknowledger.next_request(self._next_request_id())
@@ -521,4 +538,5 @@ def _place(message: Message | MessageId) -> tuple[Position, int | None]:
         return message.entry.position, 1 << message.index
     found = stored_id(message)
     return (found.ledger_id, found.entry_id), (
-        None if found.batch_index < 0 else 1 << found.batch_index)
+        None if found.batch_index < 0 else 1 << found.batch_index
+    )

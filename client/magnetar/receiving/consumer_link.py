@@ -50,9 +50,7 @@ class ConsumerLink(KeptLink):
     _kind = "consumer"
     _curable = RETRYABLE_LATER
 
-    def __init__(
-        self, connections: Connections, topic: TopicName, queue: ReceiveQueue
-    ) -> None:
+    def __init__(self, connections: Connections, topic: TopicName, queue: ReceiveQueue) -> None:
         super().__init__(connections)
         self._topic = topic
         self._queue = queue
@@ -234,9 +232,7 @@ class ConsumerLink(KeptLink):
         self._connections.enter()
         queue = self._queue
         try:
-            async with asyncio.timeout(
-                None if timeout_millis is None else timeout_millis / 1000
-            ):
+            async with asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000):
                 while queue.count < min(enough, queue.full_at):
                     filled = enough_bytes is not None and queue.queued_bytes >= enough_bytes
                     if queue.count and (filled or self._no_more):
@@ -255,8 +251,7 @@ class ConsumerLink(KeptLink):
     @property
     def _no_more(self) -> bool:
         """Whether an error or the end of the topic comes before the next message."""
-        return bool(self._damage) or self._end is not None or (
-            self._at_end_of_topic)
+        return bool(self._damage) or self._end is not None or (self._at_end_of_topic)
 
     def _past_the_end(self) -> EndOfTopic:
         return EndOfTopic(f"{self.topic} was terminated and all of it was received")
@@ -303,7 +298,8 @@ class ConsumerLink(KeptLink):
         if isinstance(where, MessageId) and not is_end and self._is_foreign(where):
             raise SiteChanged(
                 f"{self.topic} has moved to another cluster, and {where} was not received there;"
-                " seek to a time, or use a client for the site that gave this id")
+                " seek to a time, or use a client for the site that gave this id"
+            )
 
     # The link.
 
@@ -316,14 +312,24 @@ class ConsumerLink(KeptLink):
         self, deadline_s: float | None, retry: tuple[type[MagnetarError], ...]
     ) -> Stream:
         return await self._connections.open_stream(
-            self.topic, CONSUME, self._first_frame, self._opened, deadline_s,
-            must_exist=self.must_exist, retry=retry, moved_to=self._new_owner(self.topic))
+            self.topic,
+            CONSUME,
+            self._first_frame,
+            self._opened,
+            deadline_s,
+            must_exist=self.must_exist,
+            retry=retry,
+            moved_to=self._new_owner(self.topic),
+        )
 
     def _first_frame(self, relay: bool) -> bytes:
         if self._enter_cluster(self.topic):
-            self._moved(SiteChanged(
-                f"{self.topic} is now served by another cluster, where messages have other ids;"
-                " start again from a time"))
+            self._moved(
+                SiteChanged(
+                    f"{self.topic} is now served by another cluster, where messages have other ids;"
+                    " start again from a time"
+                )
+            )
         self._queue.cluster = self._cluster or 0
         opening = self._open_request()
         opening.topic, opening.relay, opening.must_exist = self.topic, relay, self.must_exist
@@ -340,7 +346,9 @@ class ConsumerLink(KeptLink):
             _log.warning(
                 "%s: %d message(s) were deleted before the pattern consumer found this topic; set a"
                 " retention on the namespace to keep messages while the consumer is stopped",
-                self.topic, reply.opened.missed_messages)
+                self.topic,
+                reply.opened.missed_messages,
+            )
         before, self._return_token = self._return_token, reply.opened.return_token
         self._came_back = bool(before) and before == self._return_token
         self._keep_alive.agreed(reply.opened.keep_alive_ms)
@@ -362,7 +370,8 @@ class ConsumerLink(KeptLink):
                 return await self._connect(None, RETRYABLE)
             except ConsumerBusy as error:
                 attempts = attempts or self._connections.attempts_for(
-                    self._connections.settings.operation_timeout_s)
+                    self._connections.settings.operation_timeout_s
+                )
                 await attempts.failed(error)
 
     def _serve(self, stream: Stream) -> tuple[Coroutine[Any, Any, NoReturn], ...]:
@@ -412,9 +421,16 @@ class ConsumerLink(KeptLink):
                 reply = _parsed(frame)
                 deliveries = [
                     Delivered(
-                        delivery.ledger_id, delivery.entry_id, delivery.entry, delivery.skip,
-                        delivery.redelivery_count, delivery.epoch, delivery.picked,
-                        delivery.suspects, delivery.last_chance)
+                        delivery.ledger_id,
+                        delivery.entry_id,
+                        delivery.entry,
+                        delivery.skip,
+                        delivery.redelivery_count,
+                        delivery.epoch,
+                        delivery.picked,
+                        delivery.suspects,
+                        delivery.last_chance,
+                    )
                     for delivery in reply.deliveries
                 ]
                 self._take_answers(reply)
@@ -443,9 +459,12 @@ class ConsumerLink(KeptLink):
             self._queue.pass_over(delivered)
             if not told:
                 self._damaged[position] = True
-                self._damage.append(InvalidFrame(
-                    f"{self.topic}: the entry at {position[0]}:{position[1]} cannot be read:"
-                    f" {error}"))
+                self._damage.append(
+                    InvalidFrame(
+                        f"{self.topic}: the entry at {position[0]}:{position[1]} cannot be read:"
+                        f" {error}"
+                    )
+                )
                 self._wake_receivers()
 
     def _take_answers(self, reply: pb.ConsumeReply) -> None:

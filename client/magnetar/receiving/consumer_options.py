@@ -71,7 +71,8 @@ class ConsumerOptions:
         check_choice("initial_position", self.initial_position, InitialPosition)
         if self.consumer_type is ConsumerType.Broadcast and not self.consumer_name:
             raise InvalidArgument(
-                "a broadcast consumer needs a consumer_name: its position is kept under it")
+                "a broadcast consumer needs a consumer_name: its position is kept under it"
+            )
         check_size(self.receiver_queue_size)
         check_range("ack_grouping_time_ms", self.ack_grouping_time_ms, 0, LONGEST_ACK_GROUPING_MS)
         if self.unacked_messages_timeout_ms < 0:

@@ -79,7 +79,9 @@ class Consumer(Closable):
 
     @abstractmethod
     async def receive_many(
-        self, max_messages: int = 1000, timeout_millis: int | None = None,
+        self,
+        max_messages: int = 1000,
+        timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
         """Receive all available messages; waits for at least one. Raises what `receive` raises.

@@ -38,12 +38,15 @@ class InterceptedConsumer(TopicConsumer):
         return self._changed(await super().receive(timeout_millis))
 
     async def receive_many(
-        self, max_messages: int = 1000, timeout_millis: int | None = None,
+        self,
+        max_messages: int = 1000,
+        timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
         """See Consumer."""
-        return list(map(
-            self._changed, await super().receive_many(max_messages, timeout_millis, max_bytes)))
+        return list(
+            map(self._changed, await super().receive_many(max_messages, timeout_millis, max_bytes))
+        )
 
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
         """See Consumer."""

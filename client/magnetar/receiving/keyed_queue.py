@@ -23,9 +23,7 @@ def key_of(view: EntryView, index: int) -> str | None:
 class KeyedQueue(ReceiveQueue):
     """A ReceiveQueue that also lists its messages by key, if they have one."""
 
-    def __init__(
-        self, topic_name: str, partition: int, *, fixed_window: int | None = None
-    ) -> None:
+    def __init__(self, topic_name: str, partition: int, *, fixed_window: int | None = None) -> None:
         super().__init__(topic_name, partition, fixed_window=fixed_window)
         self._of_key: dict[str, deque[tuple[ReceivedEntry, int]]] = {}
 
@@ -72,7 +70,7 @@ class KeyedQueue(ReceiveQueue):
         self._list(entry)
 
     def _list(self, entry: ReceivedEntry) -> None:
-        for index in entry.meant[entry.next_index:]:
+        for index in entry.meant[entry.next_index :]:
             if (key := key_of(entry.view, index)) is not None:
                 self._of_key.setdefault(key, deque()).append((entry, index))
 

@@ -54,7 +54,8 @@ class NegativeAcknowledger:
         for terms in list(islice(self._groups, REASONS_A_REQUEST)):
             group = self._groups[terms]
             negative = request.negative.add(
-                delay_ms=terms.delay_ms, reason=terms.reason, uncounted=terms.uncounted)
+                delay_ms=terms.delay_ms, reason=terms.reason, uncounted=terms.uncounted
+            )
             for position in list(islice(group, room)):
                 negative.positions.append(position_of(position, group.pop(position)))
             room -= len(negative.positions)
@@ -90,7 +91,9 @@ class NegativeAcknowledger:
             _log.warning(
                 "a consumer of %s gave back messages of more than %d entries while it had no link:"
                 " those of the first %d come again at once, without their delay and reason",
-                self._topic, KEPT_ENTRIES, dropped,
+                self._topic,
+                KEPT_ENTRIES,
+                dropped,
             )
 
     @property

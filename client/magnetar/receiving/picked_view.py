@@ -19,7 +19,8 @@ class PickedView(EntryView):
         """Those there are, growing."""
         if len(self.indexes) != self.header.count:
             raise InvalidFrame(
-                f"{self.header.count} messages under {len(self.indexes)} batch indexes")
+                f"{self.header.count} messages under {len(self.indexes)} batch indexes"
+            )
         self._places = {index: place for place, index in enumerate(self.indexes)}
 
     def payload(self, index: int) -> bytes:

@@ -76,9 +76,10 @@ class PoisonGuard:
         """Wait for at least one message. Raises OperationTimeout or the source's pending error. No
         message is lost if this is cancelled."""
         try:
-            async with asyncio.timeout(
-                None if timeout_millis is None else timeout_millis / 1000
-            ) as limit, self._one_by_one:
+            async with (
+                asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000) as limit,
+                self._one_by_one,
+            ):
                 messages = await self._next(source, most, most_bytes)
                 limit.reschedule(None)  # or who never waits would never get a suspect
                 return await self._begun(source, messages)

@@ -39,8 +39,12 @@ class PullConsumer(Closable):
     """
 
     def __init__(
-        self, connections: Connections, topic: TopicName,
-        partitions: Callable[[], Awaitable[int]], options: ConsumerOptions, lease_ms: int,
+        self,
+        connections: Connections,
+        topic: TopicName,
+        partitions: Callable[[], Awaitable[int]],
+        options: ConsumerOptions,
+        lease_ms: int,
     ) -> None:
         self._connections = connections
         self._topic = topic
@@ -85,7 +89,8 @@ class PullConsumer(Closable):
         for name in [topic.with_partition(number) for number in range(partitions)] or [topic]:
             if name.partition not in self._logs:
                 self._logs[name.partition] = PullLog(
-                    self._connections, name, options, self._lease_ms, self._subscribed)
+                    self._connections, name, options, self._lease_ms, self._subscribed
+                )
 
     async def _look_for_partitions(self, every_s: float = LOOK_S) -> None:
         """There may be more of them by now."""
@@ -111,7 +116,8 @@ class PullConsumer(Closable):
         if not 0 <= wait_millis <= LONGEST_WAIT_MS or not 0 <= max_bytes < 1 << 32:
             raise InvalidArgument(f"wait_millis is 0 to {LONGEST_WAIT_MS}, max_bytes 0 or more")
         pulling = asyncio.get_running_loop().create_task(
-            self._pull(max_messages, wait_millis, max_bytes))
+            self._pull(max_messages, wait_millis, max_bytes)
+        )
         self._pulling.add(pulling)
         try:
             return await pulling
@@ -156,6 +162,7 @@ class PullConsumer(Closable):
         None: as the redelivery back-off says for each one's redelivery count, which only a
         Message tells. `reason` is kept with a dead letter, up to 1 KiB.
         """
+
         def tell(told: Settlement, one: Message | MessageId) -> None:
             if delay is not None:
                 delay_ms = delay_ms_of(delay)
@@ -242,7 +249,8 @@ class PullConsumer(Closable):
         """
         waiting = {
             asyncio.ensure_future(
-                log.receive(max_messages, max_bytes, wait_ms, wait_only=True)): log
+                log.receive(max_messages, max_bytes, wait_ms, wait_only=True)
+            ): log
             for log in logs
         }
         arrived: list[list[Message]] = []

@@ -53,7 +53,11 @@ class PullLog:
     """Makes the calls to the owner of one log."""
 
     def __init__(
-        self, connections: Connections, topic: TopicName, options: ConsumerOptions, lease_ms: int,
+        self,
+        connections: Connections,
+        topic: TopicName,
+        options: ConsumerOptions,
+        lease_ms: int,
         subscribed: Subscribed,
     ) -> None:
         self._connections = connections
@@ -85,8 +89,12 @@ class PullLog:
 
         with suppress(ConsumerBusy, InvalidArgument, Unauthorized):
             await self._calls.call(
-                "Receive", request, _reply_of, answer_s=SLACK_S,
-                patience_s=self._connections.settings.operation_timeout_s)
+                "Receive",
+                request,
+                _reply_of,
+                answer_s=SLACK_S,
+                patience_s=self._connections.settings.operation_timeout_s,
+            )
 
     async def receive(
         self, max_messages: int, max_bytes: int, wait_ms: int, *, wait_only: bool = False
@@ -118,15 +126,22 @@ class PullLog:
             opening.reconnecting = self._subscribed.cluster == cluster
             opening.site_changed = self._subscribed.cluster not in (None, cluster)
             return pb.ReceiveRequest(
-                consumer=opening, max_messages=max_messages, max_bytes=max_bytes,
-                wait_ms=left_ms, lease_ms=self._lease_ms, wait_only=wait_only,
+                consumer=opening,
+                max_messages=max_messages,
+                max_bytes=max_bytes,
+                wait_ms=left_ms,
+                lease_ms=self._lease_ms,
+                wait_only=wait_only,
             ).SerializeToString()
 
         self._pulled = True
         return await self._calls.call(
-            "Receive", request, lambda frame: self._received(frame, cluster),
+            "Receive",
+            request,
+            lambda frame: self._received(frame, cluster),
             answer_s=wait_ms / 1000 + SLACK_S,
-            patience_s=self._connections.settings.operation_timeout_s)
+            patience_s=self._connections.settings.operation_timeout_s,
+        )
 
     def _received(self, frame: bytes, cluster: int) -> list[Message]:
         reply = _reply_of(frame)
@@ -136,21 +151,41 @@ class PullLog:
 
     def _messages(self, delivery: pb.Delivery, cluster: int) -> Iterable[Message]:
         _, client_part = parse_prefix(memoryview(delivery.entry))
-        view, meant = opened_delivery(client_part, Delivered(
-            delivery.ledger_id, delivery.entry_id, delivery.entry, delivery.skip,
-            delivery.redelivery_count, delivery.epoch, delivery.picked,
-        ))
+        view, meant = opened_delivery(
+            client_part,
+            Delivered(
+                delivery.ledger_id,
+                delivery.entry_id,
+                delivery.entry,
+                delivery.skip,
+                delivery.redelivery_count,
+                delivery.epoch,
+                delivery.picked,
+            ),
+        )
         entry = ReceivedEntry(
-            self._topic.full, self._topic.partition, delivery.ledger_id, delivery.entry_id, view,
-            meant, delivery.redelivery_count, delivery.epoch, cluster=cluster)
+            self._topic.full,
+            self._topic.partition,
+            delivery.ledger_id,
+            delivery.entry_id,
+            view,
+            meant,
+            delivery.redelivery_count,
+            delivery.epoch,
+            cluster=cluster,
+        )
         return [Message(entry, index) for index in meant]
 
     async def settle(self, told: Settlement) -> None:
         """Settle messages; returns when acknowledgements are durable. Raises the broker's error."""
         try:
             await self._calls.call(
-                "Settle", partial(self._settle_request, told), _settled, answer_s=SLACK_S,
-                patience_s=self._connections.settings.operation_timeout_s)
+                "Settle",
+                partial(self._settle_request, told),
+                _settled,
+                answer_s=SLACK_S,
+                patience_s=self._connections.settings.operation_timeout_s,
+            )
         except SubscriptionNotFound:
             # After a change of site, only the next pull creates it.
             if self._pulled_at in (None, self._connections.sites.cluster_of(self._topic.full)):
@@ -164,10 +199,15 @@ class PullLog:
             return positions_of(one for one in message_ids if cluster_of(one) == cluster)
 
         request = pb.SettleRequest(
-            topic=self._topic.full, subscription=self._options.subscription_name,
-            type=self._options.open_request().type, consumer_name=self._options.consumer_name,
-            individual=positions(told.acknowledge), extend=positions(told.extend),
-            lease_ms=told.lease_ms, close=told.close, relay=relay,
+            topic=self._topic.full,
+            subscription=self._options.subscription_name,
+            type=self._options.open_request().type,
+            consumer_name=self._options.consumer_name,
+            individual=positions(told.acknowledge),
+            extend=positions(told.extend),
+            lease_ms=told.lease_ms,
+            close=told.close,
+            relay=relay,
         )
         if (last := told.cumulative) is not None and cluster_of(last) == cluster:
             request.cumulative.CopyFrom(cumulative_position(last))

@@ -22,9 +22,16 @@ class Reader(ConsumerLink, Closable):
     """
 
     def __init__(
-        self, connections: Connections, topic: TopicName, queue: ReceiveQueue,
-        start: MessageId | InitialPosition, *, start_inclusive: bool, reader_name: str,
-        filter_text: str = "", tags: str = "",
+        self,
+        connections: Connections,
+        topic: TopicName,
+        queue: ReceiveQueue,
+        start: MessageId | InitialPosition,
+        *,
+        start_inclusive: bool,
+        reader_name: str,
+        filter_text: str = "",
+        tags: str = "",
     ) -> None:
         super().__init__(connections, topic, queue)
         self._start = _start_of(start)
@@ -53,7 +60,9 @@ class Reader(ConsumerLink, Closable):
         return await self._receive(timeout_millis)
 
     async def read_many(
-        self, max_messages: int = 1000, timeout_millis: int | None = None,
+        self,
+        max_messages: int = 1000,
+        timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
         """Read all available messages; waits for at least one. Raises what `read_next` raises."""
@@ -62,7 +71,8 @@ class Reader(ConsumerLink, Closable):
     async def last_message_id(self) -> MessageId | None:
         """The id of the topic's last message; None if the topic is empty."""
         reply = await self._ask(
-            lambda request, request_id: setattr(request, "last_message_id_request", request_id))
+            lambda request, request_id: setattr(request, "last_message_id_request", request_id)
+        )
         last = reply.last_message_id
         return None if last.empty else message_id_of(self._topic.partition, last.position)
 
@@ -158,15 +168,21 @@ class Reader(ConsumerLink, Closable):
 
     def _open_request(self) -> pb.OpenConsumer:
         opening = pb.OpenConsumer(
-            durable=False, consumer_name=self._reader_name, filter=self._filter, tags=self._tags)
+            durable=False, consumer_name=self._reader_name, filter=self._filter, tags=self._tags
+        )
         read = self._queue.last_handed_out
         if read is not None:
             opening.start.CopyFrom(
-                pb.Position(ledger_id=read[0], entry_id=read[1], batch_index=read[2]))
+                pb.Position(ledger_id=read[0], entry_id=read[1], batch_index=read[2])
+            )
         elif isinstance(self._start, MessageId):
-            opening.start.CopyFrom(pb.Position(
-                ledger_id=self._start.ledger_id, entry_id=self._start.entry_id,
-                batch_index=self._start.batch_index))
+            opening.start.CopyFrom(
+                pb.Position(
+                    ledger_id=self._start.ledger_id,
+                    entry_id=self._start.entry_id,
+                    batch_index=self._start.batch_index,
+                )
+            )
             opening.start_inclusive = self._start_inclusive
         else:
             opening.initial_position = initial_position_of(self._start)

@@ -61,9 +61,7 @@ def bits_of(indexes: Meant) -> int:
     return bits
 
 
-def opened_delivery(
-    client_part: memoryview, delivered: Delivered
-) -> tuple[EntryView, Meant]:
+def opened_delivery(client_part: memoryview, delivered: Delivered) -> tuple[EntryView, Meant]:
     """The entry, read by the batch indexes of its messages' ids, and which of them are meant."""
     if delivered.picked:
         cut = PickedView(client_part, delivered.picked)
@@ -78,18 +76,21 @@ def opened_delivery(
 
 def check_size(messages: int | None) -> None:
     """Check a `receiver_queue_size`; raises InvalidArgument."""
-    if messages is not None and not (
-        isinstance(messages, int) and 1 <= messages <= MOST_MESSAGES
-    ):
+    if messages is not None and not (isinstance(messages, int) and 1 <= messages <= MOST_MESSAGES):
         raise InvalidArgument(
-            f"receiver_queue_size is a number from 1 to {MOST_MESSAGES}, not {messages!r}")
+            f"receiver_queue_size is a number from 1 to {MOST_MESSAGES}, not {messages!r}"
+        )
 
 
 class ReceiveQueue:
     """`fixed_window` is in messages; None: it depends on the size of the messages."""
 
     def __init__(
-        self, topic_name: str, partition: int, *, fixed_window: int | None = None,
+        self,
+        topic_name: str,
+        partition: int,
+        *,
+        fixed_window: int | None = None,
         holds: bool = True,
     ) -> None:
         self.topic_name = topic_name
@@ -156,9 +157,17 @@ class ReceiveQueue:
             self.first_delivered = position
         self._follow_size(view)
         entry = ReceivedEntry(
-            self.topic_name, self._partition, *position, view, meant,
-            delivered.redelivery_count, delivered.epoch,
-            int.from_bytes(delivered.suspects, "little"), delivered.last_chance, self.cluster)
+            self.topic_name,
+            self._partition,
+            *position,
+            view,
+            meant,
+            delivered.redelivery_count,
+            delivered.epoch,
+            int.from_bytes(delivered.suspects, "little"),
+            delivered.last_chance,
+            self.cluster,
+        )
         entry.appended_ms, entry.received_ms = prefix.append_time_ms, self.wall_ms()
         self._append(entry)
         if entry.suspects:
@@ -209,7 +218,8 @@ class ReceiveQueue:
             at, stop = entry.next_index, min(len(entry.meant), entry.next_index + most)
             if most_bytes is not None:
                 fitting, most_bytes = _fitting(
-                    entry, at, stop, most_bytes, at_least_one and not found)
+                    entry, at, stop, most_bytes, at_least_one and not found
+                )
                 if fitting == at:
                     break
                 stop = fitting
@@ -264,7 +274,8 @@ class ReceiveQueue:
         """What was handed out and is neither durably acknowledged nor given back, once
         everything queued was withdrawn."""
         return {
-            position: bits for position, held in self._held.items()
+            position: bits
+            for position, held in self._held.items()
             if (bits := held.handed_out & ~held.given_back & ~held.acknowledged)
         }
 
@@ -358,7 +369,7 @@ class ReceiveQueue:
             self._mark_handed_out(entry)
         for entry in self._entries:
             if (held := self._held.get(entry.position)) is not None:
-                held.handed_out &= ~bits_of(entry.meant[entry.next_index:])
+                held.handed_out &= ~bits_of(entry.meant[entry.next_index :])
         self.last_handed_out = self.resume_after
         self._drop(lambda _: True)
         for held in self._held.values():
@@ -379,8 +390,7 @@ class ReceiveQueue:
         self._entries = deque(entry for entry in self._entries if not unwanted(entry))
         if not self._entries:
             self._last_suspects = None
-        self.queued_bytes = sum(
-            entry.view.header.uncompressed_bytes for entry in self._entries)
+        self.queued_bytes = sum(entry.view.header.uncompressed_bytes for entry in self._entries)
         self.count = sum(len(entry.meant) - entry.next_index for entry in self._entries)
 
     def _hold(self, position: Position, meant: Meant) -> Meant:
@@ -417,7 +427,7 @@ class ReceiveQueue:
     def _mark_handed_out(self, entry: ReceivedEntry) -> None:
         held = self._held.get(entry.position)
         if held is not None:
-            held.handed_out |= bits_of(entry.meant[:entry.next_index])
+            held.handed_out |= bits_of(entry.meant[: entry.next_index])
             self._out[entry.position] = None
 
     def _follow_size(self, view: EntryView) -> None:

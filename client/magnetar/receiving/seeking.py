@@ -34,10 +34,15 @@ def seek_request(where: MessageId | int | InitialPosition, inclusive: bool) -> p
         return pb.Seek(publish_time_ms=where)
     if not isinstance(where, MessageId):
         raise InvalidArgument(
-            f"seek to a MessageId, a publish time in ms, or an InitialPosition, not {where!r}")
+            f"seek to a MessageId, a publish time in ms, or an InitialPosition, not {where!r}"
+        )
     if where in (MessageId.earliest, MessageId.latest):
         at_start = where == MessageId.earliest
         return pb.Seek(initial_position=pb.EARLIEST if at_start else pb.LATEST)
     found = stored_id(where)
-    return pb.Seek(exclusive=not inclusive, position=pb.Position(
-        ledger_id=found.ledger_id, entry_id=found.entry_id, batch_index=found.batch_index))
+    return pb.Seek(
+        exclusive=not inclusive,
+        position=pb.Position(
+            ledger_id=found.ledger_id, entry_id=found.entry_id, batch_index=found.batch_index
+        ),
+    )

@@ -9,5 +9,12 @@ from magnetar.runtime.disk import AppendFile, Disk
 from magnetar.runtime.network import Address, FrameLink, Listener, Network
 
 __all__ = [
-    "Address", "AppendFile", "Clock", "Disk", "FrameLink", "Listener", "Network", "SystemClock",
+    "Address",
+    "AppendFile",
+    "Clock",
+    "Disk",
+    "FrameLink",
+    "Listener",
+    "Network",
+    "SystemClock",
 ]

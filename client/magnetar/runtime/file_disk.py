@@ -111,8 +111,7 @@ class FileAppendFile:
     given back while others are used, and taken again when needed."""
 
     def __init__(
-        self, name: str, path: Path, descriptor: int, thread: _DiskThread,
-        descriptors: _Descriptors,
+        self, name: str, path: Path, descriptor: int, thread: _DiskThread, descriptors: _Descriptors
     ) -> None:
         self._name = name
         self._path = path
@@ -265,9 +264,7 @@ class FileDisk:
         if not path.is_dir():
             return []
         names = [folder + separator + item.name for item in os.scandir(path) if item.is_file()]
-        return sorted(
-            name for name in names if name.startswith(prefix) and name != _LOCK_NAME
-        )
+        return sorted(name for name in names if name.startswith(prefix) and name != _LOCK_NAME)
 
     async def create(self, name: str) -> FileAppendFile:
         """Create, durably with its folder entry; raises FileExistsError, DiskFull, DiskFailure."""

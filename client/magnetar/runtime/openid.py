@@ -85,7 +85,10 @@ def discover(
 
 
 def fetch(
-    url: str, timeout_s: float, form: Mapping[str, str] | None = None, authorization: str = "",
+    url: str,
+    timeout_s: float,
+    form: Mapping[str, str] | None = None,
+    authorization: str = "",
     tls: ssl.SSLContext | None = None,
 ) -> dict[str, Any]:
     """GET a JSON object, or POST `form` for one. Raises Unauthorized if the form is refused, and
@@ -111,7 +114,8 @@ def fetch(
     if not isinstance(document, dict):
         raise ConnectionFailed(
             f"{url} answered with status {status} and no JSON object of at most"
-            f" {MAX_RESPONSE_BYTES:,} bytes")
+            f" {MAX_RESPONSE_BYTES:,} bytes"
+        )
     if form and status in (HTTPStatus.BAD_REQUEST, HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
         reason = document.get("error_description") or document.get("error")
         is_client = status == HTTPStatus.UNAUTHORIZED or document.get("error") == "invalid_client"

@@ -12,14 +12,20 @@ from typing import Final
 from magnetar.errors import InvalidArgument
 
 CERTIFICATE: Final = re.compile(
-    rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
+    rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL
+)
 _PRIVATE_KEY: Final = re.compile(
-    rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END \1-----", re.DOTALL)
+    rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END \1-----", re.DOTALL
+)
 _DER_SEQUENCE: Final = b"\x30"
 _NOT_FOR_OPENSSL: Final = re.compile(rb"\0|\r(?!\n)")
 _KEY_KINDS: Final = {
-    "RSA": "06092a864886f70d010101", "P-256": "06082a8648ce3d030107", "P-384": "06052b81040022",
-    "P-521": "06052b81040023", "Ed25519": "06032b65700321", "Ed448": "06032b6571033a",
+    "RSA": "06092a864886f70d010101",
+    "P-256": "06082a8648ce3d030107",
+    "P-384": "06052b81040022",
+    "P-521": "06052b81040023",
+    "Ed25519": "06032b65700321",
+    "Ed448": "06032b6571033a",
 }
 """The DER bytes that mark a certificate's public key, and not its signature."""
 
@@ -44,7 +50,8 @@ def read_certificates(path: str) -> bytes:
     if content.startswith(_DER_SEQUENCE):
         return ssl.DER_cert_to_PEM_cert(content).encode()
     raise InvalidArgument(
-        f"{path} has no certificate: give a PEM file with `-----BEGIN CERTIFICATE-----`")
+        f"{path} has no certificate: give a PEM file with `-----BEGIN CERTIFICATE-----`"
+    )
 
 
 def read_private_key(path: str) -> bytes:
@@ -52,10 +59,12 @@ def read_private_key(path: str) -> bytes:
     found = _PRIVATE_KEY.search(as_ascii(_read(path)))
     if found is None:
         raise InvalidArgument(
-            f"{path} has no private key: give a PEM file with `-----BEGIN PRIVATE KEY-----`")
+            f"{path} has no private key: give a PEM file with `-----BEGIN PRIVATE KEY-----`"
+        )
     if b"ENCRYPTED" in found[0]:
         raise InvalidArgument(
-            f"the key in {path} has a password; remove it with `openssl pkey -in {path} -out NEW`")
+            f"the key in {path} has a password; remove it with `openssl pkey -in {path} -out NEW`"
+        )
     return found[0] + b"\n"
 
 

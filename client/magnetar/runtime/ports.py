@@ -16,8 +16,11 @@ BACKLOG: Final = 1024
 def open_every_interface(port: int) -> socket.socket:
     """A socket that listens at `port` for both families, where the machine has both."""
     return socket.create_server(
-        (EVERY_INTERFACE, port), family=socket.AF_INET6, backlog=BACKLOG,
-        dualstack_ipv6=socket.has_dualstack_ipv6())
+        (EVERY_INTERFACE, port),
+        family=socket.AF_INET6,
+        backlog=BACKLOG,
+        dualstack_ipv6=socket.has_dualstack_ipv6(),
+    )
 
 
 def open_sockets(address: Address) -> list[socket.socket]:
@@ -30,7 +33,8 @@ def open_sockets(address: Address) -> list[socket.socket]:
         port = opened[0].getsockname()[1] if opened else port
         try:
             opened.append(
-                socket.create_server((host, port, *scope), family=family, backlog=BACKLOG))
+                socket.create_server((host, port, *scope), family=family, backlog=BACKLOG)
+            )
         except OSError as error:
             if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                 for one in opened:
@@ -48,7 +52,8 @@ def cannot_listen(address: Address, option: str, error: OSError | None = None) -
     if found.errno == errno.EADDRINUSE:
         why = (
             f"the port is taken; {option} names another, 0 any free one. `ss -ltnp 'sport ="
-            f" :{address.port}'` shows who has it, perhaps another magnetar process")
+            f" :{address.port}'` shows who has it, perhaps another magnetar process"
+        )
     elif found.errno == errno.EADDRNOTAVAIL or isinstance(found, socket.gaierror):
         why = "no interface of this machine has that address; --host names one, 0.0.0.0 all"
     elif found.errno == errno.EACCES:

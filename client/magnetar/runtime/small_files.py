@@ -10,8 +10,10 @@ from typing import Final, Generic, TypeVar
 from magnetar.errors import InvalidArgument
 
 MARKS: Final = (
-    (codecs.BOM_UTF8, "utf-8"), (codecs.BOM_UTF32_LE, "utf-32-le"),
-    (codecs.BOM_UTF32_BE, "utf-32-be"), (codecs.BOM_UTF16_LE, "utf-16-le"),
+    (codecs.BOM_UTF8, "utf-8"),
+    (codecs.BOM_UTF32_LE, "utf-32-le"),
+    (codecs.BOM_UTF32_BE, "utf-32-be"),
+    (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
 """Byte-order marks and their encodings. The first match counts."""
@@ -27,7 +29,7 @@ def mark_of(head: bytes) -> tuple[bytes, str]:
 def decoded(content: bytes) -> str:
     """UTF-8, or the encoding of the byte-order mark. Raises UnicodeDecodeError."""
     mark, encoding = mark_of(content)
-    return content[len(mark):].decode(encoding or "utf-8")
+    return content[len(mark) :].decode(encoding or "utf-8")
 
 
 def text_of(path: Path) -> str:

@@ -22,12 +22,7 @@ from typing import Final, cast
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.runtime.network import Accept, Address, Buffer, FrameLink, OnClosed, OnFrame
-from magnetar.runtime.ports import (
-    BACKLOG,
-    EVERY_INTERFACE,
-    cannot_listen,
-    open_every_interface,
-)
+from magnetar.runtime.ports import BACKLOG, EVERY_INTERFACE, cannot_listen, open_every_interface
 from magnetar.runtime.tls import Tls, explain
 from magnetar.runtime.tls_server import TlsServer
 
@@ -41,7 +36,9 @@ _HIGH_WATER_BYTES: Final = 1 << 20
 _LOW_WATER_BYTES: Final = 256 << 10
 _CLOSE_PATIENCE_S: Final = 5.0
 _PROBES: Final = {
-    "TCP_KEEPIDLE": 20, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3,
+    "TCP_KEEPIDLE": 20,
+    "TCP_KEEPINTVL": 5,
+    "TCP_KEEPCNT": 3,
     "TCP_KEEPALIVE": 20,  # the name of TCP_KEEPIDLE on macOS
 }
 """Seconds of silence before the first probe, and between probes; how many may be lost."""
@@ -216,7 +213,8 @@ class TcpLink(asyncio.Protocol):
         if beginning in _HTTP_BEGINNINGS and self._transport is not None:
             self._say_once(
                 "%s speaks HTTP or gRPC to a port that does not: clients connect to a broker's own"
-                " port, browsers and probes to the --http-port")
+                " port, browsers and probes to the --http-port"
+            )
             self._transport.write(_NO_HTTP)
             self.close()
             return

@@ -69,7 +69,11 @@ class Tls:
     Raises InvalidArgument. Safe to use from threads."""
 
     def __init__(
-        self, settings: TlsSettings, host: str = "", *, calls_peers: bool = False,
+        self,
+        settings: TlsSettings,
+        host: str = "",
+        *,
+        calls_peers: bool = False,
         uses_grpc: bool = False,
     ) -> None:
         self.settings = settings
@@ -121,7 +125,8 @@ class Tls:
                 context.verify_mode = verify
         authorities = [
             read_certificates(path) if path else None
-            for path in (files.trust_certs, files.client_ca)]
+            for path in (files.trust_certs, files.client_ca)
+        ]
         as_client = load_pair(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), *files.client_pair)
         if self._uses_grpc:
             _check_for_grpc(files.certificate, key_and_chain[1])
@@ -129,13 +134,15 @@ class Tls:
         expiry = self._try_out(http_server)
         _log.info("using the TLS certificate %s, valid until %s", files.certificate, expiry)
         return Loaded(
-            client_context(files), server, http_server, key_and_chain, as_client, *authorities)
+            client_context(files), server, http_server, key_and_chain, as_client, *authorities
+        )
 
     def _try_out(self, context: ssl.SSLContext) -> str:
         """Connect to `context` in memory as another process would, and return the expiry date."""
         files = self.settings
         calling = client_context(
-            files if self._calls_peers else TlsSettings(trust_certs=files.trust_certs))
+            files if self._calls_peers else TlsSettings(trust_certs=files.trust_certs)
+        )
         calling.check_hostname = bool(self._host)
         forth, back = ssl.MemoryBIO(), ssl.MemoryBIO()
         client = calling.wrap_bio(back, forth, server_hostname=self._host or None)
@@ -147,12 +154,14 @@ class Tls:
             except ssl.SSLError as error:
                 if side is client:
                     raise InvalidArgument(
-                        f"cannot use {files.certificate}: {explain(error, self._host)}") from error
+                        f"cannot use {files.certificate}: {explain(error, self._host)}"
+                    ) from error
                 raise InvalidArgument(
                     f"cannot use {files.client_pair[0]}: servers present it to each other as"
                     " clients, so it must allow client authentication and come from an authority"
                     " in --tls-client-ca; name one that does with --tls-client-certificate"
-                    f" ({error})") from error
+                    f" ({error})"
+                ) from error
         return str((client.getpeercert() or {})["notAfter"])
 
 
@@ -175,12 +184,14 @@ def explain(error: OSError, host: str) -> str:
     if error.verify_code in _OTHER_HOST:
         return (
             f"the certificate is not for the host {host}; add {host} to its subject alternative"
-            " names, or use a name that it has in --advertised or --metadata")
+            " names, or use a name that it has in --advertised or --metadata"
+        )
     if error.verify_code in _OUT_OF_DATE:
         return f"the {error.verify_message}; renew it, or correct the clock"
     return (
         f"the certificate is not trusted ({error.verify_message}); name the authority that signed"
-        " it with --tls-trust-certs")
+        " it with --tls-trust-certs"
+    )
 
 
 def _check_for_grpc(path: str, chain: bytes) -> None:
@@ -188,7 +199,8 @@ def _check_for_grpc(path: str, chain: bytes) -> None:
     if (kind := key_kind(chain)) not in _GRPC_KEY_KINDS:
         raise InvalidArgument(
             f"cannot use {path}: gRPC does not support its {kind or 'kind of'} key; get a"
-            f" certificate with one of these keys: {', '.join(_GRPC_KEY_KINDS)}")
+            f" certificate with one of these keys: {', '.join(_GRPC_KEY_KINDS)}"
+        )
 
 
 def _trust(context: ssl.SSLContext, path: str) -> None:

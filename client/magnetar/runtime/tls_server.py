@@ -32,8 +32,11 @@ class TlsServer:
     OSError if the port cannot be opened."""
 
     def __init__(
-        self, address: Address, protocol: Callable[[], asyncio.BaseProtocol],
-        context: Callable[[], ssl.SSLContext], admit_plain: Callable[[str], bool],
+        self,
+        address: Address,
+        protocol: Callable[[], asyncio.BaseProtocol],
+        context: Callable[[], ssl.SSLContext],
+        admit_plain: Callable[[str], bool],
     ) -> None:
         self._protocol = protocol
         self._context = context
@@ -90,7 +93,8 @@ class TlsServer:
                 context = self._context() if first == _TLS_RECORD else None
                 if context or (first and self._admit_plain(host)):
                     await self._loop.connect_accepted_socket(
-                        self._protocol, socket.socket(fileno=accepted.detach()), ssl=context)
+                        self._protocol, socket.socket(fileno=accepted.detach()), ssl=context
+                    )
         except OSError as error:
             if isinstance(error, ssl.SSLError) and self._failed.should_log(host):
                 _log.warning("the TLS handshake with %s failed: %s", host, error)

@@ -58,14 +58,26 @@ class Batch:
     """
 
     __slots__ = (
-        "already_stored", "count", "created_s", "delayed", "due_ms", "encoded", "failure",
-        "first_sequence_id", "observers", "options", "outcome", "payloads", "reported",
-        "sequence_ids", "size_bytes", "stored_parts", "waiter",
+        "already_stored",
+        "count",
+        "created_s",
+        "delayed",
+        "due_ms",
+        "encoded",
+        "failure",
+        "first_sequence_id",
+        "observers",
+        "options",
+        "outcome",
+        "payloads",
+        "reported",
+        "sequence_ids",
+        "size_bytes",
+        "stored_parts",
+        "waiter",
     )
 
-    def __init__(
-        self, first_sequence_id: int, created_s: float, delayed: bool = False
-    ) -> None:
+    def __init__(self, first_sequence_id: int, created_s: float, delayed: bool = False) -> None:
         self.first_sequence_id = first_sequence_id
         self.created_s = created_s
         self.delayed = delayed
@@ -131,12 +143,17 @@ class Batch:
                 self.due_ms = list(columns.deliver_at_ms)
                 columns.deliver_at_ms = self._delivery_times_ms(clock, counts_delays)
             self.encoded = encode_batch(
-                producer_name, self.first_sequence_id, payloads,
-                publish_time_ms=clock.wall_ms(), codec=codec, columns=columns,
+                producer_name,
+                self.first_sequence_id,
+                payloads,
+                publish_time_ms=clock.wall_ms(),
+                codec=codec,
+                columns=columns,
             )
         elif self.due_ms is not None:
             self.encoded = with_delivery_times(
-                self.encoded, self._delivery_times_ms(clock, counts_delays))
+                self.encoded, self._delivery_times_ms(clock, counts_delays)
+            )
         return self.encoded
 
     def _delivery_times_ms(self, clock: Clock, counts_delays: bool) -> list[int]:
@@ -156,9 +173,7 @@ class Batch:
         """Remove the messages up to `last_sequence_id`; returns False if none is left."""
         assert self.encoded is not None
         view = EntryView(self.encoded, verify=False)
-        kept = [
-            index for index in range(view.count) if view.sequence_id(index) > last_sequence_id
-        ]
+        kept = [index for index in range(view.count) if view.sequence_id(index) > last_sequence_id]
         self.already_stored += view.count - len(kept)
         if kept and len(kept) < view.count:
             self.encoded = select(view, kept, derived=False)
@@ -173,8 +188,12 @@ class Batch:
         if self.encoded is not None:
             view = EntryView(self.encoded)
             self.encoded = select(
-                view, range(view.count), derived=False, producer_name=producer_name,
-                sequence_shift=sequence_shift)
+                view,
+                range(view.count),
+                derived=False,
+                producer_name=producer_name,
+                sequence_shift=sequence_shift,
+            )
 
     def message_id(self, partition: int, index: int) -> MessageId | ScheduledId:
         """The id of one message of a settled batch; raises the batch's error."""

@@ -45,16 +45,33 @@ class Intercepting(Sending):
     ) -> Ticket:
         """See Producer."""
         properties = with_clusters(properties, replication_clusters)
-        message = self._changed(OutgoingMessage(
-            content, properties, partition_key, ordering_key, sequence_id, tag, event_timestamp,
-            deliver_at, deliver_after, time_to_live))
+        message = self._changed(
+            OutgoingMessage(
+                content,
+                properties,
+                partition_key,
+                ordering_key,
+                sequence_id,
+                tag,
+                event_timestamp,
+                deliver_at,
+                deliver_after,
+                time_to_live,
+            )
+        )
         return self._send(message)
 
     async def send_many(
-        self, contents: Sequence[bytes], properties: Mapping[str, str] | None = None,
-        tag: str | None = None, time_to_live: timedelta | float | None = None, *,
-        partition_key: str | None = None, ordering_key: str | None = None,
-        event_timestamp: int | None = None, deliver_at: int | None = None,
+        self,
+        contents: Sequence[bytes],
+        properties: Mapping[str, str] | None = None,
+        tag: str | None = None,
+        time_to_live: timedelta | float | None = None,
+        *,
+        partition_key: str | None = None,
+        ordering_key: str | None = None,
+        event_timestamp: int | None = None,
+        deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> Tickets:
@@ -62,10 +79,19 @@ class Intercepting(Sending):
         properties = with_clusters(properties, replication_clusters)
         tickets = []
         for content in contents:
-            message = self._changed(OutgoingMessage(
-                content, properties, partition_key, ordering_key, tag=tag,
-                event_timestamp=event_timestamp, deliver_at=deliver_at,
-                deliver_after=deliver_after, time_to_live=time_to_live))
+            message = self._changed(
+                OutgoingMessage(
+                    content,
+                    properties,
+                    partition_key,
+                    ordering_key,
+                    tag=tag,
+                    event_timestamp=event_timestamp,
+                    deliver_at=deliver_at,
+                    deliver_after=deliver_after,
+                    time_to_live=time_to_live,
+                )
+            )
             while True:
                 try:
                     tickets.append(self._send(message))
@@ -79,9 +105,17 @@ class Intercepting(Sending):
 
     def _send(self, message: OutgoingMessage) -> Ticket:
         ticket = super().send(
-            message.content, message.properties, message.partition_key, message.ordering_key,
-            message.sequence_id, message.event_timestamp, message.deliver_at,
-            message.deliver_after, message.tag, message.time_to_live)
+            message.content,
+            message.properties,
+            message.partition_key,
+            message.ordering_key,
+            message.sequence_id,
+            message.event_timestamp,
+            message.deliver_at,
+            message.deliver_after,
+            message.tag,
+            message.time_to_live,
+        )
         ticket.add_done_callback(partial(self._settled, message))
         return ticket
 

@@ -69,8 +69,16 @@ class PartitionedProducer(Closable):
     """
 
     def __init__(
-        self, connections: Connections, topic: TopicName, partitions: int, make: MakeProducer,
-        watches: TopicWatches, routing: Routing, *, producer_name: str, max_pending_bytes: int,
+        self,
+        connections: Connections,
+        topic: TopicName,
+        partitions: int,
+        make: MakeProducer,
+        watches: TopicWatches,
+        routing: Routing,
+        *,
+        producer_name: str,
+        max_pending_bytes: int,
     ) -> None:
         self._connections = connections
         self._topic = topic
@@ -91,8 +99,10 @@ class PartitionedProducer(Closable):
         self._single = -1
         if routing.mode is PartitionsRoutingMode.UseSinglePartition:
             self._single = (
-                murmur3_32(producer_name) if producer_name
-                else connections.random.randrange(partitions))
+                murmur3_32(producer_name)
+                if producer_name
+                else connections.random.randrange(partitions)
+            )
         else:
             first = 0 if routing.repeatable else connections.random.randrange(partitions)
             self._turns = RoundRobin(first, even=routing.repeatable)
@@ -158,7 +168,8 @@ class PartitionedProducer(Closable):
     def closed(self) -> bool:
         """Whether the producer is closed, for all partitions."""
         return self._end is not None or (
-            bool(self._producers) and all(one.closed for one in self._producers))
+            bool(self._producers) and all(one.closed for one in self._producers)
+        )
 
     @property
     def is_connected(self) -> bool:
@@ -198,8 +209,11 @@ class PartitionedProducer(Closable):
         turns = None
         count = self._partitions_for(numbered=sequence_id is not None)
         if self._router is not None:
-            number = chosen(self._router, OutgoingMessage(
-                content, properties, partition_key, ordering_key, sequence_id, tag), count)
+            number = chosen(
+                self._router,
+                OutgoingMessage(content, properties, partition_key, ordering_key, sequence_id, tag),
+                count,
+            )
         elif partition_key is not None:
             number = self._hash(partition_key) % count
         elif self._single >= 0:
@@ -213,8 +227,17 @@ class PartitionedProducer(Closable):
         producer = self._producers[number]
         before = producer.pending_bytes
         ticket = producer.send(
-            content, properties, partition_key, ordering_key, sequence_id, event_timestamp,
-            deliver_at, deliver_after, tag, time_to_live)
+            content,
+            properties,
+            partition_key,
+            ordering_key,
+            sequence_id,
+            event_timestamp,
+            deliver_at,
+            deliver_after,
+            tag,
+            time_to_live,
+        )
         size_bytes = producer.pending_bytes - before
         self._room_bytes -= size_bytes
         if turns is not None:
@@ -229,8 +252,13 @@ class PartitionedProducer(Closable):
             self._find_room()
         view = EntryView(batch, verify=False)
         message = OutgoingMessage(
-            view.payload(0), view.properties(0), view.partition_key(0), view.ordering_key(0),
-            view.sequence_id(0), view.tag(0))
+            view.payload(0),
+            view.properties(0),
+            view.partition_key(0),
+            view.ordering_key(0),
+            view.sequence_id(0),
+            view.tag(0),
+        )
         count = self._partitions_for(numbered=True)
         if self._router is not None:
             number = chosen(self._router, message, count)
@@ -259,10 +287,16 @@ class PartitionedProducer(Closable):
                 await producer.ready()
 
     async def send_many(
-        self, contents: Sequence[bytes], properties: Mapping[str, str] | None = None,
-        tag: str | None = None, time_to_live: timedelta | float | None = None, *,
-        partition_key: str | None = None, ordering_key: str | None = None,
-        event_timestamp: int | None = None, deliver_at: int | None = None,
+        self,
+        contents: Sequence[bytes],
+        properties: Mapping[str, str] | None = None,
+        tag: str | None = None,
+        time_to_live: timedelta | float | None = None,
+        *,
+        partition_key: str | None = None,
+        ordering_key: str | None = None,
+        event_timestamp: int | None = None,
+        deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> Tickets:
@@ -276,14 +310,19 @@ class PartitionedProducer(Closable):
         if set(map(type, contents)) - {bytes}:
             contents = [as_bytes(content) for content in contents]
         given: dict[str, Any] = {
-            "properties": properties, "partition_key": partition_key,
-            "ordering_key": ordering_key, "event_timestamp": event_timestamp,
-            "deliver_at": deliver_at, "deliver_after": deliver_after, "tag": tag,
+            "properties": properties,
+            "partition_key": partition_key,
+            "ordering_key": ordering_key,
+            "event_timestamp": event_timestamp,
+            "deliver_at": deliver_at,
+            "deliver_after": deliver_after,
+            "tag": tag,
             "time_to_live": time_to_live,
         }
         if self._router is not None:
             return PartitionedTickets(
-                [await self._send_waiting(content, given) for content in contents])
+                [await self._send_waiting(content, given) for content in contents]
+            )
         count = self._partitions_for(numbered=False)
         turns, single = self._turns, self._single_of(count)
         if partition_key is not None:
@@ -312,7 +351,10 @@ class PartitionedProducer(Closable):
         return await self._schedule.cancel(scheduled_id)
 
     async def reschedule(
-        self, scheduled_id: ScheduledId, *, deliver_at: int | None = None,
+        self,
+        scheduled_id: ScheduledId,
+        *,
+        deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
     ) -> ScheduleOutcome:
         """See `Producer.reschedule`; the message stays in its partition."""
@@ -351,7 +393,8 @@ class PartitionedProducer(Closable):
         await self._open_up_to(self._wanted, deadline_s)
         if self._name:
             self._kept_partitions = first_partitions(
-                [one._first_partitions for one in self._producers])
+                [one._first_partitions for one in self._producers]
+            )
         self._unwatch = self._watches.by_name(self._topic, self._seen)
 
     def _partitions_for(self, *, numbered: bool) -> int:
@@ -363,7 +406,12 @@ class PartitionedProducer(Closable):
             self._warned = True
             _log.warning(
                 "%s: producer %r keeps to %d of %d partitions, so that repeated messages are"
-                " recognised; choose a new name to use all", self.topic, self._name, kept, count)
+                " recognised; choose a new name to use all",
+                self.topic,
+                self._name,
+                kept,
+                count,
+            )
         return kept
 
     def _single_of(self, count: int) -> int:
@@ -387,7 +435,7 @@ class PartitionedProducer(Closable):
         try:
             if self._one_first:
                 await made[0].open(deadline_s)
-            await all_done([open_one(producer) for producer in made[self._one_first:]])
+            await all_done([open_one(producer) for producer in made[self._one_first :]])
         except BaseException:
             with suppress(MagnetarError):
                 await all_done([producer.close() for producer in made])
@@ -402,7 +450,8 @@ class PartitionedProducer(Closable):
         self._wanted = partitions
         if self._growing is None or self._growing.done():
             self._growing = asyncio.get_running_loop().create_task(
-                self._grow(), name=f"magnetar partitions of {self.topic}")
+                self._grow(), name=f"magnetar partitions of {self.topic}"
+            )
 
     async def _grow(self) -> None:
         backoff = Backoff(self._connections.random, most_s=10.0)
@@ -410,7 +459,8 @@ class PartitionedProducer(Closable):
         while len(self._producers) < self._wanted:
             try:
                 await self._open_up_to(
-                    self._wanted, clock.monotonic_s() + settings.operation_timeout_s)
+                    self._wanted, clock.monotonic_s() + settings.operation_timeout_s
+                )
             except MagnetarError as error:
                 _log.warning("%s: new partitions cannot be opened now: %s", self.topic, error)
                 await clock.sleep(backoff.next_s())
@@ -427,7 +477,8 @@ class PartitionedProducer(Closable):
         self._room_bytes = self._most_bytes - pending
         if self._room_bytes <= 0:
             raise ProducerQueueFull(
-                f"{pending} bytes are already queued; await ready() or use send_many()")
+                f"{pending} bytes are already queued; await ready() or use send_many()"
+            )
 
     async def _make_room(self, size: int) -> None:
         """Wait until this many bytes fit into the queue; raises what ended this producer."""

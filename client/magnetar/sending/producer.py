@@ -53,7 +53,10 @@ class Producer(KeptLink, Closable):
     _left_undone = "; what was not acknowledged by then may or may not be stored"
 
     def __init__(
-        self, connections: Connections, topic: TopicName, core: ProducerCore,
+        self,
+        connections: Connections,
+        topic: TopicName,
+        core: ProducerCore,
         properties: Mapping[str, str],
         access_mode: ProducerAccessMode = ProducerAccessMode.Shared,
     ) -> None:
@@ -167,13 +170,26 @@ class Producer(KeptLink, Closable):
             content = as_bytes(content)
         options = None
         if (
-            properties or partition_key is not None or ordering_key is not None
-            or event_timestamp is not None or deliver_at is not None or deliver_after is not None
-            or tag is not None or time_to_live is not None
+            properties
+            or partition_key is not None
+            or ordering_key is not None
+            or event_timestamp is not None
+            or deliver_at is not None
+            or deliver_after is not None
+            or tag is not None
+            or time_to_live is not None
         ):
             options = options_of(
-                self._connections.clock, properties, partition_key, ordering_key,
-                event_timestamp, deliver_at, deliver_after, tag, time_to_live)
+                self._connections.clock,
+                properties,
+                partition_key,
+                ordering_key,
+                event_timestamp,
+                deliver_at,
+                deliver_after,
+                tag,
+                time_to_live,
+            )
         if self._waker is not None:
             self._connections.enter()
         batch = self._core.add(content, options, sequence_id)
@@ -190,10 +206,16 @@ class Producer(KeptLink, Closable):
             await self._for_room.wait()
 
     async def send_many(
-        self, contents: Sequence[bytes], properties: Mapping[str, str] | None = None,
-        tag: str | None = None, time_to_live: timedelta | float | None = None, *,
-        partition_key: str | None = None, ordering_key: str | None = None,
-        event_timestamp: int | None = None, deliver_at: int | None = None,
+        self,
+        contents: Sequence[bytes],
+        properties: Mapping[str, str] | None = None,
+        tag: str | None = None,
+        time_to_live: timedelta | float | None = None,
+        *,
+        partition_key: str | None = None,
+        ordering_key: str | None = None,
+        event_timestamp: int | None = None,
+        deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> Tickets:
@@ -207,13 +229,26 @@ class Producer(KeptLink, Closable):
             contents = [as_bytes(content) for content in contents]
         parts: list[tuple[Batch, int, int]] = []
         if (
-            properties or tag is not None or time_to_live is not None
-            or partition_key is not None or ordering_key is not None
-            or event_timestamp is not None or deliver_at is not None or deliver_after is not None
+            properties
+            or tag is not None
+            or time_to_live is not None
+            or partition_key is not None
+            or ordering_key is not None
+            or event_timestamp is not None
+            or deliver_at is not None
+            or deliver_after is not None
         ):
             options = options_of(
-                self._connections.clock, properties, partition_key, ordering_key,
-                event_timestamp, deliver_at, deliver_after, tag, time_to_live)
+                self._connections.clock,
+                properties,
+                partition_key,
+                ordering_key,
+                event_timestamp,
+                deliver_at,
+                deliver_after,
+                tag,
+                time_to_live,
+            )
             for content in contents:
                 batch = await self._add_waiting(content, options)
                 parts.append((batch, len(batch.payloads) - 1, 1))
@@ -269,7 +304,10 @@ class Producer(KeptLink, Closable):
         return await self._schedule.cancel(scheduled_id)
 
     async def reschedule(
-        self, scheduled_id: ScheduledId, *, deliver_at: int | None = None,
+        self,
+        scheduled_id: ScheduledId,
+        *,
+        deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
     ) -> ScheduleOutcome:
         """Change the delivery time of a delayed message; its id stays the same. Returns MOVED, or
@@ -315,7 +353,8 @@ class Producer(KeptLink, Closable):
         except TimeoutError:
             error = OperationTimeout(
                 f"closed with messages that were not acknowledged within {limit_s:g} s; they"
-                " may or may not be stored" + because(self._held_up))
+                " may or may not be stored" + because(self._held_up)
+            )
             error.__cause__ = self._busy or self._held_up
             self._tell(self._core.fail_all(error))
             return
@@ -333,8 +372,14 @@ class Producer(KeptLink, Closable):
         self, deadline_s: float | None, retry: tuple[type[MagnetarError], ...]
     ) -> Stream:
         return await self._connections.open_stream(
-            self.topic, PRODUCE, self._first_frame, self._opened, deadline_s, retry=retry,
-            moved_to=self._new_owner(self.topic))
+            self.topic,
+            PRODUCE,
+            self._first_frame,
+            self._opened,
+            deadline_s,
+            retry=retry,
+            moved_to=self._new_owner(self.topic),
+        )
 
     def _first_frame(self, relay: bool) -> bytes:
         if self._enter_cluster(self.topic):
@@ -342,13 +387,19 @@ class Producer(KeptLink, Closable):
             self._topic_epoch = 0
         # A name that one cluster generated may belong to somebody else in another.
         name = self._core.producer_name if self._core.producer_epoch else self._chosen_name
-        return pb.ProduceRequest(open=pb.OpenProducer(
-            topic=self.topic, producer_name=name,
-            producer_epoch=self._core.producer_epoch, properties=self._properties, relay=relay,
-            access_mode=_ACCESS_MODES[self._access_mode], topic_epoch=self._topic_epoch,
-            keep_alive_ms=self._connections.settings.keep_alive_ms,
-            partitions=self._topic_partitions,
-        )).SerializeToString()
+        return pb.ProduceRequest(
+            open=pb.OpenProducer(
+                topic=self.topic,
+                producer_name=name,
+                producer_epoch=self._core.producer_epoch,
+                properties=self._properties,
+                relay=relay,
+                access_mode=_ACCESS_MODES[self._access_mode],
+                topic_epoch=self._topic_epoch,
+                keep_alive_ms=self._connections.settings.keep_alive_ms,
+                partitions=self._topic_partitions,
+            )
+        ).SerializeToString()
 
     def _opened(self, frame: bytes) -> bool:
         try:
@@ -364,8 +415,11 @@ class Producer(KeptLink, Closable):
         self._core.counts_delays = opened.counts_delays
         self._first_partitions = opened.first_partitions
         self._core.opened(
-            opened.producer_name, opened.producer_epoch, opened.last_sequence_id,
-            opened.max_message_size_bytes)
+            opened.producer_name,
+            opened.producer_epoch,
+            opened.last_sequence_id,
+            opened.max_message_size_bytes,
+        )
         self._topic_epoch, self._busy = opened.topic_epoch, None
         self._keep_alive.agreed(opened.keep_alive_ms)
         self._receipts(reply)
@@ -396,12 +450,14 @@ class Producer(KeptLink, Closable):
     async def _reconnect(self) -> Stream:
         connecting = asyncio.get_running_loop().create_task(
             # A shared producer waits until the exclusive one that came meanwhile has left.
-            self._connect(None, (*RETRYABLE, ProducerBusy)))
+            self._connect(None, (*RETRYABLE, ProducerBusy))
+        )
         try:
             while not connecting.done():
                 left_s = self._core.seconds_to_expiry()
                 await asyncio.wait(
-                    {connecting}, timeout=1.0 if left_s is None else max(min(left_s, 1.0), 0.0))
+                    {connecting}, timeout=1.0 if left_s is None else max(min(left_s, 1.0), 0.0)
+                )
                 self._tell(self._core.expire(self._busy))
             return await connecting
         finally:
@@ -428,8 +484,11 @@ class Producer(KeptLink, Closable):
     def _log_sent(self, batches: list[bytes]) -> None:
         for request in map(request_id.of_batch, batches):
             _log.debug(
-                "%s: sending a batch as request %s", self.topic, request,
-                extra={"request_id": request})
+                "%s: sending a batch as request %s",
+                self.topic,
+                request,
+                extra={"request_id": request},
+            )
 
     async def _read(self, stream: Stream) -> NoReturn:
         while True:
@@ -439,7 +498,8 @@ class Producer(KeptLink, Closable):
         while True:
             left_s = self._core.seconds_to_expiry()
             await self._connections.clock.sleep(
-                1.0 if left_s is None else max(min(left_s, 1.0), 0.01))
+                1.0 if left_s is None else max(min(left_s, 1.0), 0.01)
+            )
             expired = self._core.expire(self._held_up)
             if expired:
                 self._tell(expired)
@@ -459,11 +519,17 @@ class Producer(KeptLink, Closable):
             error = to_exception(receipt.error) if receipt.HasField("error") else None
             parts = [
                 StoredPart(part.first_sequence_id, part.count, part.ledger_id, part.entry_id)
-                for part in receipt.parts]
+                for part in receipt.parts
+            ]
             try:
                 batch = self._core.receipt(
-                    receipt.first_sequence_id, receipt.count, receipt.ledger_id,
-                    receipt.entry_id, error, parts)
+                    receipt.first_sequence_id,
+                    receipt.count,
+                    receipt.ledger_id,
+                    receipt.entry_id,
+                    error,
+                    parts,
+                )
             except InvalidFrame as broken:
                 raise ConnectionFailed(f"{broken}; the link is replaced") from broken
             if batch is not None:
@@ -475,7 +541,8 @@ class Producer(KeptLink, Closable):
         for batch in batches:
             if isinstance(batch.outcome, MagnetarError):
                 batch.failure = self._failures.add(
-                    batch.outcome, batch.count or len(batch.payloads))
+                    batch.outcome, batch.count or len(batch.payloads)
+                )
             announce(batch)
         self._for_room.wake()
         if self.on_settled is not None:
@@ -483,8 +550,10 @@ class Producer(KeptLink, Closable):
         self._wake()
 
     def _wake(self) -> None:
-        if self._waker is not None and not self._waker.done() and (
-            self._core.sendable or self._keep_alive.due
+        if (
+            self._waker is not None
+            and not self._waker.done()
+            and (self._core.sendable or self._keep_alive.due)
         ):
             self._waker.set_result(None)
 

@@ -29,15 +29,18 @@ class ProducerCache:
         return len(self._producers)
 
     async def send(
-        self, topic: str, content: bytes, properties: Mapping[str, str],
-        partition_key: str | None = None, time_to_live: Delay | None = None,
+        self,
+        topic: str,
+        content: bytes,
+        properties: Mapping[str, str],
+        partition_key: str | None = None,
+        time_to_live: Delay | None = None,
     ) -> Ticket:
         """Queue a message, waiting for room; raises the errors of opening and sending."""
         while True:
             producer = await self._producer(topic)
             try:
-                return producer.send(
-                    content, properties, partition_key, time_to_live=time_to_live)
+                return producer.send(content, properties, partition_key, time_to_live=time_to_live)
             except ProducerQueueFull:
                 await producer.ready()
 
@@ -73,7 +76,8 @@ class ProducerCache:
         while len(self._producers) > self._most:
             topic, producer = self._producers.popitem(last=False)
             task = asyncio.get_running_loop().create_task(
-                self._close(producer), name=f"magnetar: close the producer of {topic}")
+                self._close(producer), name=f"magnetar: close the producer of {topic}"
+            )
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)
 

@@ -160,8 +160,10 @@ class ProducerCore:
                 " higher one, or repeat earlier messages with a new producer of the same name"
             )
         delayed = options is not None and options.deliver_at_ms is not None
-        if batch is None or batch.delayed is not delayed or not self._fits(
-            batch, size, sequence_id
+        if (
+            batch is None
+            or batch.delayed is not delayed
+            or not self._fits(batch, size, sequence_id)
         ):
             batch = self._new_batch(sequence_id, delayed)
         if batch.sequence_ids is not None or sequence_id is not None:
@@ -176,9 +178,12 @@ class ProducerCore:
         self._added_up_to(self._upcoming(sequence_id))
         if not self.limits.batching:
             self._seal()
-        elif not delayed and batch.sequence_ids is None and (
-            batch.first_sequence_id > self._stored_before
-        ) and self._last_added >= self._last_timed_out:
+        elif (
+            not delayed
+            and batch.sequence_ids is None
+            and (batch.first_sequence_id > self._stored_before)
+            and self._last_added >= self._last_timed_out
+        ):
             eager_bytes = min(self.limits.eager_bytes, self._batch_bytes)
             until_bytes = eager_bytes if batch.size_bytes < eager_bytes else self._batch_bytes
             self._free_bytes = min(
@@ -212,8 +217,10 @@ class ProducerCore:
         at = before = 0
         while at < fitting:
             batch = self._open
-            if batch is None or batch.delayed or not self._fits(
-                batch, sizes[at] + OVERHEAD_BYTES, None
+            if (
+                batch is None
+                or batch.delayed
+                or not self._fits(batch, sizes[at] + OVERHEAD_BYTES, None)
             ):
                 batch = self._new_batch(None)
             start = len(batch.payloads)
@@ -247,8 +254,7 @@ class ProducerCore:
         size = len(encoded)
         if header.producer_name != self.producer_name:
             raise InvalidArgument(
-                f"the batch names producer {header.producer_name!r}, this is"
-                f" {self.producer_name!r}"
+                f"the batch names producer {header.producer_name!r}, this is {self.producer_name!r}"
             )
         if header.first_sequence_id <= self._last_added:
             raise InvalidArgument(
@@ -256,12 +262,14 @@ class ProducerCore:
             )
         if size > self.max_message_bytes:
             raise MessageTooLarge(f"{size} bytes; the topic allows {self.max_message_bytes}")
-        if header.uncompressed_bytes > self.max_message_bytes and (
-            largest := max_payload_bytes(encoded, header)
-        ) > self.max_message_bytes:
+        if (
+            header.uncompressed_bytes > self.max_message_bytes
+            and (largest := max_payload_bytes(encoded, header)) > self.max_message_bytes
+        ):
             raise MessageTooLarge(
                 f"a message of {largest} bytes before compression; the topic allows"
-                f" {self.max_message_bytes}")
+                f" {self.max_message_bytes}"
+            )
         if self.pending_bytes + size > self.limits.queue_bytes and self.pending_bytes:
             self._refused_bytes = size
             raise ProducerQueueFull(
@@ -294,8 +302,7 @@ class ProducerCore:
     # What the link tells.
 
     def opened(
-        self, producer_name: str, producer_epoch: int, last_sequence_id: int,
-        max_message_bytes: int,
+        self, producer_name: str, producer_epoch: int, last_sequence_id: int, max_message_bytes: int
     ) -> None:
         """A connection is ready: send everything that is not settled, oldest first."""
         self._back_to_queue()
@@ -341,7 +348,8 @@ class ProducerCore:
 
     def _set_throttled(self, throttled: bool) -> None:
         self._throttled_until_s = (
-            math.inf if throttled else min(self._throttled_until_s, self._clock.monotonic_s()))
+            math.inf if throttled else min(self._throttled_until_s, self._clock.monotonic_s())
+        )
 
     def disconnected(self) -> None:
         """The connection was lost: the outcome of batches in flight is unknown."""
@@ -371,7 +379,8 @@ class ProducerCore:
                 self._seal()
             batch = self._queue[0]
             encoded = batch.encode(
-                self.producer_name, self._codec, self._clock, counts_delays=self.counts_delays)
+                self.producer_name, self._codec, self._clock, counts_delays=self.counts_delays
+            )
             if found and size + len(encoded) > self.limits.frame_bytes:
                 break
             self._in_flight.append(self._queue.popleft())
@@ -380,8 +389,13 @@ class ProducerCore:
         return found
 
     def receipt(
-        self, first_sequence_id: int, count: int, ledger_id: int, entry_id: int,
-        error: MagnetarError | None = None, parts: Sequence[StoredPart] = (),
+        self,
+        first_sequence_id: int,
+        count: int,
+        ledger_id: int,
+        entry_id: int,
+        error: MagnetarError | None = None,
+        parts: Sequence[StoredPart] = (),
     ) -> Batch | None:
         """Handle a receipt and return the settled batch, or None if the receipt is a repetition.
 
@@ -434,10 +448,12 @@ class ProducerCore:
             return []
         self._last_timed_out = max(self._last_timed_out, self._last_added)
         self._last_added = self._last_acknowledged
-        return self.fail_all(OperationTimeout(
-            f"not acknowledged within {self.send_timeout_s:g} s; it may or may not be stored"
-            f"{because(reason)}"
-        ))
+        return self.fail_all(
+            OperationTimeout(
+                f"not acknowledged within {self.send_timeout_s:g} s; it may or may not be stored"
+                f"{because(reason)}"
+            )
+        )
 
     def fail_all(self, error: MagnetarError) -> list[Batch]:
         """Fail all messages with this error, oldest first."""

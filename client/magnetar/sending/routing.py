@@ -80,9 +80,10 @@ class RoundRobin:
     def partition(self, partitions: int) -> int:
         """The partition of the next message; does not advance."""
         ticket = self._ticket
-        if self._left <= 0 or (not self._even and (
-            self._left_bytes <= 0 or (ticket is not None and not ticket.collecting)
-        )):
+        if self._left <= 0 or (
+            not self._even
+            and (self._left_bytes <= 0 or (ticket is not None and not ticket.collecting))
+        ):
             self._begin(self.run_messages)
         return self._number % partitions
 

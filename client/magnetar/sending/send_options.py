@@ -17,15 +17,19 @@ MAX_TIME_MS = 2**63 - 1
 
 
 def options_of(
-    clock: Clock, properties: Mapping[str, str] | None = None, partition_key: str | None = None,
-    ordering_key: str | None = None, event_timestamp: int | None = None,
-    deliver_at: int | None = None, deliver_after: timedelta | float | None = None,
-    tag: str | None = None, time_to_live: timedelta | float | None = None,
+    clock: Clock,
+    properties: Mapping[str, str] | None = None,
+    partition_key: str | None = None,
+    ordering_key: str | None = None,
+    event_timestamp: int | None = None,
+    deliver_at: int | None = None,
+    deliver_after: timedelta | float | None = None,
+    tag: str | None = None,
+    time_to_live: timedelta | float | None = None,
 ) -> Options:
     """As `Producer.send` takes them; raises InvalidArgument."""
     if tag is not None and not _is_tag(tag):
-        raise InvalidArgument(
-            f"{quoted(tag)} is not a valid tag: use text without spaces, | and *")
+        raise InvalidArgument(f"{quoted(tag)} is not a valid tag: use text without spaces, | and *")
     copied = dict(properties) if properties else None
     size_bytes = 0
     for text in (partition_key, ordering_key, tag):
@@ -35,14 +39,20 @@ def options_of(
         if len(copied) > MAX_PROPERTIES:
             raise InvalidArgument(
                 f"a message has at most {MAX_PROPERTIES} properties, not {len(copied)}; move some"
-                " into its content")
+                " into its content"
+            )
         for key, value in copied.items():
             size_bytes += _text_bytes(key) + _text_bytes(value) + 8
     return Options(
-        copied, partition_key, ordering_key,
+        copied,
+        partition_key,
+        ordering_key,
         None if event_timestamp is None else _time_ms(event_timestamp),
-        _delivery_time_ms(clock, deliver_at, deliver_after), tag,
-        None if time_to_live is None else _time_to_live_ms(time_to_live), size_bytes)
+        _delivery_time_ms(clock, deliver_at, deliver_after),
+        tag,
+        None if time_to_live is None else _time_to_live_ms(time_to_live),
+        size_bytes,
+    )
 
 
 def _delivery_time_ms(
@@ -66,30 +76,37 @@ def due_ms(
         if not 0 <= deliver_at <= MAX_TIME_MS:
             raise InvalidArgument(
                 f"deliver_after is too {'long' if deliver_at > 0 else 'far in the past'}:"
-                f" {quoted(deliver_after)}; give a timedelta or seconds from now")
+                f" {quoted(deliver_after)}; give a timedelta or seconds from now"
+            )
     # In an entry 0 stands for "at once".
     return None if deliver_at is None else max(_time_ms(deliver_at), 1)
 
 
 def _is_tag(text: object) -> bool:
     """Whether a consumer can ask for it."""
-    return isinstance(text, str) and bool(text) and "|" not in text and text != "*" and not any(
-        map(str.isspace, text))
+    return (
+        isinstance(text, str)
+        and bool(text)
+        and "|" not in text
+        and text != "*"
+        and not any(map(str.isspace, text))
+    )
 
 
 def _time_ms(time_ms: int) -> int:
     if not isinstance(time_ms, int) or not 0 <= time_ms <= MAX_TIME_MS:
         raise InvalidArgument(
-            f"{quoted(time_ms)} is not a time: give whole milliseconds since the epoch")
+            f"{quoted(time_ms)} is not a time: give whole milliseconds since the epoch"
+        )
     return time_ms
 
 
 def milliseconds(span: timedelta | float) -> int:
     """Raises InvalidArgument."""
     seconds = span.total_seconds() if isinstance(span, timedelta) else span
-    if not (isinstance(seconds, int) or (
-        isinstance(seconds, float) and math.isfinite(seconds * 1000)
-    )):
+    if not (
+        isinstance(seconds, int) or (isinstance(seconds, float) and math.isfinite(seconds * 1000))
+    ):
         raise InvalidArgument(f"{quoted(span)} is not a duration: give a timedelta or seconds")
     return round(seconds * 1000)
 
@@ -101,7 +118,8 @@ def _time_to_live_ms(span: timedelta | float) -> int:
     if found > MAX_TIME_MS:
         raise InvalidArgument(
             f"time_to_live must be at most {MAX_TIME_MS // 1000:,} seconds, not {quoted(span)};"
-            " for no limit, leave it out")
+            " for no limit, leave it out"
+        )
     return found
 
 

@@ -28,7 +28,9 @@ class TopicSchedule:
         return await self._calls.cancel(self._topic, scheduled_id)
 
     async def reschedule(
-        self, scheduled_id: ScheduledId, deliver_at: int | None,
+        self,
+        scheduled_id: ScheduledId,
+        deliver_at: int | None,
         deliver_after: timedelta | float | None,
     ) -> ScheduleOutcome:
         """See `Producer.reschedule`."""
@@ -36,15 +38,15 @@ class TopicSchedule:
         if at_ms is None:
             raise InvalidArgument("give deliver_at or deliver_after as the new time")
         after_ms = 0 if deliver_after is None else max(milliseconds(deliver_after), 1)
-        return await self._calls.move(
-            self._topic, scheduled_id, at_ms, deliver_after_ms=after_ms)
+        return await self._calls.move(self._topic, scheduled_id, at_ms, deliver_after_ms=after_ms)
 
     @property
     def _calls(self) -> Schedule:
         if self._connections.sites.several:
             raise NotSupported(
                 "a scheduled id is valid only at the site that gave it; cancel or move the message"
-                " with a client for that site alone")
+                " with a client for that site alone"
+            )
         if self._made is None:
             from magnetar.admin.any_broker import AnyBroker
             from magnetar.admin.schedule import Schedule

@@ -16,5 +16,12 @@ from magnetar.sync.reader import Reader
 from magnetar.sync.ticket import Ticket, Tickets
 
 __all__ = [
-    "THREAD", "Client", "Consumer", "Producer", "PullConsumer", "Reader", "Ticket", "Tickets",
+    "THREAD",
+    "Client",
+    "Consumer",
+    "Producer",
+    "PullConsumer",
+    "Reader",
+    "Ticket",
+    "Tickets",
 ]

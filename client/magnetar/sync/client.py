@@ -78,7 +78,8 @@ class Client(Closable):
 
         async def work() -> asynchronous.Client:
             return asynchronous.Client(
-                service_url, operation_timeout_seconds=operation_timeout_seconds,
+                service_url,
+                operation_timeout_seconds=operation_timeout_seconds,
                 connection_timeout_ms=connection_timeout_ms,
                 keep_alive_interval_seconds=keep_alive_interval_seconds,
                 initial_backoff_interval_ms=initial_backoff_interval_ms,
@@ -86,10 +87,15 @@ class Client(Closable):
                 tls_trust_certs_file_path=tls_trust_certs_file_path,
                 tls_certificate_file_path=tls_certificate_file_path,
                 tls_private_key_file_path=tls_private_key_file_path,
-                tls_server_name=tls_server_name, listener_name=listener_name,
-                site_switch_seconds=site_switch_seconds, site_provider=site_provider,
-                authentication=authentication, interceptors=interceptors, clock=clock,
-                random=random)
+                tls_server_name=tls_server_name,
+                listener_name=listener_name,
+                site_switch_seconds=site_switch_seconds,
+                site_provider=site_provider,
+                authentication=authentication,
+                interceptors=interceptors,
+                clock=clock,
+                random=random,
+            )
 
         self._client = self._run(work())
         self._threads: list[HandlerThreads] = []
@@ -138,14 +144,27 @@ class Client(Closable):
         interceptors: Sequence[Interceptor] = (),
     ) -> Producer:
         """See the asynchronous `create_producer`."""
-        return Producer(self._run(self._client.create_producer(
-            topic, producer_name, initial_sequence_id=initial_sequence_id,
-            send_timeout_millis=send_timeout_millis, compression_type=compression_type,
-            batching_enabled=batching_enabled, batching_max_messages=batching_max_messages,
-            batching_max_allowed_size_in_bytes=batching_max_allowed_size_in_bytes,
-            max_pending_bytes=max_pending_bytes, properties=properties, access_mode=access_mode,
-            message_routing_mode=message_routing_mode, hashing_scheme=hashing_scheme,
-            message_router=message_router, interceptors=interceptors)))
+        return Producer(
+            self._run(
+                self._client.create_producer(
+                    topic,
+                    producer_name,
+                    initial_sequence_id=initial_sequence_id,
+                    send_timeout_millis=send_timeout_millis,
+                    compression_type=compression_type,
+                    batching_enabled=batching_enabled,
+                    batching_max_messages=batching_max_messages,
+                    batching_max_allowed_size_in_bytes=batching_max_allowed_size_in_bytes,
+                    max_pending_bytes=max_pending_bytes,
+                    properties=properties,
+                    access_mode=access_mode,
+                    message_routing_mode=message_routing_mode,
+                    hashing_scheme=hashing_scheme,
+                    message_router=message_router,
+                    interceptors=interceptors,
+                )
+            )
+        )
 
     def subscribe(
         self,
@@ -173,21 +192,35 @@ class Client(Closable):
         """See the asynchronous `subscribe`; `on_active_changed` runs in the SDK's thread."""
         tell: OnActiveChanged | None = None
         if (told := on_active_changed) is not None:
+
             def tell(consumer: AsyncConsumer, active: bool) -> object:
                 return told(Consumer(consumer), active)
 
-        return Consumer(self._run(self._client.subscribe(
-            topic, subscription_name, pattern=pattern, consumer_type=consumer_type,
-            initial_position=initial_position, consumer_name=consumer_name,
-            receiver_queue_size=receiver_queue_size,
-            negative_ack_redelivery_delay_ms=negative_ack_redelivery_delay_ms,
-            redelivery_backoff=redelivery_backoff,
-            unacked_messages_timeout_ms=unacked_messages_timeout_ms,
-            ack_grouping_time_ms=ack_grouping_time_ms,
-            replicate_subscription_state_enabled=replicate_subscription_state_enabled,
-            hold_failed_keys=hold_failed_keys, dead_letter_policy=dead_letter_policy,
-            batch_receive_policy=batch_receive_policy, on_active_changed=tell, filter=filter,
-            tags=tags, interceptors=interceptors)))
+        return Consumer(
+            self._run(
+                self._client.subscribe(
+                    topic,
+                    subscription_name,
+                    pattern=pattern,
+                    consumer_type=consumer_type,
+                    initial_position=initial_position,
+                    consumer_name=consumer_name,
+                    receiver_queue_size=receiver_queue_size,
+                    negative_ack_redelivery_delay_ms=negative_ack_redelivery_delay_ms,
+                    redelivery_backoff=redelivery_backoff,
+                    unacked_messages_timeout_ms=unacked_messages_timeout_ms,
+                    ack_grouping_time_ms=ack_grouping_time_ms,
+                    replicate_subscription_state_enabled=replicate_subscription_state_enabled,
+                    hold_failed_keys=hold_failed_keys,
+                    dead_letter_policy=dead_letter_policy,
+                    batch_receive_policy=batch_receive_policy,
+                    on_active_changed=tell,
+                    filter=filter,
+                    tags=tags,
+                    interceptors=interceptors,
+                )
+            )
+        )
 
     def create_reader(
         self,
@@ -201,10 +234,19 @@ class Client(Closable):
         tags: str = "*",
     ) -> Reader:
         """See the asynchronous `create_reader`."""
-        return Reader(self._run(self._client.create_reader(
-            topic, start_message_id, start_message_id_inclusive=start_message_id_inclusive,
-            reader_name=reader_name, receiver_queue_size=receiver_queue_size, filter=filter,
-            tags=tags)))
+        return Reader(
+            self._run(
+                self._client.create_reader(
+                    topic,
+                    start_message_id,
+                    start_message_id_inclusive=start_message_id_inclusive,
+                    reader_name=reader_name,
+                    receiver_queue_size=receiver_queue_size,
+                    filter=filter,
+                    tags=tags,
+                )
+            )
+        )
 
     def create_puller(
         self,
@@ -223,13 +265,24 @@ class Client(Closable):
         tags: str = "*",
     ) -> PullConsumer:
         """See the asynchronous `create_puller`."""
-        return PullConsumer(self._run(self._client.create_puller(
-            topic, subscription_name, consumer_type=consumer_type,
-            initial_position=initial_position, consumer_name=consumer_name,
-            lease_millis=lease_millis,
-            negative_ack_redelivery_delay_ms=negative_ack_redelivery_delay_ms,
-            redelivery_backoff=redelivery_backoff, hold_failed_keys=hold_failed_keys,
-            dead_letter_policy=dead_letter_policy, filter=filter, tags=tags)))
+        return PullConsumer(
+            self._run(
+                self._client.create_puller(
+                    topic,
+                    subscription_name,
+                    consumer_type=consumer_type,
+                    initial_position=initial_position,
+                    consumer_name=consumer_name,
+                    lease_millis=lease_millis,
+                    negative_ack_redelivery_delay_ms=negative_ack_redelivery_delay_ms,
+                    redelivery_backoff=redelivery_backoff,
+                    hold_failed_keys=hold_failed_keys,
+                    dead_letter_policy=dead_letter_policy,
+                    filter=filter,
+                    tags=tags,
+                )
+            )
+        )
 
     def redrive(
         self,
@@ -244,45 +297,78 @@ class Client(Closable):
         on_progress: Callable[[RedriveReport], None] = ignore_progress,
     ) -> RedriveReport:
         """See the asynchronous `redrive`; `on_progress` runs in the SDK's thread."""
-        return self._run(self._client.redrive(
-            dead_letter_topic, subscription=subscription, to=to, max_messages=max_messages,
-            filter=filter, tags=tags, patience_millis=patience_millis, on_progress=on_progress))
+        return self._run(
+            self._client.redrive(
+                dead_letter_topic,
+                subscription=subscription,
+                to=to,
+                max_messages=max_messages,
+                filter=filter,
+                tags=tags,
+                patience_millis=patience_millis,
+                on_progress=on_progress,
+            )
+        )
 
     def on(
-        self, topics: Topics | None, subscription: str, *,
-        consumer_type: ConsumerType = ConsumerType.Shared, concurrency: int = 1,
-        stop_timeout_s: float = STOP_TIMEOUT_S, **options: Any,
+        self,
+        topics: Topics | None,
+        subscription: str,
+        *,
+        consumer_type: ConsumerType = ConsumerType.Shared,
+        concurrency: int = 1,
+        stop_timeout_s: float = STOP_TIMEOUT_S,
+        **options: Any,
     ) -> Callable[[Function], Function]:
         """See the asynchronous `on`; a plain function runs in one of `concurrency` threads.
 
         Such a function cannot be cancelled: one that goes on beyond `stop_timeout_s` ends by
         itself, while its message is given to others. `sys.exit()` in a handler fails its message.
         """
+
         def bind(handler: Function) -> Function:
             self._client.on(
-                topics, subscription, consumer_type=consumer_type, concurrency=concurrency,
-                stop_timeout_s=stop_timeout_s, **options,
+                topics,
+                subscription,
+                consumer_type=consumer_type,
+                concurrency=concurrency,
+                stop_timeout_s=stop_timeout_s,
+                **options,
             )(self._awaitable(handler, concurrency))
             return handler
 
         return bind
 
     def request(
-        self, topic: str, content: bytes, timeout: Delay = REQUEST_TIMEOUT_S, *,
-        properties: Mapping[str, str] | None = None, partition_key: str | None = None,
+        self,
+        topic: str,
+        content: bytes,
+        timeout: Delay = REQUEST_TIMEOUT_S,
+        *,
+        properties: Mapping[str, str] | None = None,
+        partition_key: str | None = None,
     ) -> Message:
         """See the asynchronous `request`."""
-        return self._run(self._client.request(
-            topic, content, timeout, properties=properties, partition_key=partition_key))
+        return self._run(
+            self._client.request(
+                topic, content, timeout, properties=properties, partition_key=partition_key
+            )
+        )
 
     def reply(
-        self, topics: Topics | None, subscription: str = "repliers", *, concurrency: int = 1,
+        self,
+        topics: Topics | None,
+        subscription: str = "repliers",
+        *,
+        concurrency: int = 1,
         **options: Any,
     ) -> Callable[[Function], Function]:
         """See the asynchronous `reply`; a plain function runs in one of `concurrency` threads."""
+
         def bind(handler: Function) -> Function:
             self._client.reply(topics, subscription, concurrency=concurrency, **options)(
-                self._awaitable(handler, concurrency))
+                self._awaitable(handler, concurrency)
+            )
             return handler
 
         return bind
@@ -296,6 +382,7 @@ class Client(Closable):
     def run(self) -> None:
         """Serve all handlers until `stop_listeners`, an interrupt or SIGTERM; see the asynchronous
         `run`."""
+
         async def run(stop: asyncio.Event) -> None:
             await self._client._all_listeners().run(stop)
 

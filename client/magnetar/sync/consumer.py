@@ -65,7 +65,9 @@ class Consumer(Closable):
         return self._run(self._consumer.receive(timeout_millis))
 
     def receive_many(
-        self, max_messages: int = 1000, timeout_millis: int | None = None,
+        self,
+        max_messages: int = 1000,
+        timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
         """What is there, at least one message; raises as `receive`."""
@@ -118,8 +120,7 @@ class Consumer(Closable):
     ) -> None:
         """Go on from a message, a publish time in ms since the epoch, or an end; see the
         asynchronous `seek`."""
-        self._run(self._consumer.seek(
-            where, start_message_id_inclusive=start_message_id_inclusive))
+        self._run(self._consumer.seek(where, start_message_id_inclusive=start_message_id_inclusive))
 
     def last_message_id(self) -> MessageId | None:
         """The topic's last message; None when it has none."""

@@ -28,7 +28,8 @@ class HandlerThreads:
             self._executor = ThreadPoolExecutor(self._concurrency, "magnetar handler")
         try:
             return await asyncio.get_running_loop().run_in_executor(
-                self._executor, copy_context().run, call, message)
+                self._executor, copy_context().run, call, message
+            )
         except asyncio.CancelledError:
             # The thread continues. Later calls would time out while they wait for it.
             self.close()
@@ -43,6 +44,7 @@ class HandlerThreads:
 
 def in_thread(handler: Callable[[Message], object], threads: HandlerThreads) -> Asynchronous:
     """Return a handler that runs this function in a thread, with the caller's context variables."""
+
     def call(message: Message) -> object:
         with _as_failure():
             return handler(message)
@@ -59,6 +61,7 @@ def in_thread(handler: Callable[[Message], object], threads: HandlerThreads) -> 
 
 def in_loop(handler: Asynchronous) -> Asynchronous:
     """Return a handler that runs this coroutine function in the SDK's thread."""
+
     async def handle(message: Message) -> object:
         with _as_failure():
             return await handler(message)

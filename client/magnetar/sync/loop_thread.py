@@ -66,8 +66,7 @@ class LoopThread:
             wait_in_greenlet(self._loop, _cancel_all())
             return
         with suppress(TimeoutError):
-            asyncio.run_coroutine_threadsafe(_cancel_all(), self._loop).result(
-                LAST_CHANCE_S + 1.0)
+            asyncio.run_coroutine_threadsafe(_cancel_all(), self._loop).result(LAST_CHANCE_S + 1.0)
 
     def run(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run in the loop and wait; an interrupt of the caller cancels the work."""
@@ -113,7 +112,8 @@ def _new_loop() -> asyncio.AbstractEventLoop:
         if under_gevent():  # whose selectors only greenlets can wait for
             raise NotSupported(
                 "where gevent has replaced the system's calls, uvloop is needed too: pip install"
-                " uvloop") from None
+                " uvloop"
+            ) from None
         return asyncio.new_event_loop()
     return uvloop.new_event_loop()
 

@@ -86,30 +86,54 @@ class Producer(Closable):
         return self._producer.is_connected
 
     def send(
-        self, content: bytes, properties: Mapping[str, str] | None = None,
-        partition_key: str | None = None, ordering_key: str | None = None,
-        sequence_id: int | None = None, event_timestamp: int | None = None,
-        deliver_at: int | None = None, deliver_after: timedelta | float | None = None,
-        tag: str | None = None, time_to_live: timedelta | float | None = None,
+        self,
+        content: bytes,
+        properties: Mapping[str, str] | None = None,
+        partition_key: str | None = None,
+        ordering_key: str | None = None,
+        sequence_id: int | None = None,
+        event_timestamp: int | None = None,
+        deliver_at: int | None = None,
+        deliver_after: timedelta | float | None = None,
+        tag: str | None = None,
+        time_to_live: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> MessageId | ScheduledId:
         """Publish and wait until the message is durable; see the asynchronous `send`."""
         properties = with_clusters(properties, replication_clusters)
 
         async def work() -> MessageId | ScheduledId:
-            return await (await self._queued(lambda: self._producer.send(
-                content, properties, partition_key, ordering_key, sequence_id, event_timestamp,
-                deliver_at, deliver_after, tag, time_to_live)))
+            return await (
+                await self._queued(
+                    lambda: self._producer.send(
+                        content,
+                        properties,
+                        partition_key,
+                        ordering_key,
+                        sequence_id,
+                        event_timestamp,
+                        deliver_at,
+                        deliver_after,
+                        tag,
+                        time_to_live,
+                    )
+                )
+            )
 
         return self._run(work())
 
     def send_async(
-        self, content: bytes,
+        self,
+        content: bytes,
         callback: Callable[[Exception | None, MessageId | ScheduledId | None], object],
-        properties: Mapping[str, str] | None = None, partition_key: str | None = None,
-        ordering_key: str | None = None, sequence_id: int | None = None,
-        event_timestamp: int | None = None, deliver_at: int | None = None,
-        deliver_after: timedelta | float | None = None, tag: str | None = None,
+        properties: Mapping[str, str] | None = None,
+        partition_key: str | None = None,
+        ordering_key: str | None = None,
+        sequence_id: int | None = None,
+        event_timestamp: int | None = None,
+        deliver_at: int | None = None,
+        deliver_after: timedelta | float | None = None,
+        tag: str | None = None,
         time_to_live: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> None:
@@ -125,9 +149,20 @@ class Producer(Closable):
                 callback(None, message_id)
 
         async def work() -> None:
-            ticket = await self._queued(lambda: self._producer.send(
-                content, properties, partition_key, ordering_key, sequence_id, event_timestamp,
-                deliver_at, deliver_after, tag, time_to_live))
+            ticket = await self._queued(
+                lambda: self._producer.send(
+                    content,
+                    properties,
+                    partition_key,
+                    ordering_key,
+                    sequence_id,
+                    event_timestamp,
+                    deliver_at,
+                    deliver_after,
+                    tag,
+                    time_to_live,
+                )
+            )
             task = asyncio.get_running_loop().create_task(finish(ticket))
             _CALLBACKS.add(task)
             task.add_done_callback(_CALLBACKS.discard)
@@ -135,20 +170,37 @@ class Producer(Closable):
         self._run(work())
 
     def send_many(
-        self, contents: Sequence[bytes], properties: Mapping[str, str] | None = None,
-        tag: str | None = None, time_to_live: timedelta | float | None = None, *,
-        partition_key: str | None = None, ordering_key: str | None = None,
-        event_timestamp: int | None = None, deliver_at: int | None = None,
+        self,
+        contents: Sequence[bytes],
+        properties: Mapping[str, str] | None = None,
+        tag: str | None = None,
+        time_to_live: timedelta | float | None = None,
+        *,
+        partition_key: str | None = None,
+        ordering_key: str | None = None,
+        event_timestamp: int | None = None,
+        deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
     ) -> Tickets:
         """Queue messages, waiting for room only; `flush` tells whether they are durable, and so
         does the answer's `result`, with their ids."""
         properties = with_clusters(properties, replication_clusters)
-        return Tickets(self._run(self._producer.send_many(
-            contents, properties, tag, time_to_live, partition_key=partition_key,
-            ordering_key=ordering_key, event_timestamp=event_timestamp,
-            deliver_at=deliver_at, deliver_after=deliver_after)))
+        return Tickets(
+            self._run(
+                self._producer.send_many(
+                    contents,
+                    properties,
+                    tag,
+                    time_to_live,
+                    partition_key=partition_key,
+                    ordering_key=ordering_key,
+                    event_timestamp=event_timestamp,
+                    deliver_at=deliver_at,
+                    deliver_after=deliver_after,
+                )
+            )
+        )
 
     def send_batch(self, batch: bytes) -> Tickets:
         """Queue a batch encoded elsewhere, waiting for room only; see the asynchronous one."""
@@ -159,12 +211,18 @@ class Producer(Closable):
         return self._run(self._producer.cancel(scheduled_id))
 
     def reschedule(
-        self, scheduled_id: ScheduledId, *, deliver_at: int | None = None,
+        self,
+        scheduled_id: ScheduledId,
+        *,
+        deliver_at: int | None = None,
         deliver_after: timedelta | float | None = None,
     ) -> ScheduleOutcome:
         """Deliver it at another time; see the asynchronous `reschedule`."""
-        return self._run(self._producer.reschedule(
-            scheduled_id, deliver_at=deliver_at, deliver_after=deliver_after))
+        return self._run(
+            self._producer.reschedule(
+                scheduled_id, deliver_at=deliver_at, deliver_after=deliver_after
+            )
+        )
 
     def flush(self) -> None:
         """Wait until everything sent is durable; raises the first error among it."""

@@ -39,7 +39,9 @@ class Reader(Closable):
         return self._run(self._reader.read_next(timeout_millis))
 
     def read_many(
-        self, max_messages: int = 1000, timeout_millis: int | None = None,
+        self,
+        max_messages: int = 1000,
+        timeout_millis: int | None = None,
         max_bytes: int | None = None,
     ) -> list[Message]:
         """What is there, at least one message; raises as `read_next`."""
@@ -62,8 +64,7 @@ class Reader(Closable):
     ) -> None:
         """Go on from a message, a publish time in ms since the epoch, or an end; see the
         asynchronous `seek`."""
-        self._run(self._reader.seek(
-            where, start_message_id_inclusive=start_message_id_inclusive))
+        self._run(self._reader.seek(where, start_message_id_inclusive=start_message_id_inclusive))
 
     def close(self) -> None:
         """Stop reading."""

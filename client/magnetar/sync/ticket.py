@@ -33,6 +33,7 @@ class Ticket(Blocking):
     def result(self) -> MessageId | ScheduledId:
         """Wait until the message is durable; its id, any number of times, or what went wrong. It
         is a ScheduledId for a message that is to be delivered later."""
+
         async def work() -> MessageId | ScheduledId:
             return await self._ticket
 
@@ -59,6 +60,7 @@ class Tickets(Blocking):
 
     def result(self) -> list[MessageId | ScheduledId]:
         """Wait until all are durable; raises the first error among them."""
+
         async def work() -> list[MessageId | ScheduledId]:
             return await self._tickets
 

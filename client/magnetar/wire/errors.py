@@ -56,9 +56,7 @@ _CODES: dict[type[errors.MagnetarError], pb.ErrorCode.ValueType] = {
     errors.MetadataError: pb.UNAVAILABLE,
 }
 
-RETRYABLE = (
-    errors.ConnectionFailed, errors.NotOwner, errors.OperationTimeout, errors.LedgerError,
-)
+RETRYABLE = (errors.ConnectionFailed, errors.NotOwner, errors.OperationTimeout, errors.LedgerError)
 """Another attempt, possibly at another broker, may succeed."""
 
 

@@ -74,7 +74,7 @@ def _fields_2(frame: bytes) -> list[memoryview] | None:
         length, at = _read_varint(frame, at + 1, end)
         if at + length > end:
             raise InvalidFrame("a field ends beyond its frame")
-        found.append(view[at:at + length])
+        found.append(view[at : at + length])
         at += length
     return found
 
@@ -88,10 +88,19 @@ def encode_deliveries(deliveries: Sequence[Delivered]) -> bytes:
     """A `ConsumeReply` of nothing but deliveries."""
     parts: list[Buffer] = []
     for (
-        ledger_id, entry_id, entry, skip, redelivery_count, epoch, picked, suspects, last_chance
+        ledger_id,
+        entry_id,
+        entry,
+        skip,
+        redelivery_count,
+        epoch,
+        picked,
+        suspects,
+        last_chance,
     ) in deliveries:
         head = (b"\x08" + _varint(ledger_id) if ledger_id else b"") + (
-            b"\x10" + _varint(entry_id) if entry_id else b"")
+            b"\x10" + _varint(entry_id) if entry_id else b""
+        )
         if len(entry):
             head += b"\x1a" + _varint(len(entry))
         tail = b"\x22" + _varint(len(skip)) + skip if skip else b""
@@ -128,19 +137,18 @@ def _delivery(body: memoryview) -> Delivered:
             if at + number > end:
                 raise InvalidFrame("a delivery ends beyond its frame")
             if tag == 0x1A:
-                entry = body[at:at + number]
+                entry = body[at : at + number]
             elif tag == 0x22:
-                skip = bytes(body[at:at + number])
+                skip = bytes(body[at : at + number])
             else:
-                picked = bytes(body[at:at + number])
+                picked = bytes(body[at : at + number])
             at += number
         elif tag in (0x08, 0x10, 0x28, 0x30):
             numbers[tag >> 3] = number
         else:
             return _generated_delivery(bytes(body))
     entry_id = numbers[2] - (1 << 64) if numbers[2] >> 63 else numbers[2]
-    return Delivered(
-        numbers[1], entry_id, entry, skip, numbers[5] & 0xFFFFFFFF, numbers[6], picked)
+    return Delivered(numbers[1], entry_id, entry, skip, numbers[5] & 0xFFFFFFFF, numbers[6], picked)
 
 
 def _generated_delivery(body: bytes) -> Delivered:
@@ -150,7 +158,13 @@ def _generated_delivery(body: bytes) -> Delivered:
     except Exception as error:
         raise InvalidFrame(f"not a delivery: {error}") from error
     return Delivered(
-        delivery.ledger_id, delivery.entry_id, delivery.entry, delivery.skip,
-        delivery.redelivery_count, delivery.epoch, delivery.picked, delivery.suspects,
+        delivery.ledger_id,
+        delivery.entry_id,
+        delivery.entry,
+        delivery.skip,
+        delivery.redelivery_count,
+        delivery.epoch,
+        delivery.picked,
+        delivery.suspects,
         delivery.last_chance,
     )

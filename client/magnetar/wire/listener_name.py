@@ -16,5 +16,6 @@ def parse_listener_name(text: str) -> str:
     name = text.strip().lower()
     if not re.fullmatch(r"[a-z0-9_.-]{1,64}", name):
         raise InvalidArgument(
-            f"invalid listener name {text!r}; use 1 to 64 letters, digits, '-', '_' or '.'")
+            f"invalid listener name {text!r}; use 1 to 64 letters, digits, '-', '_' or '.'"
+        )
     return name

@@ -54,7 +54,13 @@ async def test_the_cache_is_bounded_in_time_and_size() -> None:
     provider, clock = Gated(is_open=True), SkippingClock()
     cached = Authenticator({"p": provider}, AuthenticationLimits(cache_s=600, cached=2), clock)
     for token, skipped_s, calls in (
-        ("a", 0, 1), ("a", 0, 1), ("a", 600, 2), ("b", 0, 3), ("c", 0, 4), ("b", 0, 4), ("a", 0, 5),
+        ("a", 0, 1),
+        ("a", 0, 1),
+        ("a", 600, 2),
+        ("b", 0, 3),
+        ("c", 0, 4),
+        ("b", 0, 4),
+        ("a", 0, 5),
     ):
         clock.skip(skipped_s)
         await cached.identify(Credentials(token))

@@ -17,7 +17,8 @@ BATCH = encode_batch("p", 0, [b"one"], publish_time_ms=1)
 
 async def test_only_a_superuser_of_a_registered_peer_stores_a_valid_copy(made: Machine) -> None:
     async with (
-        made.broker("b1", access=access()) as node, client(node, "root") as root,
+        made.broker("b1", access=access()) as node,
+        client(node, "root") as root,
         grpc.aio.insecure_channel(str(node.address), options=CLIENT_OPTIONS) as channel,
     ):
         await prepare(node)

@@ -36,9 +36,10 @@ async def test_a_producer_may_not_consume_and_learns_what_it_lacks(
         async with client(node, "app") as app:
             producer = await app.create_producer(ORDERS)
             await producer.send(b"1")
-            with pytest.raises(Unauthorized, match=(
-                rf"lacks the grant to consume on {ORDERS} .*permissions grant app consume"
-            )):
+            with pytest.raises(
+                Unauthorized,
+                match=(rf"lacks the grant to consume on {ORDERS} .*permissions grant app consume"),
+            ):
                 await app.subscribe(ORDERS, "s")
             with pytest.raises(Unauthorized, match="administrators of the tenant"):
                 await app.admin.topics.delete(ORDERS)
@@ -94,7 +95,8 @@ async def test_brokers_pass_on_who_asks_and_not_the_token(made: Machine) -> None
             assert (await boss.admin.topics.stats(ORDERS)).topic == ORDERS
             assert await boss.admin.topics.truncate(ORDERS) == 1
         caller = await two.broker.access.principal(
-            "ipv4:1.2.3.4:5", f"Bearer {KEY.sign({'sub': 'app'})}")
+            "ipv4:1.2.3.4:5", f"Bearer {KEY.sign({'sub': 'app'})}"
+        )
         passed = two.broker.access.passed_on(caller)
         assert KEY.sign({"sub": "app"}) not in passed
         seen = await one.broker.access.principal("ipv4:9.9.9.9:9", passed)
@@ -148,13 +150,20 @@ async def test_messages_do_not_leave_their_tenant_by_way_of_the_broker(made: Mac
             await root.admin.namespaces.create("other/theirs")
             with pytest.raises(Unauthorized, match=f"produce on {theirs}"):
                 await boss.subscribe(
-                    ORDERS, "s", consumer_type=ConsumerType.Shared,
-                    dead_letter_policy=DeadLetterPolicy(1, theirs))
+                    ORDERS,
+                    "s",
+                    consumer_type=ConsumerType.Shared,
+                    dead_letter_policy=DeadLetterPolicy(1, theirs),
+                )
             with pytest.raises(Unauthorized, match="namespace other/theirs"):
                 await boss.subscribe(pattern="persistent://other/theirs/.*", subscription_name="s")
             consumer = await boss.subscribe(
-                ORDERS, "s", consumer_type=ConsumerType.Shared,
-                negative_ack_redelivery_delay_ms=1, dead_letter_policy=DeadLetterPolicy(1))
+                ORDERS,
+                "s",
+                consumer_type=ConsumerType.Shared,
+                negative_ack_redelivery_delay_ms=1,
+                dead_letter_policy=DeadLetterPolicy(1),
+            )
             await (await boss.create_producer(ORDERS)).send(b"bad")
             letters = await boss.subscribe(f"{ORDERS}-s-dead", "look")
             consumer.negative_acknowledge(await consumer.receive(5_000))
@@ -162,11 +171,14 @@ async def test_messages_do_not_leave_their_tenant_by_way_of_the_broker(made: Mac
             await letters.close()
             with pytest.raises(Unauthorized, match=f"produce on {theirs}"):
                 await boss.redrive(f"{ORDERS}-s-dead", to=theirs)
-            async with aiohttp.ClientSession() as http, http.post(
-                f"http://{node.admin_address}/admin/v2/persistent/shop/sales/orders-s-dead/redrive",
-                json={"to": theirs},
-                headers={"Authorization": f"Bearer {KEY.sign({'sub': 'boss'})}"},
-            ) as answer:
+            async with (
+                aiohttp.ClientSession() as http,
+                http.post(
+                    f"http://{node.admin_address}/admin/v2/persistent/shop/sales/orders-s-dead/redrive",
+                    json={"to": theirs},
+                    headers={"Authorization": f"Bearer {KEY.sign({'sub': 'boss'})}"},
+                ) as answer,
+            ):
                 assert (answer.status, "produce on" in await answer.text()) == (403, True)
 
 
@@ -227,7 +239,8 @@ async def test_the_suggested_grant_takes_nothing_away(made: Machine) -> None:
         await prepare(node)
         async with client(node, "boss") as boss, client(node, "bill") as bill:
             await boss.admin.permissions.grant(
-                "bill", ["consume"], topic=ORDERS, subscription_prefix="b-")
+                "bill", ["consume"], topic=ORDERS, subscription_prefix="b-"
+            )
             with pytest.raises(Unauthorized, match="bill consume,produce --subscription-prefix b-"):
                 await bill.create_producer(ORDERS)
 

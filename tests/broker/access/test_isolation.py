@@ -17,8 +17,10 @@ from tests.broker.machine import Machine
 
 THEIRS = "persistent://other/sales/orders"
 FAILING = {
-    "consumer_type": ConsumerType.Shared, "negative_ack_redelivery_delay_ms": 1,
-    "dead_letter_policy": DeadLetterPolicy(1, THEIRS)}
+    "consumer_type": ConsumerType.Shared,
+    "negative_ack_redelivery_delay_ms": 1,
+    "dead_letter_policy": DeadLetterPolicy(1, THEIRS),
+}
 
 
 @pytest.fixture
@@ -116,7 +118,8 @@ async def test_by_reply_topic(root: Client, boss: Client) -> None:
     await root.start_listeners()
     by_hand = await root.subscribe(ORDERS, "by-hand")
     await (await boss.create_producer(ORDERS)).send(
-        b"planted", properties={"reply_to": THEIRS, "correlation_id": "1"})
+        b"planted", properties={"reply_to": THEIRS, "correlation_id": "1"}
+    )
 
     assert (await boss.request(ORDERS, b"honest", 30)).data == b"honest"
     with pytest.raises(InvalidArgument, match="outside the request's tenant shop"):

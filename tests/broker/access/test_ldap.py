@@ -55,21 +55,26 @@ rootdn cn=search,o=shop
 rootpw searching
 access to * by anonymous auth
 """
-ENTRIES = "\n\n".join([
-    "dn: o=shop\nobjectClass: organization",
-    *(f"dn: {dn}\nobjectClass: inetOrgPerson\nsn: x\nuid: {uid}\nuserPassword: {PASSWORD}"
-      for uid, dn in USERS.items()),
-    f"dn: cn=Shop Admins,o=shop\nobjectClass: groupOfNames\nmember: {USERS['alice']}",
-    f"dn: cn=C# Devs,o=shop\nobjectClass: groupOfNames\nmember: {USERS['alice']}",
-    "dn: cn=unix,o=shop\nobjectClass: posixGroup\ngidNumber: 1\nmemberUid: alice\n",
-])
+ENTRIES = "\n\n".join(
+    [
+        "dn: o=shop\nobjectClass: organization",
+        *(
+            f"dn: {dn}\nobjectClass: inetOrgPerson\nsn: x\nuid: {uid}\nuserPassword: {PASSWORD}"
+            for uid, dn in USERS.items()
+        ),
+        f"dn: cn=Shop Admins,o=shop\nobjectClass: groupOfNames\nmember: {USERS['alice']}",
+        f"dn: cn=C# Devs,o=shop\nobjectClass: groupOfNames\nmember: {USERS['alice']}",
+        "dn: cn=unix,o=shop\nobjectClass: posixGroup\ngidNumber: 1\nmemberUid: alice\n",
+    ]
+)
 
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Iterator[LdapSettings]:
     authority, configuration = Authority(tmp_path), tmp_path / "slapd.conf"
     configuration.write_text(
-        CONFIGURATION.format(tls=authority.issue("slapd", ("127.0.0.1",)), folder=tmp_path))
+        CONFIGURATION.format(tls=authority.issue("slapd", ("127.0.0.1",)), folder=tmp_path)
+    )
     (tmp_path / "password").write_text("searching\n")
     subprocess.run([SLAPD, "-T", "add", "-f", configuration], input=ENTRIES.encode(), check=True)
     port = free_port()
@@ -80,9 +85,14 @@ def directory(tmp_path: Path) -> Iterator[LdapSettings]:
                 assert slapd.poll() is None
                 time.sleep(0.02)
             yield LdapSettings(
-                urls, "o=shop", "UID", "cn=search,o=shop", str(tmp_path / "password"),
+                urls,
+                "o=shop",
+                "UID",
+                "cn=search,o=shop",
+                str(tmp_path / "password"),
                 ("boss=CN=shop admins, O=shop", "unix=cn=unix,o=shop", "gone=cn=gone,o=shop"),
-                authority.path)
+                authority.path,
+            )
         finally:
             slapd.kill()
 

@@ -17,14 +17,21 @@ from magnetar.identity import Credentials
 ALICE = {"type": "searchResEntry", "dn": "uid=alice,o=x", "raw_attributes": {"uid": [b"alice"]}}
 
 
-@pytest.mark.parametrize("result, of_searcher, error", [
-    (49, False, Unauthorized), (53, False, Unauthorized), (19, False, Unauthorized),
-    (51, False, ConnectionFailed), (53, True, ConnectionFailed),
-])
+@pytest.mark.parametrize(
+    "result, of_searcher, error",
+    [
+        (49, False, Unauthorized),
+        (53, False, Unauthorized),
+        (19, False, Unauthorized),
+        (51, False, ConnectionFailed),
+        (53, True, ConnectionFailed),
+    ],
+)
 async def test_a_disabled_or_locked_user_is_no_outage(tmp_path, result, of_searcher, error):
     (tmp_path / "password").write_text("searching")
     settings = LdapSettings(
-        ("ldap://127.0.0.1",), "o=x", "uid", "cn=search,o=x", str(tmp_path / "password"))
+        ("ldap://127.0.0.1",), "o=x", "uid", "cn=search,o=x", str(tmp_path / "password")
+    )
     failure = exceptions.LDAPOperationResult(result=result)
     connection = Mock(response=[ALICE])
     connection.rebind.side_effect = [failure] if of_searcher else [True, failure]
@@ -46,6 +53,7 @@ def test_a_variable_may_name_groups_with_spaces(separator):
     declare = app.command(context_settings={"auto_envvar_prefix": "X"})
     declare(with_options(*ACCESS_OPTIONS)(command))
     CliRunner().invoke(
-        app, env={"X_LDAP_GROUP_ROLE": separator.join(roles)}, catch_exceptions=False)
+        app, env={"X_LDAP_GROUP_ROLE": separator.join(roles)}, catch_exceptions=False
+    )
 
     assert found == roles

@@ -91,9 +91,12 @@ def test_the_matrix_names_only_operations_that_exist() -> None:
 
 async def test_every_rpc(node: BrokerNode) -> None:
     methods = [
-        method for module in (broker_pb2, admin_pb2)
-        for service in module.DESCRIPTOR.services_by_name.values() for method in service.methods
-        if method.name != "Hello"]
+        method
+        for module in (broker_pb2, admin_pb2)
+        for service in module.DESCRIPTOR.services_by_name.values()
+        for method in service.methods
+        if method.name != "Hello"
+    ]
     async with grpc.aio.insecure_channel(str(node.address)) as channel:
         for method, role, tenant in product(methods, ROLES, ("shop", "other")):
             call = channel.unary_unary(f"/{method.containing_service.full_name}/{method.name}")
@@ -113,7 +116,8 @@ async def test_every_route_and_page(node: BrokerNode) -> None:
     async with aiohttp.ClientSession(f"http://{node.admin_address}") as http:
         for (method, path, operation), role, tenant in product(calls, ROLES, ("shop", "other")):
             url = path.format_map(
-                defaultdict(lambda: "1", domain="persistent", tenant=tenant, namespace="sales"))
+                defaultdict(lambda: "1", domain="persistent", tenant=tenant, namespace="sales")
+            )
             async with http.request(method, url, headers=headers(role)) as answer:
                 text = await answer.text()
 

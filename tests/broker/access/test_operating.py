@@ -31,8 +31,13 @@ P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 
 async def command(node: BrokerNode, *arguments: str, given: str = "") -> str:
     done = await asyncio.to_thread(
-        CliRunner().invoke, app, ["admin", "access", *arguments, f"--url=magnetar://{node.address}"],
-        given, {"MAGNETAR_TOKEN": KEY.sign({"sub": "root"})}, catch_exceptions=False)
+        CliRunner().invoke,
+        app,
+        ["admin", "access", *arguments, f"--url=magnetar://{node.address}"],
+        given,
+        {"MAGNETAR_TOKEN": KEY.sign({"sub": "root"})},
+        catch_exceptions=False,
+    )
     assert done.exit_code == 0, done.output
     return done.stdout
 
@@ -40,7 +45,8 @@ async def command(node: BrokerNode, *arguments: str, given: str = "") -> str:
 async def test_one_token_is_revoked_at_every_broker(made: Machine) -> None:
     leaked = KEY.sign({"sub": "root", "exp": 4_000_000_000})
     async with (
-        made.broker("b1", access=access()) as one, made.broker("b2", access=access()) as two,
+        made.broker("b1", access=access()) as one,
+        made.broker("b2", access=access()) as two,
         client(one, authentication=AuthenticationToken(leaked)) as holder,
     ):
         consumer = await holder.subscribe(await topic_of(one, "t", two), "s")
@@ -76,12 +82,14 @@ async def test_a_relayed_stream_ends_with_its_key(made: Machine, tmp_path: Path)
     file.write_bytes(KEY.material)
     settings = access(token_key=str(file), limits=QUICK)
     async with (
-        made.broker("b1", access=settings) as owner, made.broker("b2", access=settings) as relay,
+        made.broker("b1", access=settings) as owner,
+        made.broker("b2", access=settings) as relay,
         grpc.aio.insecure_channel(str(relay.address)) as channel,
     ):
         producer = pb.OpenProducer(topic=await topic_of(owner, "t", relay), relay=True)
         stream = channel.stream_stream("/magnetar.v1.Broker/Produce")(
-            metadata=(("authorization", bearer("root")),))
+            metadata=(("authorization", bearer("root")),)
+        )
         await stream.write(pb.ProduceRequest(open=producer).SerializeToString())
         assert pb.ProduceReply.FromString(await stream.read()).HasField("opened")
 
@@ -101,7 +109,9 @@ async def test_any_broker_lists_who_would_be_refused(
 
         found = json.loads((await get(two, "/admin/v2/access/refused", bearer("root")))[1])
         assert {(one["brokerId"], one["role"], one["host"], one["count"]) for one in found} == {
-            ("b1", "", "127.0.0.1", 2), ("b2", r"'two\nlines'", "127.0.0.1", 1)}
+            ("b1", "", "127.0.0.1", 2),
+            ("b2", r"'two\nlines'", "127.0.0.1", 1),
+        }
         assert "(none)" in await command(two, "refused")
     assert "two\nlines" not in caplog.text
 
@@ -115,11 +125,18 @@ async def test_a_stream_without_credentials_stays_open_and_listed(made: Machine)
         await producer.send(b"1")
 
 
-@pytest.mark.parametrize("host, mode, warns", [
-    ("0.0.0.0", "off", True), ("::", "log", True), ("broker1", "off", True),
-    ("0.0.0.0", "enforce", False), ("127.0.0.1", "off", False), ("::1", "off", False),
-    ("localhost", "off", False),
-])
+@pytest.mark.parametrize(
+    "host, mode, warns",
+    [
+        ("0.0.0.0", "off", True),
+        ("::", "log", True),
+        ("broker1", "off", True),
+        ("0.0.0.0", "enforce", False),
+        ("127.0.0.1", "off", False),
+        ("::1", "off", False),
+        ("localhost", "off", False),
+    ],
+)
 def test_which_brokers_are_exposed(host: str, mode: str, warns: bool) -> None:
     assert bool(opening.exposure_warning(AccessControlMode(mode), Address(host, 1), None)) == warns
 

@@ -142,7 +142,8 @@ async def test_large_tokens_work_or_are_refused_by_their_size(
     made: Machine, caplog: pytest.LogCaptureFixture
 ) -> None:
     large, above, huge = (
-        KEY.sign({"sub": "root", "filler": "x" * size}) for size in (24_000, 26_000, 200_000))
+        KEY.sign({"sub": "root", "filler": "x" * size}) for size in (24_000, 26_000, 200_000)
+    )
     async with made.broker("b1", access=access()) as node:
         assert (await get(node, TENANTS, f"Bearer {large}"))[0] == 200
         async with client(node, authentication=AuthenticationToken(large)) as one:
@@ -164,7 +165,8 @@ async def test_the_keys_of_a_kubernetes_api_server(tmp_path: Path) -> None:
     file.write_text("first")
     async with IdentityProvider(tls=context) as api:
         settings = OidcSettings(
-            (api.url,), AUDIENCE, token_file=str(file), trust_certs=files.trust_certs)
+            (api.url,), AUDIENCE, token_file=str(file), trust_certs=files.trust_certs
+        )
         provider = OidcProvider(api.url, settings, AuthenticationLimits(timeout_s=60), clock)
         for token in ("first", "second"):
             file.write_text(token)
@@ -179,7 +181,8 @@ async def test_key_downloads_obey_retry_after() -> None:
     async with IdentityProvider() as idp:
         idp.retry_after = "300"
         provider = OidcProvider(
-            idp.url, OidcSettings((idp.url,), AUDIENCE), AuthenticationLimits(timeout_s=60), clock)
+            idp.url, OidcSettings((idp.url,), AUDIENCE), AuthenticationLimits(timeout_s=60), clock
+        )
         for _ in range(3):
             with pytest.raises(ConnectionFailed, match="status 429"):
                 await provider.identify(Credentials(idp.token()))
@@ -238,8 +241,11 @@ async def test_published_keys_rotate_and_outlast_an_outage(discovery: bool) -> N
 
 
 def users(file: Path, *arguments: str, given: str = "") -> str:
-    return CliRunner().invoke(
-        app, ["users", *arguments, "--file", str(file)], given, catch_exceptions=False).stdout
+    return (
+        CliRunner()
+        .invoke(app, ["users", *arguments, "--file", str(file)], given, catch_exceptions=False)
+        .stdout
+    )
 
 
 async def test_passwords_of_a_file(made: Machine, tmp_path: Path) -> None:
@@ -277,7 +283,8 @@ async def test_client_certificates(made: Machine, tmp_path: Path, kind: str, rol
     settings = access(certificate_role=kind, superusers=(role,))
     async with made.broker("b1", access=settings, tls=authority.issue("b", mutual=True)) as node:
         async with Client(
-            f"magnetar+tls://{node.tls_address}", tls_trust_certs_file_path=authority.path,
+            f"magnetar+tls://{node.tls_address}",
+            tls_trust_certs_file_path=authority.path,
             authentication=AuthenticationTLS(alice.certificate, alice.key),
         ) as one:
             await (await one.create_producer("orders")).send(b"1")
@@ -293,9 +300,7 @@ async def test_a_certificate_that_nobody_verified_gives_no_role(
 ) -> None:
     authority = Authority(tmp_path)
     root, settings = authority.issue("root"), access(certificate_role="cn")
-    async with (
-        made.broker("b1", access=settings, tls=root) as node, tls_client(node, root) as one,
-    ):
+    async with made.broker("b1", access=settings, tls=root) as node, tls_client(node, root) as one:
         assert (await tls_get(node, TENANTS, root))[0] == 401
         with pytest.raises(Unauthorized, match="asks who you are"):
             await one.admin.tenants.list()
@@ -308,7 +313,7 @@ async def test_the_plug_in_of_the_manual(
     blocks = dict(re.findall(r"^```(\w+)\n(.*?)^```", section, re.S | re.M))
     assert len(blocks["python"].splitlines()) <= 50
     (tmp_path / "api_keys.py").write_text(blocks["python"])
-    (group, points), = tomllib.loads(blocks["toml"])["project"]["entry-points"].items()
+    ((group, points),) = tomllib.loads(blocks["toml"])["project"]["entry-points"].items()
     installed = tmp_path / "api_keys-1.dist-info"
     installed.mkdir()
     (installed / "METADATA").write_text("Name: api-keys\nVersion: 1\n")
@@ -331,26 +336,44 @@ async def test_the_plug_in_of_the_manual(
 async def test_malformed_credentials_get_401(made: Machine) -> None:
     async with made.broker("b1", access=access()) as node:
         for header in (
-            "Bearer", "Bearer ä.ö.ü", "Bearer a.b.c", "Bearer x", "Basic !", "Basic cm9vdDo=",
-            "Broker ä", "Negotiate x", basic_header("root", "x"),
+            "Bearer",
+            "Bearer ä.ö.ü",
+            "Bearer a.b.c",
+            "Bearer x",
+            "Basic !",
+            "Basic cm9vdDo=",
+            "Broker ä",
+            "Negotiate x",
+            basic_header("root", "x"),
         ):
             assert (await get(node, TENANTS, header))[0] == 401, header
 
 
-@pytest.mark.parametrize("settings, says", [
-    ({"oidc": OidcSettings(("https://login.invalid",))}, "needs --oidc-audience"),
-    ({"oidc": OidcSettings(("http://login.invalid",), "a")}, "must be an https:// URL"),
-    ({"oidc": OidcSettings(("https://a.invalid", "https://b.invalid"), "a", token_file="t")},
-     "--oidc-token-file goes with a single"),
-    ({"oidc": OidcSettings(("https://a.invalid",), "a", trust_certs="none")}, "cannot read none"),
-    ({"token_key": str(MANUAL.parent)}, "is not named like a key"),
-    ({"certificate_role": "ou"}, "is cn, dns, uri or email"),
-    ({"users_file": "missing"}, "cannot read missing"),
-    ({"ldap": LdapSettings(("ldap://a.invalid",))}, "--ldap-base needs a distinguished name"),
-    ({"ldap": LdapSettings(("a.invalid:389",), "dc=a")}, "--ldap-url is ldaps://"),
-    ({"ldap": LdapSettings(("ldap://a.invalid",), "dc=a", group_roles=("cn=g,dc=a",))}, "ROLE=DN"),
-    ({"plugins": ("missing",)}, "no installed package has an entry point 'missing'"),
-])
+@pytest.mark.parametrize(
+    "settings, says",
+    [
+        ({"oidc": OidcSettings(("https://login.invalid",))}, "needs --oidc-audience"),
+        ({"oidc": OidcSettings(("http://login.invalid",), "a")}, "must be an https:// URL"),
+        (
+            {"oidc": OidcSettings(("https://a.invalid", "https://b.invalid"), "a", token_file="t")},
+            "--oidc-token-file goes with a single",
+        ),
+        (
+            {"oidc": OidcSettings(("https://a.invalid",), "a", trust_certs="none")},
+            "cannot read none",
+        ),
+        ({"token_key": str(MANUAL.parent)}, "is not named like a key"),
+        ({"certificate_role": "ou"}, "is cn, dns, uri or email"),
+        ({"users_file": "missing"}, "cannot read missing"),
+        ({"ldap": LdapSettings(("ldap://a.invalid",))}, "--ldap-base needs a distinguished name"),
+        ({"ldap": LdapSettings(("a.invalid:389",), "dc=a")}, "--ldap-url is ldaps://"),
+        (
+            {"ldap": LdapSettings(("ldap://a.invalid",), "dc=a", group_roles=("cn=g,dc=a",))},
+            "ROLE=DN",
+        ),
+        ({"plugins": ("missing",)}, "no installed package has an entry point 'missing'"),
+    ],
+)
 def test_bad_settings_stop_the_start(settings: dict[str, Any], says: str) -> None:
     with pytest.raises(InvalidArgument, match=says):
         dict(providers_of(AccessSettings(**settings), SystemClock()))

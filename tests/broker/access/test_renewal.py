@@ -47,9 +47,11 @@ async def until(condition):
 
 def admitted(*nodes, role="app"):
     return [
-        one for node in nodes
+        one
+        for node in nodes
         for one in (*node.broker._admissions._open, *node.broker._admissions._new)
-        if not one.session.closed and one.principal.role == role]
+        if not one.session.closed and one.principal.role == role
+    ]
 
 
 class Cluster(SimpleNamespace):
@@ -64,9 +66,12 @@ class Cluster(SimpleNamespace):
     async def renew(self):
         """Replace the token, and revoke the old one once every stream has the new one."""
         old, self.token = self.token, token()
-        await until(lambda: all(
-            one.principal.current.token_id == token_id(self.token)
-            for one in admitted(*self.nodes)))
+        await until(
+            lambda: all(
+                one.principal.current.token_id == token_id(self.token)
+                for one in admitted(*self.nodes)
+            )
+        )
         await self.root.admin.access.revoke_token(token_id(old))
         for node in self.nodes:
             node.broker._admissions._note_change()
@@ -90,14 +95,17 @@ async def start(made, monkeypatch):
                 monkeypatch.setattr(Renewals, "follow", lambda *_: None)
             nodes = [
                 await enter(made.broker(name, access=access(), limits=limits))
-                for name in ("b1", "b2")[:1 + relayed]]
+                for name in ("b1", "b2")[: 1 + relayed]
+            ]
             found = Cluster(nodes=nodes, owner=nodes[0], token=token(), failures=0)
             found.root = await enter(client(nodes[0], "root"))
             await found.root.admin.permissions.grant(
-                "app", ["produce", "consume"], namespace=NAMESPACE)
+                "app", ["produce", "consume"], namespace=NAMESPACE
+            )
             found.topic = await topic_of(nodes[0], "t", nodes[-1])
             found.app = await enter(
-                client(nodes[-1], authentication=AuthenticationToken(found.supply), **arguments))
+                client(nodes[-1], authentication=AuthenticationToken(found.supply), **arguments)
+            )
             connections = found.app._connections
             connections.settings = replace(connections.settings, only_listed=True)
             return found
@@ -142,7 +150,7 @@ async def test_a_redrive_goes_on_with_its_new_token(start, relayed, monkeypatch)
     await it.root.admin.topics.create("target")
     redriving = asyncio.ensure_future(it.app.redrive(it.topic, to="target"))
     await until(lambda: admitted(it.owner))
-    first, = admitted(it.owner)
+    (first,) = admitted(it.owner)
     await it.renew()
     assert not first.session.closed
     go_on.set()
@@ -154,12 +162,12 @@ async def test_a_certificate_is_renewed_on_open_streams(made, tmp_path, monkeypa
     authority = Authority(tmp_path)
     async with (
         made.broker(
-            "b1", access=access(certificate_role="cn"), tls=authority.issue("b", mutual=True),
+            "b1", access=access(certificate_role="cn"), tls=authority.issue("b", mutual=True)
         ) as node,
         tls_client(node, authority.issue("root")) as app,
     ):
         producer = await app.create_producer("t")
-        first, = admitted(node, role="root")
+        (first,) = admitted(node, role="root")
         old = first.principal.credentials
         authority.issue("root")
         await until(lambda: first.principal.current.credentials != old)
@@ -173,9 +181,12 @@ async def test_a_certificate_is_renewed_on_open_streams(made, tmp_path, monkeypa
 
 async def renewal(node, authorization, **fields):
     async with grpc.aio.insecure_channel(str(node.address)) as channel:
-        return pb.RenewCredentialsReply.FromString(await channel.unary_unary(RENEW_CREDENTIALS)(
-            pb.RenewCredentialsRequest(**fields).SerializeToString(),
-            metadata=[("authorization", authorization)]))
+        return pb.RenewCredentialsReply.FromString(
+            await channel.unary_unary(RENEW_CREDENTIALS)(
+                pb.RenewCredentialsRequest(**fields).SerializeToString(),
+                metadata=[("authorization", authorization)],
+            )
+        )
 
 
 def stream_ids(node):
@@ -186,7 +197,7 @@ async def test_only_valid_credentials_with_the_same_roles_renew(start):
     it = await start(renews=False)
     await it.root.close()
     await it.app.create_producer(it.topic)
-    stream, = admitted(it.owner)
+    (stream,) = admitted(it.owner)
     ids, revoked = stream_ids(it.owner), token()
     async with client(it.owner, "root") as root:
         await root.admin.access.revoke_token(token_id(revoked))
@@ -194,7 +205,8 @@ async def test_only_valid_credentials_with_the_same_roles_renew(start):
         reply = await renewal(it.owner, f"Bearer {other}", stream_ids=ids)
         assert "other roles" in reply.refused[ids[0]]
     for authorization, fields, says in [
-        (f"Bearer {revoked}", {}, "revoked"), (f"Bearer {token(exp=1)}", {}, "expired"),
+        (f"Bearer {revoked}", {}, "revoked"),
+        (f"Bearer {token(exp=1)}", {}, "expired"),
         (bearer("root"), {"ended": True}, "only brokers"),
         (bearer("app"), {"certificate": b"unverified"}, "only brokers"),
     ]:
@@ -208,7 +220,7 @@ async def test_a_renewal_that_a_balancer_sends_elsewhere_reaches_the_stream(star
     it = await start(relayed=True, renews=False)
     async with client(it.owner, "app") as app:
         await app.create_producer(it.topic)
-        stream, = admitted(it.owner)
+        (stream,) = admitted(it.owner)
         new = token()
         reply = await renewal(it.nodes[1], f"Bearer {new}", stream_ids=stream_ids(it.owner))
         assert not reply.refused and not reply.HasField("error")
@@ -220,14 +232,18 @@ def release(request, monkeypatch):
     """The release whose way of opening a consumer is used."""
     if request.param == "0.1.0":
         monkeypatch.setattr(
-            TopicConsumer, "_open_request", lambda self: self._options.open_request())
+            TopicConsumer, "_open_request", lambda self: self._options.open_request()
+        )
 
 
 async def test_a_reconnect_for_new_credentials_is_no_failure_of_messages(start, release):
     it = await start(renews=False)
     consumer = await it.app.subscribe(
-        it.topic, "s", consumer_type=ConsumerType.Shared,
-        dead_letter_policy=DeadLetterPolicy(max_deliveries=1))
+        it.topic,
+        "s",
+        consumer_type=ConsumerType.Shared,
+        dead_letter_policy=DeadLetterPolicy(max_deliveries=1),
+    )
     await (await (await it.root.create_producer(it.topic)).send_many([b"1", b"2", b"3"]))
     in_hand = await consumer.receive(WAIT_MS)
     for _ in range(2):
@@ -243,7 +259,8 @@ async def test_a_revoked_grant_is_no_failure_of_messages(start):
     it = await start()
     options = {
         "consumer_type": ConsumerType.Shared,
-        "dead_letter_policy": DeadLetterPolicy(max_deliveries=1)}
+        "dead_letter_policy": DeadLetterPolicy(max_deliveries=1),
+    }
     consumer = await it.app.subscribe(it.topic, "s", **options)
     await (await (await it.root.create_producer(it.topic)).send_many([b"1", b"2"]))
     await consumer.receive(WAIT_MS)
@@ -280,13 +297,17 @@ async def test_a_producer_keeps_its_place_over_its_reconnect(start, relayed, mod
     it = await start(relayed, renews=False)
     leader = await it.app.create_producer(it.topic, access_mode=mode)
     standby = asyncio.ensure_future(
-        it.root.create_producer(it.topic, access_mode=ProducerAccessMode.WaitForExclusive))
+        it.root.create_producer(it.topic, access_mode=ProducerAccessMode.WaitForExclusive)
+    )
     door = it.owner.broker.registry.get(it.topic).publishing.door
     await until(lambda: door.waiting)
     if relayed:  # as when only the relay can tell, because a password changed
         judge = admissions.Reauthorizer.judge
-        monkeypatch.setattr(admissions.Reauthorizer, "judge", lambda self: (
-            asyncio.sleep(0) if self is it.owner.broker._admissions else judge(self)))
+        monkeypatch.setattr(
+            admissions.Reauthorizer,
+            "judge",
+            lambda self: asyncio.sleep(0) if self is it.owner.broker._admissions else judge(self),
+        )
     await it.lapse()
     await leader.send(b"1")
     assert door.waiting == 1
@@ -305,13 +326,16 @@ async def test_a_producer_that_stays_away_loses_its_place(start):
         await leader.send(b"1")
 
 
-@pytest.mark.parametrize("meanwhile", [
-    OSError("the secret store restarts"), token(exp=1), token(nbf=2**40),
-], ids=["failing", "expired", "early"])
+@pytest.mark.parametrize(
+    "meanwhile",
+    [OSError("the secret store restarts"), token(exp=1), token(nbf=2**40)],
+    ids=["failing", "expired", "early"],
+)
 async def test_late_credentials_end_nothing(start, meanwhile, monkeypatch):
     it, refused, allow = await start(renews=False), set(), CredentialRetries.allow
     monkeypatch.setattr(
-        CredentialRetries, "allow", lambda self, error: refused.add(self) or allow(self, error))
+        CredentialRetries, "allow", lambda self, error: refused.add(self) or allow(self, error)
+    )
     consumer = await it.app.subscribe(re.compile(f"persistent://{NAMESPACE}/.*"), "s")
     producer = await it.app.create_producer(it.topic)
     puller = await it.app.create_puller(it.topic, "p")

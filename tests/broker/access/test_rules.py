@@ -40,38 +40,47 @@ def test_every_call_and_route_has_a_rule() -> None:
     assert {*OPERATIONS.values(), *routes, *PAGES.values()} <= {*RULES}
 
 
-@pytest.mark.parametrize("role, operation, resource, allowed", [
-    ("root", "tenants.create", {"tenant": "new"}, True),
-    ("root", PRODUCE, {"topic": ORDERS}, True),
-    ("boss", "tenants.create", {"tenant": "new"}, False),
-    ("boss", "namespaces.create", {"namespace": "shop/new"}, True),
-    ("boss", "namespaces.create", {"namespace": "other/new"}, False),
-    ("boss", "policies.set", {}, False),
-    ("boss", CONSUME, {"topic": ORDERS}, True),
-    ("app", PRODUCE, {"topic": ORDERS}, True),
-    ("app", PRODUCE, {"topic": f"{ORDERS}-partition-3"}, True),
-    ("app", CONSUME, {"topic": ORDERS}, False),
-    ("app", PRODUCE, {"topic": "persistent://shop/other/orders"}, False),
-    ("app", PRODUCE, {"topic": "persistent://other/sales/orders"}, False),
-    ("app", "namespaces.get", {"namespace": "shop/sales"}, False),
-    ("app", "of.a.later.version", {"topic": ORDERS}, False),
-    ("reader", CONSUME, {"topic": ORDERS, "subscription": "bill-1"}, True),
-    ("reader", CONSUME, {"topic": ORDERS, "subscription": "ship"}, False),
-    ("reader", CONSUME, {"topic": ORDERS}, False),
-    ("reader", CONSUME, {"topic": f"{ORDERS}2", "subscription": "bill-1"}, False),
-    ("reader", "topics.lookup", {"topic": ORDERS}, True),
-    ("reader", "topics.watch", {"namespace": "shop/sales"}, False),
-    ("stranger", "topics.lookup", {"topic": ORDERS}, False),
-    ("stranger", "cluster.get", {}, True),
-])
+@pytest.mark.parametrize(
+    "role, operation, resource, allowed",
+    [
+        ("root", "tenants.create", {"tenant": "new"}, True),
+        ("root", PRODUCE, {"topic": ORDERS}, True),
+        ("boss", "tenants.create", {"tenant": "new"}, False),
+        ("boss", "namespaces.create", {"namespace": "shop/new"}, True),
+        ("boss", "namespaces.create", {"namespace": "other/new"}, False),
+        ("boss", "policies.set", {}, False),
+        ("boss", CONSUME, {"topic": ORDERS}, True),
+        ("app", PRODUCE, {"topic": ORDERS}, True),
+        ("app", PRODUCE, {"topic": f"{ORDERS}-partition-3"}, True),
+        ("app", CONSUME, {"topic": ORDERS}, False),
+        ("app", PRODUCE, {"topic": "persistent://shop/other/orders"}, False),
+        ("app", PRODUCE, {"topic": "persistent://other/sales/orders"}, False),
+        ("app", "namespaces.get", {"namespace": "shop/sales"}, False),
+        ("app", "of.a.later.version", {"topic": ORDERS}, False),
+        ("reader", CONSUME, {"topic": ORDERS, "subscription": "bill-1"}, True),
+        ("reader", CONSUME, {"topic": ORDERS, "subscription": "ship"}, False),
+        ("reader", CONSUME, {"topic": ORDERS}, False),
+        ("reader", CONSUME, {"topic": f"{ORDERS}2", "subscription": "bill-1"}, False),
+        ("reader", "topics.lookup", {"topic": ORDERS}, True),
+        ("reader", "topics.watch", {"namespace": "shop/sales"}, False),
+        ("stranger", "topics.lookup", {"topic": ORDERS}, False),
+        ("stranger", "cluster.get", {}, True),
+    ],
+)
 async def test_a_role_may_do_what_it_was_granted(
     role: str, operation: str, resource: dict[str, str], allowed: bool
 ) -> None:
     store = EmbeddedStore.open(None)
     session = store.open_session()
     await TenantRepository(session).create(TenantRecord("shop", ("boss",)))
-    await NamespaceRepository(session).create(NamespaceRecord("shop", "sales", {}, (
-        Grant("app", ("produce",)), Grant("reader", ("consume",), ORDERS, "bill-"))))
+    await NamespaceRepository(session).create(
+        NamespaceRecord(
+            "shop",
+            "sales",
+            {},
+            (Grant("app", ("produce",)), Grant("reader", ("consume",), ORDERS, "bill-")),
+        )
+    )
     book = GrantCache(session)
     access = AccessControl(AccessControlMode.ENFORCE, ["root"], None, book)
     what = Resource.named(**resource)

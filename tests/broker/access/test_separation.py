@@ -30,14 +30,16 @@ async def test_metrics_can_be_reserved_for_a_role(made, roles, status) -> None:
         for path in ("/metrics", "/metrics/"):
             found = [
                 (await get(node, path, bearer(role)))[0]
-                for role in ("root", "prometheus", "boss", "app")]
+                for role in ("root", "prometheus", "boss", "app")
+            ]
             assert found == [200, 200, status, status]
 
 
 async def test_protected_limits_are_for_superusers(made) -> None:
     async with (
         made.broker("b1", access=access(protect_limits=True)) as node,
-        client(node, "root") as root, client(node, "boss") as boss,
+        client(node, "root") as root,
+        client(node, "boss") as boss,
     ):
         await prepare(node)
         for name in ("max_topics_per_namespace", "max_producers_per_topic", "backlog_quota_bytes"):
@@ -55,7 +57,8 @@ async def test_protected_limits_are_for_superusers(made) -> None:
         await root.admin.policies.set({"publish_rate_messages": 10}, topic="shop/of-topic/later")
 
         for delete, name in [
-            (boss.admin.topics.delete, ORDERS), (boss.admin.namespaces.delete, "shop/own"),
+            (boss.admin.topics.delete, ORDERS),
+            (boss.admin.namespaces.delete, "shop/own"),
             (boss.admin.namespaces.delete, "shop/of-topic"),
         ]:
             with pytest.raises(Unauthorized, match="would remove publish_rate_messages"):
@@ -70,7 +73,8 @@ async def test_protected_limits_are_for_superusers(made) -> None:
 async def test_limits_are_not_protected_by_default(made) -> None:
     async with (
         made.broker("b1", access=access()) as node,
-        client(node, "root") as root, client(node, "boss") as boss,
+        client(node, "root") as root,
+        client(node, "boss") as boss,
     ):
         await prepare(node)
         await root.admin.policies.set({"publish_rate_messages": 10}, namespace=SALES)
@@ -102,7 +106,8 @@ async def both(monkeypatch):
             found.append(SimpleNamespace(name=name, node=node, root=root, admin=root.admin))
         for site, peer in permutations(found):
             await site.admin.clusters.create(
-                peer.name, f"magnetar://{peer.node.address}", token=KEY.sign({"sub": "peer"}))
+                peer.name, f"magnetar://{peer.node.address}", token=KEY.sign({"sub": "peer"})
+            )
             await site.node.broker.peers.refresh()
         east, west = found
         policies = {"replication_clusters": "east,west", "active_cluster": "east"}
@@ -134,9 +139,11 @@ async def test_a_replication_role_has_no_other_rights(both) -> None:
     _, west = both
     async with client(west.node, "peer") as peer:
         for call in (
-            lambda: peer.admin.tenants.list(), lambda: peer.admin.clusters.delete("east"),
+            lambda: peer.admin.tenants.list(),
+            lambda: peer.admin.clusters.delete("east"),
             lambda: peer.admin.topics.create("public/default/t"),
-            lambda: peer.admin.namespaces.delete(SALES), lambda: peer.subscribe(ORDERS, "s"),
+            lambda: peer.admin.namespaces.delete(SALES),
+            lambda: peer.subscribe(ORDERS, "s"),
         ):
             with pytest.raises(Unauthorized):
                 await call()
@@ -144,10 +151,12 @@ async def test_a_replication_role_has_no_other_rights(both) -> None:
             request = pb.ShareSettingsRequest(from_cluster="east", to_cluster="west", name=name)
             with pytest.raises(Unauthorized, match="superusers"):
                 await ask(
-                    peer.admin.clusters._transport, "ShareSettings", request, pb.ShareSettingsReply)
+                    peer.admin.clusters._transport, "ShareSettings", request, pb.ShareSettingsReply
+                )
     with pytest.raises(NotPermitted, match="--replication-role boss=shop"):
         await west.node.broker.replicate(
-            Principal("east", "boss"), SimpleNamespace(topic=ORDERS), None)
+            Principal("east", "boss"), SimpleNamespace(topic=ORDERS), None
+        )
 
 
 async def test_only_brokers_publish_at_a_standby(both) -> None:
@@ -172,5 +181,9 @@ async def test_the_command_in_a_refusal_can_be_pasted(made, role) -> None:
 
     async with made.broker("b1", access=access()) as node:
         assert await words(f"persistent/shop/a/{quote('a;date')}/subscriptions") == [
-            role, "consume", "--topic", "persistent://shop/a/a;date"]
+            role,
+            "consume",
+            "--topic",
+            "persistent://shop/a/a;date",
+        ]
         assert await words("tenants/shop") == [role, "admin", "--tenant", "shop"]

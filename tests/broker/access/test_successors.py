@@ -41,6 +41,7 @@ async def test_grants_end_with_their_topic(node, root, partitions, interrupted, 
     for topic in (ORDERS, f"{ORDERS}-2"):
         await root.admin.permissions.grant("contractor", ["consume"], topic=topic)
     if interrupted:
+
         async def lost(*_):
             raise ConnectionLoss("the metadata store is away")
 

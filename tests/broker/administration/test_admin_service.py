@@ -55,10 +55,15 @@ async def test_tenants_namespaces_and_policies() -> None:
         assert await admin.tenants.list() == ("public", "shop")
         assert (await admin.tenants.get("shop")).properties == {"a": "b"}
         assert await admin.namespaces.list("shop") == ("shop/orders",)
-        assert (await admin.namespaces.get("shop/orders")).policies == set_now == {
-            "retention_minutes": 7, "deduplication": False,
-            "backlog_quota_policy": "producer_reject",
-        }
+        assert (
+            (await admin.namespaces.get("shop/orders")).policies
+            == set_now
+            == {
+                "retention_minutes": 7,
+                "deduplication": False,
+                "backlog_quota_policy": "producer_reject",
+            }
+        )
         held = {one.name: one for one in await admin.policies.effective(topic="shop/orders/x")}
         assert (held["ack_quorum"].value, held["ack_quorum"].source) == (1, "cluster")
         assert held["deduplication"].value is False
@@ -95,7 +100,9 @@ async def test_topics_subscriptions_and_messages() -> None:
         assert (await admin.topics.get("orders")).properties == {"team": "shop"}
         assert (stats.messages, stats.subscriptions[0].backlog_messages) == (3, 3)
         assert [(one.data, one.properties, one.partition_key) for one in peeked] == [
-            (b"0", {"n": "0"}, "key"), (b"1", {"n": "1"}, "key")]
+            (b"0", {"n": "0"}, "key"),
+            (b"1", {"n": "1"}, "key"),
+        ]
         assert await admin.messages.last_ids("orders") == (last,)
         assert last is not None
         assert (await admin.messages.get("orders", last)).data == b"2"
@@ -123,8 +130,11 @@ async def test_a_seek_by_an_administrator_reaches_the_consumer() -> None:
 
 async def test_any_broker_answers_any_call() -> None:
     async with (
-        world() as made, admin_served(made, "b1") as one, admin_served(made, "b2") as two,
-        Client(one.url) as first, Client(two.url) as second,
+        world() as made,
+        admin_served(made, "b1") as one,
+        admin_served(made, "b2") as two,
+        Client(one.url) as first,
+        Client(two.url) as second,
     ):
         producer = await first.create_producer("orders")
         await producer.send(b"x")
@@ -144,7 +154,9 @@ async def test_any_broker_answers_any_call() -> None:
 
 async def test_a_lost_broker_is_no_obstacle() -> None:
     async with (
-        world() as made, admin_served(made, "b1") as one, admin_served(made, "b2") as two,
+        world() as made,
+        admin_served(made, "b1") as one,
+        admin_served(made, "b2") as two,
         Client(f"{one.url},{two.address}") as client,
     ):
         await client.admin.topics.create("orders")
@@ -156,13 +168,12 @@ async def test_a_lost_broker_is_no_obstacle() -> None:
         await owner.server.stop(None)
 
         assert (await client.admin.topics.stats("orders")).owner == (
-            survivor.node.broker.settings.broker_id)
+            survivor.node.broker.settings.broker_id
+        )
 
 
 async def test_what_was_passed_on_is_not_passed_on_again() -> None:
-    async with (
-        world() as made, admin_served(made, "b1") as one, admin_served(made, "b2") as two,
-    ):
+    async with world() as made, admin_served(made, "b1") as one, admin_served(made, "b2") as two:
         await one.node.broker._topic("orders")
         request = pb.TopicRequest(topic="orders", forwarded=True).SerializeToString()
 
@@ -177,8 +188,7 @@ async def test_bad_requests_are_answered_in_words() -> None:
         with pytest.raises(InvalidFrame, match="TopicStats"):
             await raw(broker, "TopicStats", b"\xff\xff", pb.TopicStatsReply)
         with pytest.raises(InvalidArgument, match="bytes"):
-            await raw(
-                broker, "TopicStats", b"x" * (limits.REQUEST_BYTES + 1), pb.TopicStatsReply)
+            await raw(broker, "TopicStats", b"x" * (limits.REQUEST_BYTES + 1), pb.TopicStatsReply)
         await broker.node.broker._topic("orders")
         seek = pb.SeekSubscriptionRequest(topic="orders", subscription="s").SerializeToString()
         with pytest.raises(InvalidArgument, match="position or a time"):
@@ -204,8 +214,9 @@ async def test_an_unknown_outcome_is_not_tried_again(monkeypatch: pytest.MonkeyP
     methods: list[str] = []
     call_on = Connections.call_on
 
-    async def answer_is_lost(self: Connections, channel: Any, address: str, method: str,
-                             *given: Any) -> bytes:
+    async def answer_is_lost(
+        self: Connections, channel: Any, address: str, method: str, *given: Any
+    ) -> bytes:
         answer = await call_on(self, channel, address, method, *given)
         methods.append(method)
         if method.endswith("CreateSubscription") or methods.count(method) == 1:
@@ -221,7 +232,10 @@ async def test_an_unknown_outcome_is_not_tried_again(monkeypatch: pytest.MonkeyP
             await client.admin.subscriptions.create("orders", "s")
         assert await client.admin.subscriptions.list("orders") == ("s",)
         assert [method.rpartition("/")[2] for method in methods if "Hello" not in method] == [
-            "CreateSubscription", "ListSubscriptions", "ListSubscriptions"]
+            "CreateSubscription",
+            "ListSubscriptions",
+            "ListSubscriptions",
+        ]
 
 
 async def test_without_a_broker_the_call_fails_in_words() -> None:

@@ -26,16 +26,7 @@ from magnetar.errors import (
 )
 from magnetar.message_id import MessageId
 from tests.broker.administered import Directly
-from tests.broker.world import (
-    TOPIC,
-    Node,
-    Publisher,
-    Subscriber,
-    World,
-    position_of,
-    until,
-    world,
-)
+from tests.broker.world import TOPIC, Node, Publisher, Subscriber, World, position_of, until, world
 
 EARLIEST = InitialPosition.Earliest
 
@@ -76,8 +67,11 @@ async def test_a_topic_is_made_once_and_shown() -> None:
 async def test_nothing_but_create_makes_a_topic() -> None:
     async with one_broker() as (node, admin):
         for call in (
-            admin.topics.get(TOPIC), admin.topics.stats(TOPIC), admin.subscriptions.list(TOPIC),
-            admin.subscriptions.create(TOPIC, "s"), admin.messages.last_ids(TOPIC),
+            admin.topics.get(TOPIC),
+            admin.topics.stats(TOPIC),
+            admin.subscriptions.list(TOPIC),
+            admin.subscriptions.create(TOPIC, "s"),
+            admin.messages.last_ids(TOPIC),
         ):
             with pytest.raises(TopicNotFound, match="orders"):
                 await call
@@ -167,7 +161,8 @@ async def test_a_subscription_begins_where_it_is_told(where: str) -> None:
         node.clock.wall_offset_ms += 10_000
         receipt = await publisher.publish(b"1")
         start = {
-            "earliest": EARLIEST, "latest": InitialPosition.Latest,
+            "earliest": EARLIEST,
+            "latest": InitialPosition.Latest,
             "id": MessageId(-1, receipt.ledger_id, receipt.entry_id, 0),
             "time": node.clock.wall_ms() - 5_000,
         }[where]
@@ -259,7 +254,8 @@ async def test_peeking_tells_where_it_stopped_looking(monkeypatch: pytest.Monkey
 
         assert [message.data for message in stopped] == [b"0"]
         assert stopped.stopped_at == (
-            MessageId(-1, receipts[4].ledger_id, receipts[4].entry_id, 0),)
+            MessageId(-1, receipts[4].ledger_id, receipts[4].entry_id, 0),
+        )
         assert [message.data for message in enough] == [b"0"] and enough.stopped_at == ()
         assert [message.data for message in to_the_end] == [b"0", b"5"]
         assert to_the_end.stopped_at == ()
@@ -287,8 +283,10 @@ async def test_a_message_is_found_by_its_id() -> None:
 
         assert (message.data, message.data_bytes, message.sequence_id) == (b"1", 1, 1)
         assert await admin.messages.last_ids(TOPIC) == (message.message_id,)
-        for wrong in (MessageId(-1, ledger_id, entry_id + 1, 0),
-                      MessageId(-1, ledger_id, entry_id, 2)):
+        for wrong in (
+            MessageId(-1, ledger_id, entry_id + 1, 0),
+            MessageId(-1, ledger_id, entry_id, 2),
+        ):
             with pytest.raises(MessageNotFound):
                 await admin.messages.get(TOPIC, wrong)
 
@@ -302,7 +300,8 @@ async def test_another_topics_ledger_is_refused() -> None:
         await admin.subscriptions.create(TOPIC, "s", EARLIEST)
 
         for call in (
-            admin.messages.get(TOPIC, foreign), admin.subscriptions.seek(TOPIC, "s", foreign),
+            admin.messages.get(TOPIC, foreign),
+            admin.subscriptions.seek(TOPIC, "s", foreign),
             admin.subscriptions.create(TOPIC, "t", foreign),
             admin.messages.get(TOPIC, MessageId(3, receipt.ledger_id, 0, 0)),
         ):
@@ -360,13 +359,13 @@ async def test_a_call_gives_up_when_no_owner_is_found(monkeypatch: pytest.Monkey
 
     monkeypatch.setattr("broker.administration.routing.OWNER_ATTEMPTS", 3)
     async with world() as made, owner_and_other(made) as (_, other, admin, between):
+
         class Unreachable:
             @property
             def topics(self) -> object:
                 raise OwnerUnreachable("refused")
 
-        between.known[next(iter(between.known))] = type(
-            "Gone", (), {"here": Unreachable()})()  # type: ignore[assignment]
+        between.known[next(iter(between.known))] = type("Gone", (), {"here": Unreachable()})()  # type: ignore[assignment]
 
         with pytest.raises(ConnectionFailed, match=r"no broker .* refused"):
             await admin.topics.stats(TOPIC)

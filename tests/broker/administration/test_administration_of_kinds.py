@@ -25,16 +25,7 @@ from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 from tenants.policy_view import PolicyView
 from tests.broker.administered import Directly, admin_served
-from tests.broker.world import (
-    TOPIC,
-    Node,
-    Publisher,
-    Subscriber,
-    position_of,
-    settle,
-    until,
-    world,
-)
+from tests.broker.world import TOPIC, Node, Publisher, Subscriber, position_of, settle, until, world
 
 IN_MEMORY = "non-persistent://public/default/ticks"
 
@@ -66,7 +57,10 @@ async def test_a_broadcast_group_is_one_subscription_with_members() -> None:
 
         assert await admin.subscriptions.list(TOPIC) == ("group",)
         assert (group.name, group.type, group.backlog_messages) == (
-            "group", ConsumerType.Broadcast, 3)
+            "group",
+            ConsumerType.Broadcast,
+            3,
+        )
         assert [(one.name, one.backlog_messages) for one in group.members] == [("a", 2), ("b", 3)]
         assert (alone.name, alone.backlog_messages, alone.members) == ("a", 2, ())
         (told,) = (await admin.topics.stats(TOPIC)).subscriptions
@@ -84,8 +78,7 @@ async def test_one_member_or_all_are_moved() -> None:
 
         with pytest.raises(InvalidArgument, match="name one of its 2 members, such as 'a'"):
             await calls.peek(TOPIC, "group")
-        assert [one.data for one in await calls.peek(TOPIC, "group", 9, member="a")] == [
-            b"1", b"2"]
+        assert [one.data for one in await calls.peek(TOPIC, "group", 9, member="a")] == [b"1", b"2"]
         assert await calls.skip(TOPIC, "group", 1, member="b") == 1
         assert await calls.clear_backlog(TOPIC, "group") == 4
         await calls.seek(TOPIC, "group", InitialPosition.Earliest, member="b")
@@ -118,7 +111,11 @@ async def test_members_on_several_partitions_are_joined() -> None:
         for number in range(2):
             name = f"{TOPIC}-partition-{number}"
             await Subscriber.open(
-                node, "group", topic=name, kind=SubscriptionKind.BROADCAST, consumer_name="a",
+                node,
+                "group",
+                topic=name,
+                kind=SubscriptionKind.BROADCAST,
+                consumer_name="a",
                 permits=0,
             )
             await (await Publisher.open(node, "p", topic=name)).publish(b"x")
@@ -162,7 +159,10 @@ async def test_a_topic_in_memory_is_administered_as_far_as_it_goes() -> None:
         assert (stats.topic, stats.messages, stats.incoming.messages) == (IN_MEMORY, 3, 3)
         assert stats.subscriptions[0].backlog_messages == 3
         assert [one.data for one in await admin.subscriptions.peek(IN_MEMORY, "s", 9)] == [
-            b"0", b"1", b"2"]
+            b"0",
+            b"1",
+            b"2",
+        ]
         last = MessageId(-1, receipts[-1].ledger_id, receipts[-1].entry_id, 0)
         assert await admin.messages.last_ids(IN_MEMORY) == (last,)
         assert (await admin.messages.get(IN_MEMORY, last)).data == b"2"
@@ -194,7 +194,8 @@ async def test_what_a_topic_in_memory_drops_is_counted() -> None:
         assert (stats.dropped_messages, stats.subscriptions[0].dropped_messages) == (1, 1)
         with pytest.raises(MessageNotFound):
             await admin.messages.get(
-                IN_MEMORY, MessageId(-1, receipt.ledger_id, receipt.entry_id, 0))
+                IN_MEMORY, MessageId(-1, receipt.ledger_id, receipt.entry_id, 0)
+            )
 
 
 async def test_who_changed_what_is_in_the_log(caplog: pytest.LogCaptureFixture) -> None:

@@ -34,8 +34,9 @@ async def test_what_keeps_each_ledger_is_told_through_another_broker() -> None:
         reasons = {held.reason: held for held in messages.held_by}
         assert "being written" in reasons["open"].text
         assert reasons["unconsumed"].subscription == "s"
-        assert any(one.use == "state" and one.held_by[0].reason == "in_use"
-                   for one in report.ledgers)
+        assert any(
+            one.use == "state" and one.held_by[0].reason == "in_use" for one in report.ledgers
+        )
 
         await admin.subscriptions.clear_backlog(TOPIC, "s")
         await (await owner.topic()).log.managed.roll()

@@ -33,9 +33,15 @@ async def test_topics_in_memory_of_every_broker_are_listed() -> None:
 
         for admin in admins:
             assert names(await admin.topics.list(NAMESPACE)) == [
-                IN_MEMORY("of-b1"), IN_MEMORY("of-b2"), IN_MEMORY("of-b3"), STORED("a")]
+                IN_MEMORY("of-b1"),
+                IN_MEMORY("of-b2"),
+                IN_MEMORY("of-b3"),
+                STORED("a"),
+            ]
         assert names(await admins[1].topics.list(NAMESPACE, "of-b[23]")) == [
-            IN_MEMORY("of-b2"), IN_MEMORY("of-b3")]
+            IN_MEMORY("of-b2"),
+            IN_MEMORY("of-b3"),
+        ]
 
 
 async def test_pages_go_over_both_kinds() -> None:
@@ -45,8 +51,14 @@ async def test_pages_go_over_both_kinds() -> None:
         for local in ("a", "b", "c"):
             await node.broker.registry.obtain(IN_MEMORY(local))
             await admin.topics.create(STORED(local))
-        expected = [IN_MEMORY("a"), IN_MEMORY("b"), IN_MEMORY("c"),
-                    STORED("a"), STORED("b"), STORED("c")]
+        expected = [
+            IN_MEMORY("a"),
+            IN_MEMORY("b"),
+            IN_MEMORY("c"),
+            STORED("a"),
+            STORED("b"),
+            STORED("c"),
+        ]
 
         for size in range(1, 8):
             found, page = list[str](), ""

@@ -27,12 +27,7 @@ from magnetar.errors import (
 )
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
-from metadata.tenants import (
-    NamespaceRecord,
-    NamespaceRepository,
-    TenantRecord,
-    TenantRepository,
-)
+from metadata.tenants import NamespaceRecord, NamespaceRepository, TenantRecord, TenantRepository
 from metadata.topics import TopicRepository
 from tenants.administration import TenantAdministration
 from tenants.policy_view import PolicyView
@@ -119,7 +114,8 @@ async def test_an_id_leads_to_its_partition() -> None:
         assert (await admin.messages.get(TOPIC, second)).data == b"1"
         assert (await admin.messages.get(PARTITIONS[0], first)).data == b"0"
         for topic, wrong in (
-            (TOPIC, MessageId(-1, *_position(first))), (PARTITIONS[0], second),
+            (TOPIC, MessageId(-1, *_position(first))),
+            (PARTITIONS[0], second),
             (TOPIC, MessageId(7, *_position(first))),
             (TOPIC, MessageId(1, *_position(first))),  # the other partition's ledger
         ):
@@ -159,7 +155,8 @@ async def test_during_an_upgrade_an_error_tells_how_far_the_call_came(monkeypatc
             raise OperationTimeout("no answer")
 
         create, topic.create_subscription = (  # type: ignore[method-assign]
-            topic.create_subscription, silent
+            topic.create_subscription,
+            silent,
         )
 
         with pytest.raises(OperationTimeout, match="2 of 3 partitions were done"):

@@ -18,9 +18,14 @@ ANYWHERE: Allowed = defaultdict(lambda: frozenset("abcdefgh"))
 
 def brokers(**loads: list[float]) -> list[BrokerLoad]:
     return [
-        BrokerLoad(name, sum(topics), len(topics), tuple(
-            TopicLoad(f"{name}{number}", load) for number, load in enumerate(topics)))
-        for name, topics in loads.items()]
+        BrokerLoad(
+            name,
+            sum(topics),
+            len(topics),
+            tuple(TopicLoad(f"{name}{number}", load) for number, load in enumerate(topics)),
+        )
+        for name, topics in loads.items()
+    ]
 
 
 def moves_of(loads: list[BrokerLoad], allowed: Allowed = ANYWHERE) -> list[Move]:
@@ -43,13 +48,16 @@ def test_new_brokers_get_their_share_with_the_fewest_moves() -> None:
     assert [one.load for one in after(loads, moves)] == [30] * 4
 
 
-@pytest.mark.parametrize("loads", [
-    pytest.param(brokers(a=[1] * 9, b=[]), id="nearly idle"),
-    pytest.param(brokers(a=[1_000], b=[]), id="one topic"),
-    pytest.param(brokers(a=[100, 101], b=[99]), id="roles would swap"),
-    pytest.param(brokers(a=[100, 100]), id="one broker"),
-    pytest.param([], id="no answers"),
-])
+@pytest.mark.parametrize(
+    "loads",
+    [
+        pytest.param(brokers(a=[1] * 9, b=[]), id="nearly idle"),
+        pytest.param(brokers(a=[1_000], b=[]), id="one topic"),
+        pytest.param(brokers(a=[100, 101], b=[99]), id="roles would swap"),
+        pytest.param(brokers(a=[100, 100]), id="one broker"),
+        pytest.param([], id="no answers"),
+    ],
+)
 def test_nothing_moves_without_a_gain(loads: list[BrokerLoad]) -> None:
     assert moves_of(loads) == []
 
@@ -86,16 +94,20 @@ def test_an_isolated_group_is_balanced_on_its_own() -> None:
     loads = brokers(a=[10, 10], b=[], c=[500, 500], d=[])
     allowed = {
         **dict.fromkeys(["a0", "a1"], frozenset("ab")),
-        **dict.fromkeys(["c0", "c1"], frozenset("c"))}
+        **dict.fromkeys(["c0", "c1"], frozenset("c")),
+    }
     assert moves_of(loads, allowed) == [Move("a0", "a", "b")]
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_any_start_ends_even_and_then_rests(seed: int) -> None:
     chance = Random(seed)
-    loads = brokers(**{
-        name: [chance.uniform(1, 100) for _ in range(chance.choice((0, 20, 60)))]
-        for name in "abcdefgh"})
+    loads = brokers(
+        **{
+            name: [chance.uniform(1, 100) for _ in range(chance.choice((0, 20, 60)))]
+            for name in "abcdefgh"
+        }
+    )
     loads = after(loads, moves_of(loads))
     assert max(one.load for one in loads) <= 1.2 * sum(one.load for one in loads) / len(loads)
     assert moves_of(loads) == []

@@ -21,15 +21,19 @@ PATIENT = BrokerLimits(balance=BalanceLimits(settle_s=60, stop_s=60, call_timeou
 
 async def acquainted(*nodes: BrokerNode) -> None:
     """Wait until all know each other, and know that none is draining."""
-    await until(lambda: all(
-        node.broker is not None
-        and [one.draining for one in node.broker.directory.all()] == [False] * len(nodes)
-        for node in nodes))
+    await until(
+        lambda: all(
+            node.broker is not None
+            and [one.draining for one in node.broker.directory.all()] == [False] * len(nodes)
+            for node in nodes
+        )
+    )
 
 
 async def test_clients_follow_a_stopping_broker_to_one_that_is_not_in_their_url() -> None:
     async with (
-        machine() as made, made.broker("b1", limits=PATIENT) as old,
+        machine() as made,
+        made.broker("b1", limits=PATIENT) as old,
         Client(f"magnetar://{old.address}") as client,
     ):
         consumer = await client.subscribe("orders", "s")
@@ -55,14 +59,17 @@ async def test_nothing_is_repeated_or_counted_as_failed(kind: ConsumerType) -> N
             consumer.acknowledge(message)
 
     async with (
-        machine() as made, made.broker("b1", limits=PATIENT) as one,
+        machine() as made,
+        made.broker("b1", limits=PATIENT) as one,
         made.broker("b2", limits=PATIENT) as other,
-        Client(f"magnetar://{one.address}") as client, asyncio.TaskGroup() as group,
+        Client(f"magnetar://{one.address}") as client,
+        asyncio.TaskGroup() as group,
     ):
         await client.admin.policies.set({"deduplication": False}, namespace="public/default")
         workers = [
             group.create_task(work(await client.subscribe("orders", "s", consumer_type=kind)))
-            for _ in range(3)]
+            for _ in range(3)
+        ]
         producer, sent = await client.create_producer("orders"), 0
         for name in ("b1", "b2", "b1", "b2"):
             await acquainted(one, other)
@@ -82,10 +89,13 @@ async def test_nothing_is_repeated_or_counted_as_failed(kind: ConsumerType) -> N
 
 async def test_operators_drain_and_resume_by_command_and_by_rest() -> None:
     async with (
-        machine() as made, made.broker("b1") as one, made.broker("b2") as other,
+        machine() as made,
+        made.broker("b1") as one,
+        made.broker("b2") as other,
         Client(url := f"magnetar://{other.address}") as client,
         aiohttp.ClientSession(f"http://{other.admin_address}/admin/v2/brokers/") as http,
     ):
+
         async def command(*words: str) -> str:
             done = await asyncio.to_thread(CliRunner().invoke, brokers, [*words, "--url", url])
             assert done.exit_code == 0, done.output

@@ -39,7 +39,8 @@ async def pair(made: World, **changes: float) -> tuple[Node, Node]:
     limits = BrokerLimits(balance=replace(LIMITS, **changes))  # type: ignore[arg-type]
     return (
         await made.broker("b1", limits=limits, connect=connect),
-        await made.broker("b2", limits=limits, connect=connect))
+        await made.broker("b2", limits=limits, connect=connect),
+    )
 
 
 async def test_the_successor_continues_where_the_owner_stopped() -> None:
@@ -222,8 +223,11 @@ async def test_the_leader_lets_no_waiting_producer_overtake_shared_ones() -> Non
         node, _ = await pair(made, cooldown_s=0)
         shared, queued = await Publisher.open(node), asyncio.Event()
         await shared.publish(b"a")
-        waiting = asyncio.ensure_future(Publisher.open(
-            node, "w", access=Access(AccessMode.WAIT_FOR_EXCLUSIVE, waiting=queued.set)))
+        waiting = asyncio.ensure_future(
+            Publisher.open(
+                node, "w", access=Access(AccessMode.WAIT_FOR_EXCLUSIVE, waiting=queued.set)
+            )
+        )
         await queued.wait()
         assert not (await node.broker.balancer.load()).movable
 
@@ -236,7 +240,9 @@ async def owners(node: Node, namespace: str) -> set[str]:
     """Where new topics of both kinds go."""
     return {
         (await node.broker.lookup(SYSTEM, f"{kind}://{namespace}/t{number}")).owner_address
-        for kind in ("persistent", "non-persistent") for number in range(10)}
+        for kind in ("persistent", "non-persistent")
+        for number in range(10)
+    }
 
 
 async def test_a_drained_broker_is_empty_and_leaves_the_hash() -> None:
@@ -261,7 +267,8 @@ async def test_an_isolation_policy_moves_topics_and_places_new_ones() -> None:
         producer = await Publisher.open(old)
 
         await TenantAdministration(old.session).change_namespace_policies(
-            "public", "default", {"primary_brokers": "*2"})
+            "public", "default", {"primary_brokers": "*2"}
+        )
 
         await until(lambda: bool(producer.ended) and new.broker.registry.get(TOPIC) is not None)
         assert await owners(old, "public/default") == {str(new.broker.address)}

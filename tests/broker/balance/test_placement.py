@@ -19,30 +19,35 @@ from metadata.levels import HAND_OFF, REPLICATION
 def brokers(names: str, draining: str = "") -> Brokers:
     return tuple(
         BrokerRegistration(BrokerId(name), "1", Address(name, 1), draining=name in draining.split())
-        for name in names.split())
+        for name in names.split()
+    )
 
 
 def ids(found: Brokers) -> str:
     return " ".join(one.broker_id for one in found)
 
 
-@pytest.mark.parametrize(("rule", "draining", "expected"), [
-    (Rule(), "a", "b gold-1 gold-2"),
-    (Rule(), "a b gold-1 gold-2", "a b gold-1 gold-2"),
-    (Rule("gold-*"), "", "gold-1 gold-2"),
-    (Rule("!gold-*"), "", "a b"),
-    (Rule("a, gold-*,!gold-2,"), "", "a gold-1"),
-    (Rule("gold-*", "b"), "gold-1", "gold-2"),
-    (Rule("gold-*", "b"), "gold-1 gold-2", "b"),
-    (Rule("x", "y"), "a", "b gold-1 gold-2"),
-])
+@pytest.mark.parametrize(
+    ("rule", "draining", "expected"),
+    [
+        (Rule(), "a", "b gold-1 gold-2"),
+        (Rule(), "a b gold-1 gold-2", "a b gold-1 gold-2"),
+        (Rule("gold-*"), "", "gold-1 gold-2"),
+        (Rule("!gold-*"), "", "a b"),
+        (Rule("a, gold-*,!gold-2,"), "", "a gold-1"),
+        (Rule("gold-*", "b"), "gold-1", "gold-2"),
+        (Rule("gold-*", "b"), "gold-1 gold-2", "b"),
+        (Rule("x", "y"), "a", "b gold-1 gold-2"),
+    ],
+)
 def test_isolation(rule: Rule, draining: str, expected: str) -> None:
     assert ids(eligible("t/n", rule, brokers("a b gold-1 gold-2", draining))) == expected
 
 
-@pytest.mark.parametrize(("names", "members_per_broker"), [
-    ("a b c d e f g", [1] * 7), ("a b c", [1, 1, 1]), ("a b", [1, 2]), ("a", [3]),
-])
+@pytest.mark.parametrize(
+    ("names", "members_per_broker"),
+    [("a b c d e f g", [1] * 7), ("a b c", [1, 1, 1]), ("a b", [1, 2]), ("a", [3])],
+)
 def test_an_anti_affinity_group_shares_only_when_brokers_are_too_few(
     names: str, members_per_broker: list[int]
 ) -> None:

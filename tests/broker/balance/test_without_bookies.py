@@ -21,7 +21,8 @@ from tests.broker.world import TOPIC, Publisher, until, world
 async def pair(made):
     def connect(broker):
         return next(
-            one.broker.balancer for one in made.nodes if one.broker.address == broker.address)
+            one.broker.balancer for one in made.nodes if one.broker.address == broker.address
+        )
 
     limits = BrokerLimits(balance=LIMITS, drain_timeout_s=0.01)
     return [await made.broker(name, limits=limits, connect=connect) for name in ("b1", "b2")]
@@ -81,9 +82,12 @@ async def test_a_drain_moves_a_topic_that_cannot_be_loaded(retries):
 async def test_the_broker_names_a_bookie_for_as_long_as_it_cannot_connect(monkeypatch):
     monkeypatch.setattr(health, "LINK_CHECK_S", 0.01)
     async with (
-        machine() as made, made.broker("b1") as node, aiohttp.ClientSession() as http,
+        machine() as made,
+        made.broker("b1") as node,
+        aiohttp.ClientSession() as http,
         Client(f"magnetar://{node.address}") as client,
     ):
+
         async def page():
             return await (await http.get(f"http://{node.admin_address}/readyz")).text()
 
@@ -100,7 +104,8 @@ async def test_the_broker_names_a_bookie_for_as_long_as_it_cannot_connect(monkey
             await eventually(registered, ("k1",))
             assert await page() == (
                 "ready, but no messages can be stored: 1 bookies must take a message, and 0 do\n"
-                "WARNING: this broker cannot connect to these bookies: k1\n")
+                "WARNING: this broker cannot connect to these bookies: k1\n"
+            )
 
         await eventually(registered, ())
         assert await page() == "ready\n"

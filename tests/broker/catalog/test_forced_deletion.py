@@ -19,7 +19,9 @@ async def test_a_record_that_changes_during_a_forced_deletion_is_still_deleted(m
         return await update(self, record, version)
 
     async with (
-        machine() as made, made.broker("b1") as node, Client(f"magnetar://{node.address}") as client
+        machine() as made,
+        made.broker("b1") as node,
+        Client(f"magnetar://{node.address}") as client,
     ):
         topics = client.admin.topics
         await topics.create("orders")

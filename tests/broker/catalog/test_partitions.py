@@ -8,11 +8,7 @@ import pytest
 
 from broker.api import SYSTEM, OpenConsumer
 from broker.catalog.topic_catalog import CatalogTopic, TopicCatalog
-from magnetar.errors import (
-    InvalidArgument,
-    ResourceExists,
-    TopicNotFound,
-)
+from magnetar.errors import InvalidArgument, ResourceExists, TopicNotFound
 from magnetar.topic import TopicName
 from metadata import paths
 from metadata.tenants import NamespaceRecord, NamespaceRepository, TenantRecord, TenantRepository
@@ -86,8 +82,10 @@ async def test_a_name_is_taken_once() -> None:
         with pytest.raises(ResourceExists, match="exists, without partitions"):
             await catalog.create_topic(TopicName.parse("plain"), 2)
         for wrong, partitions in (
-            ("orders-partition-1", 0), ("non-persistent://public/default/x", 0),
-            ("many", 10_001), ("many", -1),
+            ("orders-partition-1", 0),
+            ("non-persistent://public/default/x", 0),
+            ("many", 10_001),
+            ("many", -1),
         ):
             with pytest.raises(InvalidArgument):
                 await catalog.create_topic(TopicName.parse(wrong), partitions)
@@ -107,8 +105,10 @@ async def test_of_two_brokers_one_decides_what_a_name_is() -> None:
         two = await made.broker("b2")
 
         results = await asyncio.gather(
-            one.broker.catalog.create_topic(ORDERS), two.broker.catalog.create_topic(ORDERS, 2),
-            one.broker.catalog.obtain(ORDERS), return_exceptions=True,
+            one.broker.catalog.create_topic(ORDERS),
+            two.broker.catalog.create_topic(ORDERS, 2),
+            one.broker.catalog.obtain(ORDERS),
+            return_exceptions=True,
         )
 
         assert sum(isinstance(result, ResourceExists) for result in results) == 1
@@ -121,9 +121,11 @@ async def test_the_policy_decides_what_comes_into_being_by_use() -> None:
         node = await made.broker(policies=TopicPolicies(auto_create_partitions=4))
         await TenantRepository(node.session).create(TenantRecord("t"))
         await NamespaceRepository(node.session).create(
-            NamespaceRecord("t", "plain", {"auto_create_partitions": 0}))
+            NamespaceRecord("t", "plain", {"auto_create_partitions": 0})
+        )
         await NamespaceRepository(node.session).create(
-            NamespaceRecord("t", "none", {"auto_create_topics": False}))
+            NamespaceRecord("t", "none", {"auto_create_topics": False})
+        )
 
         assert (await node.broker.lookup(SYSTEM, "a")).partitions == 4
         assert (await node.broker.lookup(SYSTEM, "t/plain/a")).partitions == 0
@@ -146,7 +148,10 @@ async def test_what_must_exist_is_not_made_but_for_a_partition_of_what_does() ->
             with pytest.raises(TopicNotFound):
                 await node.broker.open_consumer(
                     SYSTEM,
-                    OpenConsumer(absent, "s", must_exist=True), lambda _: None, lambda _: None)
+                    OpenConsumer(absent, "s", must_exist=True),
+                    lambda _: None,
+                    lambda _: None,
+                )
         assert await names(node) == []
 
         await node.broker.catalog.create_topic(ORDERS, 3)
@@ -164,7 +169,8 @@ async def test_topics_are_listed_without_their_partitions() -> None:
         await node.broker.lookup(SYSTEM, "zebras")
 
         orders, eu, zebras = (
-            CatalogTopic(TOPIC, 3), CatalogTopic(f"{TOPIC}-eu"),
+            CatalogTopic(TOPIC, 3),
+            CatalogTopic(f"{TOPIC}-eu"),
             CatalogTopic("persistent://public/default/zebras"),
         )
         assert await names(node) == [orders, eu, zebras]
@@ -181,7 +187,8 @@ async def test_no_partition_comes_into_being_while_the_topic_is_deleted() -> Non
         await catalog.create_topic(ORDERS, 2)
 
         assert await catalog.close_partitions(ORDERS) == [
-            ORDERS.with_partition(0), ORDERS.with_partition(1)
+            ORDERS.with_partition(0),
+            ORDERS.with_partition(1),
         ]
         with pytest.raises(TopicNotFound, match="being deleted"):
             await node.broker.lookup(SYSTEM, partition(0))

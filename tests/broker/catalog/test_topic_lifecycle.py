@@ -76,7 +76,9 @@ async def test_a_terminated_topic_ends_after_its_last_message() -> None:
 
         assert ended_at is not None
         assert (ended_at.ledger_id, ended_at.entry_id, ended_at.batch_index) == (
-            last.ledger_id, last.entry_id, 1
+            last.ledger_id,
+            last.entry_id,
+            1,
         )
         assert isinstance(await refused(publisher), TopicTerminated)
         with pytest.raises(TopicTerminated):
@@ -438,7 +440,9 @@ async def test_who_finishes_a_deletion_late_spares_the_topic_that_was_made_again
         late, quick = await made.broker("b2"), await made.broker("b3")
         store = PausedStore(late.session)
         deletion = TopicDeletion(
-            store, late.broker.catalog, late.broker.ledgers,  # type: ignore[arg-type]
+            store,
+            late.broker.catalog,
+            late.broker.ledgers,  # type: ignore[arg-type]
             late.broker._me,
         )
         first_look = store.pause("get", paths.topic(TOPIC))

@@ -271,8 +271,11 @@ async def test_a_forced_deletion_makes_no_dead_letters_of_prefetched_messages(pa
 
         await eventually(delivered, 12)
         served = [
-            topic.state.subscriptions["s"] for node in here.nodes
-            for topic in node.broker.registry.all() if "s" in topic.state.subscriptions]
+            topic.state.subscriptions["s"]
+            for node in here.nodes
+            for topic in node.broker.registry.all()
+            if "s" in topic.state.subscriptions
+        ]
 
         await here.admin.subscriptions.delete(TOPIC, "s", force=True)
 
@@ -359,7 +362,8 @@ async def test_a_second_filter_is_refused_in_every_partition():
 async def test_a_subscription_that_one_partition_refuses_is_created_in_none():
     async with site(3) as here:
         await here.client.subscribe(
-            f"{TOPIC}-partition-2", "s", consumer_type=ConsumerType.Broadcast, consumer_name="web")
+            f"{TOPIC}-partition-2", "s", consumer_type=ConsumerType.Broadcast, consumer_name="web"
+        )
 
         with pytest.raises(ConsumerBusy, match="broadcast group"):
             await here.client.subscribe(TOPIC, "s")
@@ -447,7 +451,8 @@ async def test_a_delayed_message_that_slips_in_only_postpones_the_termination(mo
 async def test_a_worker_that_reconnects_first_keeps_the_policy_of_another(partitions, held_back):
     async with site(partitions) as here:
         first = await here.client.subscribe(
-            TOPIC, "s", consumer_name="first", dead_letter_policy=DeadLetterPolicy(3), **SHARED)
+            TOPIC, "s", consumer_name="first", dead_letter_policy=DeadLetterPolicy(3), **SHARED
+        )
         await here.client.subscribe(TOPIC, "s", consumer_name="second", **SHARED)
         await here.admin.policies.set({"consumer_return_ms": 0}, topic=TOPIC)
         held_back.add("first")
@@ -491,8 +496,10 @@ async def test_a_consumer_that_is_expected_back_keeps_its_subscription(
 
 
 @both_kinds
-@pytest.mark.parametrize(("change", "error"), [
-    ("filter", InvalidArgument), ("delete", SubscriptionNotFound), ("replace", ConsumerBusy)])
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [("filter", InvalidArgument), ("delete", SubscriptionNotFound), ("replace", ConsumerBusy)],
+)
 async def test_a_consumer_that_lost_its_subscription_gets_an_error(
     partitions, change, error, held_back
 ):
@@ -523,7 +530,8 @@ async def test_a_puller_neither_changes_nor_re_creates_its_subscription(partitio
     async with site(partitions) as here:
         await here.admin.policies.set({"consumer_return_ms": 0}, topic=TOPIC)
         careful = await here.client.create_puller(
-            TOPIC, "s", dead_letter_policy=DeadLetterPolicy(3))
+            TOPIC, "s", dead_letter_policy=DeadLetterPolicy(3)
+        )
         plain = await here.client.create_puller(TOPIC, "s")
         await careful.pull()
         await plain.pull()
@@ -593,8 +601,11 @@ async def test_a_consumer_creates_or_changes_its_subscription_once_for_all_parti
 async def test_the_record_of_a_groups_deletion_names_each_member_once(failing):
     async with site(4) as here:
         for member in ("ann", "bob"):
-            await (await here.client.subscribe(
-                TOPIC, "s", consumer_type=ConsumerType.Broadcast, consumer_name=member)).close()
+            await (
+                await here.client.subscribe(
+                    TOPIC, "s", consumer_type=ConsumerType.Broadcast, consumer_name=member
+                )
+            ).close()
         failing.add(3)
         with pytest.raises(ConnectionFailed, match="will be finished"):
             await here.admin.subscriptions.delete(TOPIC, "s")

@@ -196,7 +196,8 @@ async def test_nobody_left_leaves_no_watch_and_no_task() -> None:
         node = await made.broker(limits=QUICK)
         before = len(asyncio.all_tasks())
         watching = [
-            await Watching.open(node, ANY), await Watching.open(node, ANY, [ORDERS]),
+            await Watching.open(node, ANY),
+            await Watching.open(node, ANY, [ORDERS]),
             await Watching.open(node, topics=[ORDERS]),
         ]
         for one in watching:
@@ -217,9 +218,9 @@ async def test_nobody_left_leaves_no_watch_and_no_task() -> None:
 
 async def test_what_cannot_be_watched_is_refused() -> None:
     async with world() as made:
-        node = await made.broker(limits=replace(
-            QUICK, topic_watchers=2, topics_per_watch=1, watched_names=1
-        ))
+        node = await made.broker(
+            limits=replace(QUICK, topic_watchers=2, topics_per_watch=1, watched_names=1)
+        )
         for pattern, topics, namespace, error in (
             ("(", (), NAMESPACE, InvalidArgument),
             ("", (), NAMESPACE, InvalidArgument),
@@ -282,7 +283,8 @@ async def test_a_stream_tells_what_there_is_and_leaves_nothing_behind() -> None:
         catalog = broker.node.broker.catalog
         await catalog.create_topic(named("orders"), 2)
         request = pb.WatchTopicsRequest(
-            namespace=NAMESPACE, pattern=r"persistent://public/default/orders(-\w+)?",
+            namespace=NAMESPACE,
+            pattern=r"persistent://public/default/orders(-\w+)?",
             topics=[full("zebras")],
         )
         stream = Stream(channel, request)

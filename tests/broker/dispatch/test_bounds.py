@@ -43,9 +43,7 @@ async def reasons(node: Node) -> set[Block]:
 
 
 def warnings(caplog: pytest.LogCaptureFixture) -> Sequence[str]:
-    return [
-        record.message for record in caplog.records if "subscription s:" in record.message
-    ]
+    return [record.message for record in caplog.records if "subscription s:" in record.message]
 
 
 async def publish(publisher: Publisher, count: int) -> None:
@@ -54,10 +52,15 @@ async def publish(publisher: Publisher, count: int) -> None:
     await settle()
 
 
-@pytest.mark.parametrize("kind", [
-    SubscriptionKind.EXCLUSIVE, SubscriptionKind.FAILOVER, SubscriptionKind.SHARED,
-    SubscriptionKind.KEY_SHARED,
-])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        SubscriptionKind.EXCLUSIVE,
+        SubscriptionKind.FAILOVER,
+        SubscriptionKind.SHARED,
+        SubscriptionKind.KEY_SHARED,
+    ],
+)
 async def test_consumers_at_their_bound_are_told_for_as_long_as_they_are(
     kind: SubscriptionKind, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -123,11 +126,14 @@ async def test_the_bound_of_a_subscription_is_told_while_nobody_asks_for_more() 
 
 
 async def test_a_bound_is_logged_although_another_is_met_already(
-    caplog: pytest.LogCaptureFixture
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with world() as made:
-        node = await made.broker(policies=TopicPolicies(
-            max_unacked_messages_per_consumer=3, max_unacked_messages_per_subscription=5))
+        node = await made.broker(
+            policies=TopicPolicies(
+                max_unacked_messages_per_consumer=3, max_unacked_messages_per_subscription=5
+            )
+        )
         publisher = await Publisher.open(node)
         await Subscriber.open(node, shared=True)
         await publish(publisher, 8)
@@ -137,12 +143,13 @@ async def test_a_bound_is_logged_although_another_is_met_already(
 
         assert await bounded(node) == {"consumer": 1, "subscription": 1}
         assert [text.rpartition(": ")[2] for text in warnings(caplog)] == [
-            Block.CONSUMER_BOUND.value, Block.SUBSCRIPTION_BOUND.value,
+            Block.CONSUMER_BOUND.value,
+            Block.SUBSCRIPTION_BOUND.value,
         ]
 
 
 async def test_a_bound_that_comes_and_goes_is_logged_once_a_minute(
-    caplog: pytest.LogCaptureFixture
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with world() as made:
         node = await made.broker(policies=THREE)
@@ -160,7 +167,7 @@ async def test_a_bound_that_comes_and_goes_is_logged_once_a_minute(
 
 
 async def test_dispatch_that_waits_for_the_dead_letter_topic_says_so(
-    caplog: pytest.LogCaptureFixture
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with world() as made:
         node = await made.broker(policies=LETTERED)
@@ -179,7 +186,8 @@ async def test_dispatch_that_waits_for_the_dead_letter_topic_says_so(
         assert await bounded(node) == {"dead_letter": 1}
         assert Block.DEAD_LETTER_BOUND in await reasons(node)
         assert [text.rpartition(": ")[2] for text in warnings(caplog)] == [
-            Block.DEAD_LETTER_BOUND.value]
+            Block.DEAD_LETTER_BOUND.value
+        ]
         made.forwarder.gate.set()
 
 
@@ -209,14 +217,15 @@ async def test_dispatch_that_waits_for_the_state_says_so(
         assert await bounded(node) == {"state_not_durable": 1}
         assert await reasons(node) == {Block.STATE_NOT_DURABLE}
         assert [text.rpartition(": ")[2] for text in warnings(caplog)] == [
-            Block.STATE_NOT_DURABLE.value]
+            Block.STATE_NOT_DURABLE.value
+        ]
         held[0](None)
         await one.receive(2)
         assert await bounded(node) == {}
 
 
 async def test_a_consumer_that_outran_the_tracking_is_told(
-    caplog: pytest.LogCaptureFixture
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with world() as made:
         node = await made.broker(policies=NO_BOUND, limits=BrokerLimits(in_flight_entries=3))
@@ -230,7 +239,8 @@ async def test_a_consumer_that_outran_the_tracking_is_told(
         assert await bounded(node) == {"tracking": 1}
         assert await reasons(node) == {Block.TRACKING_BOUND}
         assert [text.rpartition(": ")[2] for text in warnings(caplog)] == [
-            Block.TRACKING_BOUND.value]
+            Block.TRACKING_BOUND.value
+        ]
         assert len(one.payloads) == 4
         one.session.close()
         again = await Subscriber.open(node, permits=1)
@@ -260,6 +270,7 @@ async def test_reasons_that_are_cut_short_are_told(
         assert await metric(node, "shortened_reasons") == 2
         assert Block.REASONS_BOUND in await reasons(node)
         assert [text.rpartition(": ")[2] for text in warnings(caplog)] == [
-            Block.REASONS_BOUND.value]
+            Block.REASONS_BOUND.value
+        ]
         await one.acknowledge(*others)
         assert await bounded(node) == {}

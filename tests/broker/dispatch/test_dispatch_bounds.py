@@ -37,7 +37,8 @@ async def test_the_subscriptions_bound_holds_when_keys_leave_an_idle_owner() -> 
     async with world() as made:
         node = await made.broker(
             policies=TopicPolicies(max_unacked_messages_per_subscription=5),
-            limits=BrokerLimits(idle_owner_s=5.0))
+            limits=BrokerLimits(idle_owner_s=5.0),
+        )
         kind = SubscriptionKind.KEY_SHARED
         stuck = await Subscriber.open(node, kind=kind, permits=0)
         await publish(await Publisher.open(node), [f"k{number}" for number in range(40)])
@@ -92,7 +93,8 @@ async def test_what_failed_and_is_looked_up_is_not_out_twice_when_it_was_deliver
     async with world() as made:
         node = await made.broker(
             policies=TopicPolicies(max_unacked_messages_per_consumer=-1),
-            limits=BrokerLimits(in_flight_entries=1))
+            limits=BrokerLimits(in_flight_entries=1),
+        )
         one = await Subscriber.open(node)
         publisher = await Publisher.open(node)
         for payload in (b"0", b"1", b"2"):
@@ -129,8 +131,9 @@ async def test_what_expires_while_it_waits_makes_room_at_once() -> None:
         node = await made.broker(policies=TopicPolicies(max_unacked_messages_per_subscription=2))
         one = await Subscriber.open(node, shared=True)
         publisher = await Publisher.open(node)
-        publisher.session.publish(publisher.batch(
-            b"0", b"1", b"2", expires_after_ms=[60_000, 60_000, 0]))
+        publisher.session.publish(
+            publisher.batch(b"0", b"1", b"2", expires_after_ms=[60_000, 60_000, 0])
+        )
         await one.receive(2)
         one.session.negative(positions_of(one.deliveries), 3_600_000)
         await settle()

@@ -21,8 +21,7 @@ class Consumer:
         self.ends = 0
 
     async def open(self, **options: object) -> None:
-        opening = pb.OpenConsumer(
-            topic=TOPIC, subscription="s", durable=True, **options)  # type: ignore[arg-type]
+        opening = pb.OpenConsumer(topic=TOPIC, subscription="s", durable=True, **options)  # type: ignore[arg-type]
         await self.send(open=opening)
         reply = pb.ConsumeReply.FromString(await self.stream.read())
         assert reply.HasField("opened"), reply
@@ -67,11 +66,14 @@ async def test_negative_acknowledgements_delay_count_and_give_back() -> None:
         await publisher.publish(b"2")
         await consumer.until_delivered(2)
 
-        await consumer.send(negative=[
-            pb.NegativeAcknowledge(
-                positions=[consumer.position(0)], delay_ms=20, reason="not yet"),
-            pb.NegativeAcknowledge(positions=[consumer.position(1)], uncounted=True),
-        ])
+        await consumer.send(
+            negative=[
+                pb.NegativeAcknowledge(
+                    positions=[consumer.position(0)], delay_ms=20, reason="not yet"
+                ),
+                pb.NegativeAcknowledge(positions=[consumer.position(1)], uncounted=True),
+            ]
+        )
 
         assert await consumer.until_delivered(4) == [b"1", b"2", b"2", b"1"]
         assert [one.redelivery_count for one in consumer.deliveries] == [0, 0, 0, 1]
@@ -112,8 +114,7 @@ async def test_an_option_this_version_does_not_know_is_refused() -> None:
     async with world() as made, served(made) as broker, channel_to(broker) as channel:
         for unknown in ({"type": 9}, {"hold_failed_keys": 7}):
             stream = RawStream(channel, "Consume")
-            opening = pb.OpenConsumer(
-                topic=TOPIC, subscription="s", **unknown)  # type: ignore[arg-type]
+            opening = pb.OpenConsumer(topic=TOPIC, subscription="s", **unknown)  # type: ignore[arg-type]
             await stream.write(pb.ConsumeRequest(open=opening).SerializeToString())
 
             reply = pb.ConsumeReply.FromString(await stream.read())

@@ -15,7 +15,9 @@ from tenants.policies import TopicPolicies
 from tests.broker.world import Node, Publisher, Subscriber, World, settle, until, world
 
 KINDS = [
-    SubscriptionKind.EXCLUSIVE, SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED,
+    SubscriptionKind.EXCLUSIVE,
+    SubscriptionKind.SHARED,
+    SubscriptionKind.KEY_SHARED,
     SubscriptionKind.FAILOVER,
 ]
 DELAYS_S = (0, 0, 30, 600)
@@ -25,12 +27,12 @@ SLACK_S = 0.5
 def messages_of(delivery: Delivery) -> list[tuple[MessagePosition, bytes]]:
     """Those that were meant, and where they are."""
     view = EntryView(parse_prefix(delivery.entry)[1])
-    skip, picked = (
-        int.from_bytes(one, "little") for one in (delivery.skip, delivery.picked))
+    skip, picked = (int.from_bytes(one, "little") for one in (delivery.skip, delivery.picked))
     places = indexes_of(picked) if picked else range(view.count)
     return [
         (MessagePosition(delivery.ledger_id, delivery.entry_id, index), view.payload(at))
-        for at, index in enumerate(places) if not skip >> at & 1
+        for at, index in enumerate(places)
+        if not skip >> at & 1
     ]
 
 
@@ -58,8 +60,10 @@ class Model:
         assert payload not in self.out, "somebody has it"
         assert self.due_s.pop(payload, now_s) <= now_s + SLACK_S, "it is not due"
         earlier = {one for one in self.failed if one < payload and one in self.left}
-        assert not self.holds or self.keys[payload] is None or not any(
-            self.keys[one] == self.keys[payload] for one in earlier
+        assert (
+            not self.holds
+            or self.keys[payload] is None
+            or not any(self.keys[one] == self.keys[payload] for one in earlier)
         ), "one of its key has failed"
         self.out[payload] = (consumer, position)
 
@@ -81,12 +85,14 @@ class Scene:
         self.kind = kind
         self.model = Model(self.random.random() < 0.5)
         self.options = {
-            "kind": kind, "max_deliveries": self.random.choice([0, 2, 3]),
+            "kind": kind,
+            "max_deliveries": self.random.choice([0, 2, 3]),
             "hold_failed_keys": HoldFailedKeys.HOLD if self.model.holds else HoldFailedKeys.PASS,
         }
         self.policies = TopicPolicies(
             max_unacked_messages_per_subscription=self.random.choice([0, 6, 20]),
-            max_unacked_messages_per_consumer=self.random.choice([0, 5]))
+            max_unacked_messages_per_consumer=self.random.choice([0, 5]),
+        )
         self.now_s = self.owners = 0
         self.consumers: list[Subscriber] = []
         self.node: Node
@@ -96,7 +102,8 @@ class Scene:
         """At a broker of its own."""
         self.owners += 1
         self.node = await self.made.broker(
-            f"b{self.owners}", policies=self.policies, limits=BrokerLimits(idle_owner_s=1.0))
+            f"b{self.owners}", policies=self.policies, limits=BrokerLimits(idle_owner_s=1.0)
+        )
         self.pass_time(0)
         self.publisher = await Publisher.open(self.node)
         await self.join()
@@ -149,9 +156,7 @@ class Scene:
                 case "give back":
                     consumer.session.give_back([position])
 
-    def acknowledge(
-        self, consumer: Subscriber, position: MessagePosition, payload: bytes
-    ) -> None:
+    def acknowledge(self, consumer: Subscriber, position: MessagePosition, payload: bytes) -> None:
         self.model.done.add(payload)
         consumer.session.acknowledge([position], None, lambda _error: None)
 
@@ -159,8 +164,11 @@ class Scene:
         if not self.consumers or (
             self.kind is not SubscriptionKind.EXCLUSIVE and len(self.consumers) < 3
         ):
-            self.consumers.append(await Subscriber.open(
-                self.node, permits=self.random.choice([3, 10, 1_000]), **self.options))
+            self.consumers.append(
+                await Subscriber.open(
+                    self.node, permits=self.random.choice([3, 10, 1_000]), **self.options
+                )
+            )
 
     async def leave(self) -> None:
         consumer = self.consumers.pop(self.random.randrange(len(self.consumers)))
@@ -209,7 +217,8 @@ async def test_nothing_is_lost_early_overtaken_or_doubled(
             await scene.look()
             [happens] = scene.random.choices(
                 [scene.publish, scene.settle_some, scene.join, scene.leave, scene.time, scene.move],
-                [25, 50, 7, 8, 5, 5])
+                [25, 50, 7, 8, 5, 5],
+            )
             await happens()
 
         await scene.end()

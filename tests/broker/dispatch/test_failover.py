@@ -57,8 +57,12 @@ def test_a_joiner_that_leaves_at_once_leaves_all_as_it_was() -> None:
 
 
 @settings(max_examples=200, deadline=None, derandomize=True)
-@given(st.integers(-1, 5), st.lists(
-    st.tuples(st.sampled_from(["join", "leave", "switch"]), st.integers(0, 6)), max_size=40))
+@given(
+    st.integers(-1, 5),
+    st.lists(
+        st.tuples(st.sampled_from(["join", "leave", "switch"]), st.integers(0, 6)), max_size=40
+    ),
+)
 def test_somebody_is_active_while_anybody_is_there(
     partition: int, changes: list[tuple[str, int]]
 ) -> None:

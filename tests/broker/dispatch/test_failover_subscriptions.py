@@ -34,7 +34,11 @@ async def member(
     node: Node, name: str, topic: str = TOPIC, permits: int = 100, **options: object
 ) -> Subscriber:
     return await Subscriber.open(
-        node, kind=SubscriptionKind.FAILOVER, consumer_name=name, topic=topic, permits=permits,
+        node,
+        kind=SubscriptionKind.FAILOVER,
+        consumer_name=name,
+        topic=topic,
+        permits=permits,
         **options,
     )
 
@@ -141,7 +145,8 @@ async def test_partitions_are_spread_over_the_members() -> None:
         await partitioned(node)
         members = {
             (name, partition): await member(node, name, f"{TOPIC}-partition-{partition}")
-            for name in ("a", "b", "c") for partition in range(3)
+            for name in ("a", "b", "c")
+            for partition in range(3)
         }
         for partition in range(3):
             publisher = await Publisher.open(node, topic=f"{TOPIC}-partition-{partition}")

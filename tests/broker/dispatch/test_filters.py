@@ -26,16 +26,7 @@ from magnetar.entry import (
 )
 from magnetar.errors import ConsumerBusy
 from magnetar.receiving.picked_view import PickedView
-from tests.broker.world import (
-    TOPIC,
-    Node,
-    Publisher,
-    Subscriber,
-    position_of,
-    settle,
-    until,
-    world,
-)
+from tests.broker.world import TOPIC, Node, Publisher, Subscriber, position_of, settle, until, world
 
 EARLIEST = InitialPosition.EARLIEST
 
@@ -63,17 +54,26 @@ def received(subscriber: Subscriber) -> list[bytes]:
 
 
 async def publish(
-    publisher: Publisher, payloads: list[bytes], tags: list[str | None] | None = None,
-    codec: Codec = Codec.NONE, **columns: object,
+    publisher: Publisher,
+    payloads: list[bytes],
+    tags: list[str | None] | None = None,
+    codec: Codec = Codec.NONE,
+    **columns: object,
 ) -> None:
     """One batch, stored."""
     first = publisher.next_sequence_id
     publisher.next_sequence_id += len(payloads)
     expected = len(publisher.receipts) + 1
-    publisher.session.publish(encode_batch(
-        publisher.session.producer_name, first, payloads, publish_time_ms=1, codec=codec,
-        columns=Columns(tags=tags, **columns),  # type: ignore[arg-type]
-    ))
+    publisher.session.publish(
+        encode_batch(
+            publisher.session.producer_name,
+            first,
+            payloads,
+            publish_time_ms=1,
+            codec=codec,
+            columns=Columns(tags=tags, **columns),  # type: ignore[arg-type]
+        )
+    )
     await until(lambda: len(publisher.receipts) >= expected)
     assert publisher.receipts[-1].error is None
 
@@ -95,9 +95,14 @@ async def test_only_matching_messages_cross_over_with_their_ids(codec: Codec) ->
         publisher = await Publisher.open(node)
         chance = random.Random(1)
         secret = [chance.randbytes(40) + b"-secret" for _ in range(3)]
-        await publish(publisher, [secret[0], b"one" * 50, secret[1], b"three" * 50],
-                      ["B", "A", None, "C"], codec, event_times_ms=[1, 2, 3, 4],
-                      partition_keys=["k0", "k1", "k2", "k3"])
+        await publish(
+            publisher,
+            [secret[0], b"one" * 50, secret[1], b"three" * 50],
+            ["B", "A", None, "C"],
+            codec,
+            event_times_ms=[1, 2, 3, 4],
+            partition_keys=["k0", "k1", "k2", "k3"],
+        )
         await publish(publisher, [secret[2]], ["B"], codec)
         await publish(publisher, [b"last"], ["C"], codec)
 
@@ -167,7 +172,8 @@ async def test_redelivery_and_sharing_keep_to_the_parts() -> None:
         keep = wanted("*", "n >= 2")
         one = await Subscriber.open(node, shared=True, filter=keep)
         await publish(
-            await Publisher.open(node), [b"%d" % n for n in range(5)],
+            await Publisher.open(node),
+            [b"%d" % n for n in range(5)],
             properties=[{"n": str(n)} for n in range(5)],
         )
         await until(lambda: len(one.deliveries) == 1)
@@ -265,16 +271,16 @@ async def test_long_batches_are_gone_through_in_turns(monkeypatch: pytest.Monkey
     async with world() as made:
         monkeypatch.setattr(filtered_log, "TURN_STEPS", 50)
         node = await made.broker()
-        subscriber = await Subscriber.open(
-            node, permits=100_000, filter=wanted("*", "n LIKE '%7'")
-        )
+        subscriber = await Subscriber.open(node, permits=100_000, filter=wanted("*", "n LIKE '%7'"))
         publisher = await Publisher.open(node)
         for start in range(0, 1_000, 250):
             numbers = range(start, start + 250)
             await publish(
-                publisher, [b"%d" % n for n in numbers],
-                properties=[{"n": str(n), "pad": "x" * (2_000 if n == 500 else 1)}
-                            for n in numbers],
+                publisher,
+                [b"%d" % n for n in numbers],
+                properties=[
+                    {"n": str(n), "pad": "x" * (2_000 if n == 500 else 1)} for n in numbers
+                ],
             )
 
         await until(lambda: len(received(subscriber)) >= 100)
@@ -292,19 +298,24 @@ class OneEntry:
         return self.left.pop() if self.left else None
 
 
-@pytest.mark.parametrize("columns", [
-    Columns(properties=[{"n": "a" * 8_000}] * 100), Columns(partition_keys=["a" * 8_000] * 100),
-], ids=["property", "key"])
+@pytest.mark.parametrize(
+    "columns",
+    [Columns(properties=[{"n": "a" * 8_000}] * 100), Columns(partition_keys=["a" * 8_000] * 100)],
+    ids=["property", "key"],
+)
 def test_what_takes_long_to_compare_is_gone_through_in_more_turns(columns: Columns) -> None:
     host = SimpleNamespace(passed_over=lambda _entry, _mask: None)
     turns = {}
     for name, pattern in (("plain", "%" + "a" * 250 + "b"), ("wild", "%_" + "a" * 250 + "b")):
         body = encode_prefix(Prefix(0, 1, 0)) + encode_batch(
-            "p", 0, [b""] * 100, publish_time_ms=1, columns=columns)
+            "p", 0, [b""] * 100, publish_time_ms=1, columns=columns
+        )
         woken: list[None] = []
         log = FilteredLog(
-            OneEntry(StoredEntry(1, 0, 0, 100, 1, body)), host,  # type: ignore[arg-type]
-            lambda woken=woken: woken.append(None))  # type: ignore[misc]
+            OneEntry(StoredEntry(1, 0, 0, 100, 1, body)),
+            host,  # type: ignore[arg-type]
+            lambda woken=woken: woken.append(None),
+        )  # type: ignore[misc]
         log.filter = wanted("*", f"n LIKE '{pattern}' OR key LIKE '{pattern}'")
         while log.next() is None and log._entry is not None:
             log.begin_turn()
@@ -321,8 +332,12 @@ async def test_what_cannot_be_read_is_delivered_as_it_is() -> None:
         good = publisher.batch(b"x", b"y", tags=["ABBA", "B"])
         no_text = sealed(good.replace(b"ABBA", b"\xff\xff\xff\xff"))
         packed = encode_batch(
-            publisher.session.producer_name, 2, [b"x" * 500, b"y" * 500], publish_time_ms=1,
-            codec=Codec.ZSTD, columns=Columns(tags=["A", "B"]),
+            publisher.session.producer_name,
+            2,
+            [b"x" * 500, b"y" * 500],
+            publish_time_ms=1,
+            codec=Codec.ZSTD,
+            columns=Columns(tags=["A", "B"]),
         )
         no_payload = sealed(packed[:-20] + b"?" * 20)
         publisher.session.publish(no_text)

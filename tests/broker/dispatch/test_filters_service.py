@@ -55,11 +55,15 @@ async def test_filtered_messages_keep_ids_and_everything_else(
         tickets = []
         for n in range(400):
             region = ("eu", "us", "asia")[n % 3]
-            tickets.append(producer.send(
-                b"wanted %d" % n if n > 100 and region != "asia" and n % 2 else secret,
-                {"price": str(n), "region": region}, partition_key=f"k{n}", event_timestamp=n + 1,
-                tag=("none", "order", None, "bill")[n % 4],
-            ))
+            tickets.append(
+                producer.send(
+                    b"wanted %d" % n if n > 100 and region != "asia" and n % 2 else secret,
+                    {"price": str(n), "region": region},
+                    partition_key=f"k{n}",
+                    event_timestamp=n + 1,
+                    tag=("none", "order", None, "bill")[n % 4],
+                )
+            )
         ids = [await ticket for ticket in tickets]
         expected = [n for n in range(101, 400, 2) if n % 3 != 2]
 
@@ -87,7 +91,10 @@ async def test_parts_of_a_batch_are_redelivered_after_a_reconnect() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         producer = await client.create_producer("orders")
         consumer = await client.subscribe(
-            "orders", "s", tags="odd", consumer_type=ConsumerType.Shared,
+            "orders",
+            "s",
+            tags="odd",
+            consumer_type=ConsumerType.Shared,
             negative_ack_redelivery_delay_ms=1,
         )
         await producer.send_many([b"even"] * 3, tag="even")
@@ -117,8 +124,7 @@ async def test_readers_go_on_behind_what_they_read() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         producer = await client.create_producer("orders")
         ids = [
-            await ticket for ticket in
-            [producer.send(b"%d" % n, {"n": str(n)}) for n in range(20)]
+            await ticket for ticket in [producer.send(b"%d" % n, {"n": str(n)}) for n in range(20)]
         ]
         reader = await client.create_reader("orders", filter="n >= 5 AND n < 9")
         assert [(await reader.read_next(5_000)).data for _ in range(2)] == [b"5", b"6"]
@@ -142,17 +148,34 @@ async def test_tags_that_nobody_could_ask_for_are_refused() -> None:
 async def test_the_blocking_sdk_and_the_command_line() -> None:
     def work(url: str) -> None:
         run = CliRunner().invoke
-        for arguments in (["-m", "1", "--tag", "A", "-p", "n=1", "-p", "of=a=b"],
-                          ["-m", "2", "--tag", "B", "-p", "n=2"], ["-m", "3"]):
+        for arguments in (
+            ["-m", "1", "--tag", "A", "-p", "n=1", "-p", "of=a=b"],
+            ["-m", "2", "--tag", "B", "-p", "n=2"],
+            ["-m", "3"],
+        ):
             done = run(app, ["produce", "orders", "--url", url, *arguments])
             assert done.exit_code == 0, done.output
         assert run(app, ["produce", "orders", "--url", url, "-m", "x", "-p", "n"]).exit_code == 1
         for options, expected in (
-            (["--tags", "A || B"], "1\n2\n"), (["--filter", "n > 1 OR of = 'a=b'"], "1\n2\n"),
-            (["--tags", "*"], "1\n2\n3\n"), (["--tags", "B", "--filter", "n = 2"], "2\n"),
+            (["--tags", "A || B"], "1\n2\n"),
+            (["--filter", "n > 1 OR of = 'a=b'"], "1\n2\n"),
+            (["--tags", "*"], "1\n2\n3\n"),
+            (["--tags", "B", "--filter", "n = 2"], "2\n"),
         ):
-            done = run(app, ["consume", "orders", "--url", url, "-s", "".join(options),
-                             "--wait-ms", "500", *options])
+            done = run(
+                app,
+                [
+                    "consume",
+                    "orders",
+                    "--url",
+                    url,
+                    "-s",
+                    "".join(options),
+                    "--wait-ms",
+                    "500",
+                    *options,
+                ],
+            )
             assert (done.exit_code, done.stdout) == (0, expected), done.output
         with blocking.Client(url) as client:
             client.create_producer("orders").send(b"4", tag="C")
@@ -162,6 +185,10 @@ async def test_the_blocking_sdk_and_the_command_line() -> None:
 
     async with world() as made, served(made) as broker:
         await asyncio.get_running_loop().run_in_executor(None, work, broker.url)
-        await until(lambda: not any(
-            one.consumers for one in broker.node.broker.registry.all()[0].subscriptions()
-        ))
+        await until(
+            lambda: (
+                not any(
+                    one.consumers for one in broker.node.broker.registry.all()[0].subscriptions()
+                )
+            )
+        )

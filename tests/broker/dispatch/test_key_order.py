@@ -7,13 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import (
-    RuleBasedStateMachine,
-    initialize,
-    invariant,
-    precondition,
-    rule,
-)
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from broker.dispatch.key_order import KeyOrder
 from broker.dispatch.key_phase import TRANSITIONS, Phase, Step
@@ -60,11 +54,14 @@ class KeyOrderMachine(RuleBasedStateMachine):
         """What the promises say, looked up the slow way."""
         assert message.key is not None
         of_key = self.of_key(message.key)
-        if any(one.place in ("waiting", "unread") and one.ordinal < message.ordinal
-               for one in of_key):
+        if any(
+            one.place in ("waiting", "unread") and one.ordinal < message.ordinal for one in of_key
+        ):
             return False
-        if self.hold and any(one.failed and one.place != "settled"
-                             and one.ordinal < message.ordinal for one in of_key):
+        if self.hold and any(
+            one.failed and one.place != "settled" and one.ordinal < message.ordinal
+            for one in of_key
+        ):
             return False
         if not self.sticky:
             return True
@@ -130,7 +127,8 @@ class KeyOrderMachine(RuleBasedStateMachine):
         while self.permits[consumer] > 0 and served < most:
             state = self.order.first(consumer if self.sticky else None)
             eligible = [
-                one for one in self.messages
+                one
+                for one in self.messages
                 if one.place == "waiting" and one.key and self.may_go(one, consumer)
             ]
             if state is None:
@@ -219,13 +217,21 @@ class KeyOrderMachine(RuleBasedStateMachine):
     def nothing_is_remembered_for_nothing(self) -> None:
         if hasattr(self, "order"):
             busy = {
-                one.key for one in self.messages if one.key is not None
-                and (one.place == "waiting" or (self.sticky and one.out)
-                     or (self.hold and one.failed and one.place != "settled"))
+                one.key
+                for one in self.messages
+                if one.key is not None
+                and (
+                    one.place == "waiting"
+                    or (self.sticky and one.out)
+                    or (self.hold and one.failed and one.place != "settled")
+                )
             }
             assert set(self.order._states) <= busy
-            held = {one.key for one in self.messages
-                    if self.hold and one.failed and one.place != "settled"}
+            held = {
+                one.key
+                for one in self.messages
+                if self.hold and one.failed and one.place != "settled"
+            }
             assert self.order.held_keys == len(held)
 
     @rule()
@@ -256,7 +262,10 @@ class KeyOrderMachine(RuleBasedStateMachine):
 
 TestKeyOrder = KeyOrderMachine.TestCase
 TestKeyOrder.settings = settings(
-    max_examples=200, stateful_step_count=50, deadline=None, derandomize=True,
+    max_examples=200,
+    stateful_step_count=50,
+    deadline=None,
+    derandomize=True,
     suppress_health_check=[HealthCheck.too_slow],
 )
 
@@ -266,10 +275,14 @@ def test_every_transition_is_possible_and_every_other_is_refused() -> None:
     assert {step for _, step in TRANSITIONS} == set(Step)
     impossible = {(phase, step) for phase in Phase for step in Step} - set(TRANSITIONS)
     assert impossible == {
-        (Phase.IDLE, Step.LAST_SETTLED), (Phase.IDLE, Step.MOVED_AWAY),
-        (Phase.IDLE, Step.MOVED_BACK), (Phase.FLOWING, Step.SENT_TO_ANOTHER),
-        (Phase.FLOWING, Step.MOVED_BACK), (Phase.DRAINING, Step.SENT_TO_OWNER),
-        (Phase.DRAINING, Step.SENT_TO_ANOTHER), (Phase.DRAINING, Step.MOVED_AWAY),
+        (Phase.IDLE, Step.LAST_SETTLED),
+        (Phase.IDLE, Step.MOVED_AWAY),
+        (Phase.IDLE, Step.MOVED_BACK),
+        (Phase.FLOWING, Step.SENT_TO_ANOTHER),
+        (Phase.FLOWING, Step.MOVED_BACK),
+        (Phase.DRAINING, Step.SENT_TO_OWNER),
+        (Phase.DRAINING, Step.SENT_TO_ANOTHER),
+        (Phase.DRAINING, Step.MOVED_AWAY),
     }
     for pair in impossible:
         with pytest.raises(KeyError):

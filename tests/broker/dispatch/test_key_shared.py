@@ -7,13 +7,7 @@ from collections import defaultdict
 
 import pytest
 
-from broker.api import (
-    Delivery,
-    HoldFailedKeys,
-    InitialPosition,
-    MessagePosition,
-    SubscriptionKind,
-)
+from broker.api import Delivery, HoldFailedKeys, InitialPosition, MessagePosition, SubscriptionKind
 from broker.dispatch.subscription_stats import Block
 from broker.settings import BrokerLimits
 from broker.subscriptions.subscription import Subscription
@@ -141,8 +135,7 @@ async def test_a_key_that_moves_is_drained_first() -> None:
         await old.acknowledge(*positions_of(old.deliveries[:1]))
 
         assert len(await new.receive(moved)) == moved
-        assert not keys_of(new) & {
-            payload.decode().split("/")[0] for payload in old.payloads[40:]}
+        assert not keys_of(new) & {payload.decode().split("/")[0] for payload in old.payloads[40:]}
         assert snapshot_of(subscription).draining_keys == 0
 
 
@@ -234,7 +227,7 @@ class Watcher:
     def look(self) -> None:
         """At what has come since the last look."""
         for name, member in self.members.items():
-            for delivery in member.deliveries[self.taken[name]:]:
+            for delivery in member.deliveries[self.taken[name] :]:
                 for key, number in self.messages(delivery):
                     self.delivered(name, key, number)
             self.taken[name] = len(member.deliveries)
@@ -279,14 +272,19 @@ async def test_the_promises_hold_whatever_happens(seed: int) -> None:
             if what < 0.15 and len(watcher.members) < 5:
                 names += 1
                 watcher.members[f"c{names}"] = await Subscriber.open(
-                    node, kind=KEY_SHARED, consumer_name=f"c{names}",
-                    permits=chance.randrange(20), initial_position=EARLIEST,
-                    hold_failed_keys=HoldFailedKeys.HOLD)
+                    node,
+                    kind=KEY_SHARED,
+                    consumer_name=f"c{names}",
+                    permits=chance.randrange(20),
+                    initial_position=EARLIEST,
+                    hold_failed_keys=HoldFailedKeys.HOLD,
+                )
             elif what < 0.22 and watcher.members:
                 leave(watcher, chance.choice(sorted(watcher.members)))
             elif what < 0.5:
                 keys: list[str | None] = [
-                    f"k{chance.randrange(12)}" for _ in range(chance.randrange(1, 12))]
+                    f"k{chance.randrange(12)}" for _ in range(chance.randrange(1, 12))
+                ]
                 for n, key in enumerate(keys):
                     published[str(key)].append(publisher.next_sequence_id + n)
                 await publish(publisher, keys)
@@ -310,15 +308,18 @@ async def act(chance: random.Random, watcher: Watcher, name: str) -> None:
     member = watcher.members[name]
     watcher.look()
     held = [
-        (key, number) for key, numbers in watcher.holders.items()
-        for number, holder in numbers.items() if holder == name
+        (key, number)
+        for key, numbers in watcher.holders.items()
+        for number, holder in numbers.items()
+        if holder == name
     ]
     member.session.add_permits(chance.randrange(8))
     if not held:
         return
     chosen = chance.sample(held, chance.randrange(1, len(held) + 1))
     positions = {
-        number: position for position in positions_of(member.deliveries)
+        number: position
+        for position in positions_of(member.deliveries)
         for number in [number_at(member, position)]
     }
     if chance.random() < 0.6:
@@ -334,8 +335,8 @@ async def act(chance: random.Random, watcher: Watcher, name: str) -> None:
             if counted:
                 watcher.failed[key].add(number)
         member.session.negative(
-            [positions[number] for _, number in chosen], chance.choice((0, 0, 5)),
-            counted=counted)
+            [positions[number] for _, number in chosen], chance.choice((0, 0, 5)), counted=counted
+        )
 
 
 def number_at(member: Subscriber, position: MessagePosition) -> int:
@@ -347,13 +348,12 @@ def number_at(member: Subscriber, position: MessagePosition) -> int:
     raise AssertionError("not delivered")
 
 
-async def drain(
-    node: Node, watcher: Watcher, published: dict[str, list[int]]
-) -> None:
+async def drain(node: Node, watcher: Watcher, published: dict[str, list[int]]) -> None:
     """Once everybody acknowledges, everything arrives."""
     if not watcher.members:
         watcher.members["last"] = await Subscriber.open(
-            node, kind=KEY_SHARED, consumer_name="last", permits=0, initial_position=EARLIEST)
+            node, kind=KEY_SHARED, consumer_name="last", permits=0, initial_position=EARLIEST
+        )
     total = sum(map(len, published.values()))
     subscription = await subscription_of(node)
 
@@ -362,8 +362,10 @@ async def drain(
         for name, member in watcher.members.items():
             member.session.add_permits(10)
             mine = [
-                (key, number) for key, numbers in watcher.holders.items()
-                for number, holder in numbers.items() if holder == name
+                (key, number)
+                for key, numbers in watcher.holders.items()
+                for number, holder in numbers.items()
+                if holder == name
             ]
             if mine:
                 at = {number_at(member, one): one for one in positions_of(member.deliveries)}
@@ -371,8 +373,7 @@ async def drain(
                     del watcher.holders[key][number]
                     watcher.settled.add(number)
                     watcher.failed[key].discard(number)
-                member.session.acknowledge(
-                    [at[number] for _, number in mine], None, lambda _: None)
+                member.session.acknowledge([at[number] for _, number in mine], None, lambda _: None)
         return subscription.backlog_messages == 0
 
     await until(all_of_it)

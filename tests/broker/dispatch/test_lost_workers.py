@@ -73,14 +73,22 @@ WORK: list[Work] = [one_by_one, without_waiting, many_at_once, several_workers]
 
 
 async def a_life(
-    broker: Served, work: Work, done: list[bytes], kind: ConsumerType, seconds: float,
+    broker: Served,
+    work: Work,
+    done: list[bytes],
+    kind: ConsumerType,
+    seconds: float,
     topic: str = "orders",
 ) -> bool:
     """Of a worker; whether it was killed."""
     async with Client(broker.url) as client:
         consumer = await client.subscribe(
-            topic, "s", consumer_type=kind, initial_position=InitialPosition.Earliest,
-            dead_letter_policy=DeadLetterPolicy(MAX_DELIVERIES))
+            topic,
+            "s",
+            consumer_type=kind,
+            initial_position=InitialPosition.Earliest,
+            dead_letter_policy=DeadLetterPolicy(MAX_DELIVERIES),
+        )
         try:
             async with asyncio.timeout(seconds):
                 await work(consumer, done)
@@ -124,8 +132,10 @@ async def test_a_message_that_kills_its_worker_is_the_only_dead_letter(work: Wor
 
 
 @pytest.mark.parametrize("batching", [False, True])
-@pytest.mark.parametrize("kind", [
-    ConsumerType.Exclusive, ConsumerType.Failover, ConsumerType.KeyShared, ConsumerType.Shared])
+@pytest.mark.parametrize(
+    "kind",
+    [ConsumerType.Exclusive, ConsumerType.Failover, ConsumerType.KeyShared, ConsumerType.Shared],
+)
 async def test_whatever_the_type_of_the_subscription(kind: ConsumerType, batching: bool) -> None:
     async with world() as made, served(made, policies=SOON) as broker:
         await publish(broker, batching=batching)
@@ -143,8 +153,9 @@ async def test_with_the_partitions_of_a_topic(work: Work) -> None:
 
         assert await lives_until_done(broker, work, topic="parts") == MAX_DELIVERIES + 1
 
-        assert await dead_payloads(
-            broker.node, "persistent://public/default/parts-s-dead") == [POISON]
+        assert await dead_payloads(broker.node, "persistent://public/default/parts-s-dead") == [
+            POISON
+        ]
 
 
 async def test_with_handlers_of_which_several_run_at_a_time() -> None:
@@ -157,9 +168,13 @@ async def test_with_handlers_of_which_several_run_at_a_time() -> None:
                 ended = asyncio.Event()
 
                 @client.on(
-                    "orders", "s", consumer_type=ConsumerType.KeyShared, concurrency=4,
+                    "orders",
+                    "s",
+                    consumer_type=ConsumerType.KeyShared,
+                    concurrency=4,
                     initial_position=InitialPosition.Earliest,
-                    dead_letter_policy=DeadLetterPolicy(MAX_DELIVERIES))
+                    dead_letter_policy=DeadLetterPolicy(MAX_DELIVERIES),
+                )
                 async def work(
                     message: Message, client: Client = client, ended: asyncio.Event = ended
                 ) -> None:

@@ -6,13 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.api import (
-    SYSTEM,
-    HoldFailedKeys,
-    InitialPosition,
-    OpenConsumer,
-    SubscriptionKind,
-)
+from broker.api import SYSTEM, HoldFailedKeys, InitialPosition, OpenConsumer, SubscriptionKind
 from broker.dispatch.subscription_stats import Block
 from broker.forwarding.dead_letters import TopicDeadLetters
 from broker.log.stored_entry import StoredEntry
@@ -122,10 +116,15 @@ async def test_delays_outlive_their_consumer() -> None:
         assert again.payloads == [b"2", b"1"]
 
 
-@pytest.mark.parametrize("kind", [
-    SubscriptionKind.EXCLUSIVE, SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED,
-    SubscriptionKind.FAILOVER,
-])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        SubscriptionKind.EXCLUSIVE,
+        SubscriptionKind.SHARED,
+        SubscriptionKind.KEY_SHARED,
+        SubscriptionKind.FAILOVER,
+    ],
+)
 async def test_a_failed_message_holds_its_key_and_no_other(kind: SubscriptionKind) -> None:
     async with world() as made:
         node = await made.broker()
@@ -195,8 +194,7 @@ async def test_two_failures_of_a_key_are_settled_one_after_the_other() -> None:
 async def test_without_holding_a_failed_message_lets_its_key_pass() -> None:
     async with world() as made:
         node = await made.broker()
-        one = await Subscriber.open(
-            node, kind=SubscriptionKind.KEY_SHARED, hold_failed_keys=PASS)
+        one = await Subscriber.open(node, kind=SubscriptionKind.KEY_SHARED, hold_failed_keys=PASS)
         publisher = await Publisher.open(node)
         await publish(publisher, a1="a")
         await one.receive(1)
@@ -217,8 +215,13 @@ class Undertaker:
         self.taken: list[tuple[StoredEntry, int, int, str]] = []
 
         def give(
-            _: TopicDeadLetters, name: str, entry: StoredEntry, mask: int, attempts: int,
-            reason: str, done: object,
+            _: TopicDeadLetters,
+            name: str,
+            entry: StoredEntry,
+            mask: int,
+            attempts: int,
+            reason: str,
+            done: object,
         ) -> None:
             assert name == subscription.name
             self.taken.append((entry, mask, attempts, reason))
@@ -232,8 +235,10 @@ class Undertaker:
         for entry, mask, _, _ in self.taken:
             done: asyncio.Future[MagnetarError | None] = asyncio.get_running_loop().create_future()
             self.subscription.acknowledge(
-                [MessagePosition(entry.ledger_id, entry.entry_id, batch_mask=mask)], None,
-                done.set_result)
+                [MessagePosition(entry.ledger_id, entry.entry_id, batch_mask=mask)],
+                None,
+                done.set_result,
+            )
             assert await done is None
 
 
@@ -243,7 +248,8 @@ async def test_a_message_is_given_up_after_so_many_deliveries(
     async with world() as made:
         node = await made.broker()
         one = await Subscriber.open(
-            node, kind=SubscriptionKind.KEY_SHARED, max_deliveries=3, dead_letter_topic="grave")
+            node, kind=SubscriptionKind.KEY_SHARED, max_deliveries=3, dead_letter_topic="grave"
+        )
         subscription = await subscription_of(node)
         undertaker = Undertaker(subscription, monkeypatch)
         publisher = await Publisher.open(node)
@@ -251,11 +257,12 @@ async def test_a_message_is_given_up_after_so_many_deliveries(
         for attempt in range(3):
             await until(lambda: one.payloads.count(b"a1") == attempt + 1)  # noqa: B023
             one.session.negative(
-                positions_of(one.deliveries, b"a1"), reason=f"{attempt} " + "é" * 2_000)
+                positions_of(one.deliveries, b"a1"), reason=f"{attempt} " + "é" * 2_000
+            )
         await publish(publisher, a2="a")
         await settle()
 
-        (entry, mask, attempts, reason), = undertaker.taken
+        ((entry, mask, attempts, reason),) = undertaker.taken
         assert (entry.entry_id, mask, attempts) == (0, 0b01, 3)
         assert reason.startswith("2 éé")
         assert MAX_REASON_BYTES - 2 <= len(reason.encode()) <= MAX_REASON_BYTES
@@ -286,7 +293,7 @@ async def test_leaving_counts_as_a_failed_delivery(monkeypatch: pytest.MonkeyPat
         await settle()
 
         assert undertaker is not None
-        (_, mask, attempts, reason), = undertaker.taken
+        ((_, mask, attempts, reason),) = undertaker.taken
         assert (mask, attempts) == (0b11, 2)
         assert "2 times" in reason
 
@@ -320,14 +327,18 @@ async def test_options_are_agreed_on_and_remembered() -> None:
     async with world() as made:
         node = await made.broker("b1")
         options = {
-            "shared": True, "hold_failed_keys": HOLD, "max_deliveries": 4,
+            "shared": True,
+            "hold_failed_keys": HOLD,
+            "max_deliveries": 4,
             "dead_letter_topic": "grave",
         }
         one = await Subscriber.open(node, **options)
         await Subscriber.open(node, shared=True)
         await Subscriber.open(node, **options)
         for option, value in (
-            ("hold_failed_keys", PASS), ("max_deliveries", 5), ("dead_letter_topic", "other"),
+            ("hold_failed_keys", PASS),
+            ("max_deliveries", 5),
+            ("dead_letter_topic", "other"),
         ):
             with pytest.raises(ConsumerBusy, match=option):
                 await Subscriber.open(node, **{**options, option: value})
@@ -355,4 +366,7 @@ async def test_a_dead_letter_topic_that_cannot_be_is_refused(wrong: str) -> None
         with pytest.raises(InvalidArgument, match="dead-letter topic"):
             await node.broker.open_consumer(
                 SYSTEM,
-                OpenConsumer(TOPIC, "s", dead_letter_topic=wrong), lambda _: None, lambda _: None)
+                OpenConsumer(TOPIC, "s", dead_letter_topic=wrong),
+                lambda _: None,
+                lambda _: None,
+            )

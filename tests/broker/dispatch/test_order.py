@@ -24,7 +24,8 @@ async def publish(client: Client, name: str, half_done: asyncio.Event) -> None:
     async with await client.create_producer(TOPIC, name) as producer:
         for number in range(MESSAGES):
             ticket = producer.send(
-                b"%d" % number, {"producer": name}, partition_key=f"key {number % KEYS}")
+                b"%d" % number, {"producer": name}, partition_key=f"key {number % KEYS}"
+            )
             if number % 5 == 0:
                 await ticket
             if number == MESSAGES // 2:
@@ -38,13 +39,15 @@ async def kill(made: World, broker: Served) -> None:
 
 async def consumed(client: Client, subscription: str) -> list[Message]:
     consumer = await client.subscribe(
-        TOPIC, subscription, initial_position=InitialPosition.Earliest)
+        TOPIC, subscription, initial_position=InitialPosition.Earliest
+    )
     return [await consumer.receive(10_000) for _ in range(PRODUCERS * MESSAGES)]
 
 
 def numbers(messages: list[Message], **wanted: str) -> list[int]:
     return [
-        int(one.data) for one in messages
+        int(one.data)
+        for one in messages
         if all(getattr(one, name) == value for name, value in wanted.items())
     ]
 
@@ -55,8 +58,9 @@ async def test_all_consumers_see_one_order_of_all_producers_whoever_owns_the_top
         async with Client(url) as client:
             early = asyncio.create_task(consumed(client, "early"))
             half_done = [asyncio.Event() for _ in range(PRODUCERS)]
-            publishing = asyncio.gather(*(
-                publish(client, f"p{number}", event) for number, event in enumerate(half_done)))
+            publishing = asyncio.gather(
+                *(publish(client, f"p{number}", event) for number, event in enumerate(half_done))
+            )
             await asyncio.gather(*(event.wait() for event in half_done))
             owner = first if len(first.node.broker.registry) else second
             await kill(made, owner)

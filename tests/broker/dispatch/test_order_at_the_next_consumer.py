@@ -46,9 +46,7 @@ async def test_the_messages_of_a_held_key_come_one_after_the_other(
 
 
 @pytest.mark.parametrize("kind", ONE_AT_A_TIME)
-async def test_what_failed_does_not_go_before_what_its_consumer_had(
-    kind: SubscriptionKind,
-) -> None:
+async def test_what_failed_does_not_go_before_what_its_consumer_had(kind: SubscriptionKind) -> None:
     """It waits for permits when the consumer leaves: one cumulative acknowledgement of it may
     mean all before it."""
     async with world() as made:
@@ -67,9 +65,9 @@ async def test_what_failed_does_not_go_before_what_its_consumer_had(
         assert await two.receive(4) == [b"1", b"2", b"3", b"4"]
 
 
-@pytest.mark.parametrize("bounds", [
-    TopicPolicies(), TopicPolicies(max_unacked_messages_per_subscription=2),
-])
+@pytest.mark.parametrize(
+    "bounds", [TopicPolicies(), TopicPolicies(max_unacked_messages_per_subscription=2)]
+)
 async def test_what_is_due_again_does_not_go_before_what_was_never_delivered(
     bounds: TopicPolicies,
 ) -> None:
@@ -91,7 +89,7 @@ async def test_what_is_due_again_does_not_go_before_what_was_never_delivered(
         await later(second, 61)
         two.session.add_permits(10)
         await settle()
-        last, = positions_of(two.deliveries, two.payloads[-1])
+        (last,) = positions_of(two.deliveries, two.payloads[-1])
         await two.acknowledge(cumulative=last)
         await settle()
 
@@ -112,7 +110,7 @@ async def test_where_keys_hold_no_acknowledgement_means_all_before_a_message(
         one.session.negative(positions_of(one.deliveries, b"a1"), 60_000)
         await publish(publisher, a2="a", b1="b")
         await until(lambda: b"b1" in one.payloads)
-        last, = positions_of(one.deliveries, b"b1")
+        (last,) = positions_of(one.deliveries, b"b1")
 
         refused = await one.acknowledge(cumulative=last)
 

@@ -21,7 +21,9 @@ def test_messages_of_one_history_are_one_part_however_they_came_by_it() -> None:
     counts.set(0, 0b101, History(2, 77, 7, "never"))
 
     assert counts.split(0, 0b11111) == [
-        (0b00101, History(2, 77, 7, "never")), (0b11010, History(1, reason="no"))]
+        (0b00101, History(2, 77, 7, "never")),
+        (0b11010, History(1, reason="no")),
+    ]
     assert len(counts.snapshot()) == 2
     assert counts.split(7, 0b1) == [(0b1, NEVER_FAILED)]
 

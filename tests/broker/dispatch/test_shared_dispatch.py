@@ -5,14 +5,7 @@ from __future__ import annotations
 import random
 
 from broker.api import InitialPosition, SubscriptionKind
-from tests.broker.world import (
-    Publisher,
-    Subscriber,
-    payloads_of,
-    positions_of,
-    settle,
-    world,
-)
+from tests.broker.world import Publisher, Subscriber, payloads_of, positions_of, settle, world
 
 EARLIEST = InitialPosition.EARLIEST
 
@@ -49,7 +42,9 @@ async def test_large_batches_are_cut_rather_than_sent_to_everybody() -> None:
 
         for number, one in enumerate(consumers):
             assert [payload[:1] for payload in one.payloads] == [
-                b"%d" % (2 * number), b"%d" % (2 * number + 1)]
+                b"%d" % (2 * number),
+                b"%d" % (2 * number + 1),
+            ]
             assert sum(len(delivery.entry) for delivery in one.deliveries) < 20_000
             assert one.deliveries[0].picked
         await consumers[0].acknowledge(*positions_of(consumers[0].deliveries))
@@ -84,8 +79,7 @@ async def test_every_message_reaches_exactly_one_of_twenty_over_joins_and_leaves
         node = await made.broker()
         publisher = await Publisher.open(node)
         members = [
-            await Subscriber.open(node, shared=True, permits=chance.randrange(5))
-            for _ in range(20)
+            await Subscriber.open(node, shared=True, permits=chance.randrange(5)) for _ in range(20)
         ]
         done: set[bytes] = set()
         for turn in range(60):

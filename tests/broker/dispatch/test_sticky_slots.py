@@ -36,8 +36,7 @@ def test_shares_are_even_and_only_what_must_move_moves(changes: list[tuple[bool,
         sizes = [len(slots.owned_by(member)) for member in members]
         assert sum(sizes) == (SLOTS if members else 0)
         assert not sizes or max(sizes) - min(sizes) <= 1
-        assert all(after[slot] == member for member in members
-                   for slot in slots.owned_by(member))
+        assert all(after[slot] == member for member in members for slot in slots.owned_by(member))
         before = after
 
 
@@ -54,8 +53,12 @@ def test_keys_that_look_alike_spread_over_the_slots() -> None:
         "numbers": [str(number) for number in range(20_000)],
         "names": [f"customer-{number:08d}" for number in range(20_000)],
         "long": [f"urn:region:eu-west:{'x' * 40}:{number * 64}" for number in range(20_000)],
-        "letters": [a + b + c for a in "abcdefghijklmnop" for b in "abcdefghijklmnop"
-                    for c in "abcdefghijklmnop"],
+        "letters": [
+            a + b + c
+            for a in "abcdefghijklmnop"
+            for b in "abcdefghijklmnop"
+            for c in "abcdefghijklmnop"
+        ],
     }
     for name, keys in families.items():
         shares = [0] * 16

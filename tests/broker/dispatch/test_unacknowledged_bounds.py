@@ -28,10 +28,15 @@ def reasons_of(subscription: Subscription) -> list[Block]:
     return [one.reason for one in snapshot_of(subscription).blocked]
 
 
-@pytest.mark.parametrize("kind", [
-    SubscriptionKind.EXCLUSIVE, SubscriptionKind.FAILOVER, SubscriptionKind.SHARED,
-    SubscriptionKind.KEY_SHARED,
-])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        SubscriptionKind.EXCLUSIVE,
+        SubscriptionKind.FAILOVER,
+        SubscriptionKind.SHARED,
+        SubscriptionKind.KEY_SHARED,
+    ],
+)
 async def test_a_consumer_holds_no_more_than_it_may(
     kind: SubscriptionKind, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -120,10 +125,12 @@ async def test_a_bound_that_is_raised_lets_dispatch_go_on() -> None:
 @pytest.mark.parametrize("kind", [SubscriptionKind.EXCLUSIVE, SubscriptionKind.SHARED])
 async def test_neither_0_nor_minus_1_is_a_bound(kind: SubscriptionKind, lifted: int) -> None:
     async with world() as made:
-        node = await made.broker(policies=TopicPolicies(
-            max_unacked_messages_per_consumer=lifted,
-            max_unacked_messages_per_subscription=lifted,
-        ))
+        node = await made.broker(
+            policies=TopicPolicies(
+                max_unacked_messages_per_consumer=lifted,
+                max_unacked_messages_per_subscription=lifted,
+            )
+        )
         one = await Subscriber.open(node, kind=kind)
         await (await Publisher.open(node)).publish(b"0", b"1", b"2")
 

@@ -33,11 +33,18 @@ async def test_a_dead_letter_has_all_of_its_message_and_says_where_from_and_why(
         node = await made.broker()
         node.clock.wall_offset_ms = 0
         publisher = await Publisher.open(node, "p")
-        publisher.session.publish(publisher.batch(
-            b"one", b"two", b"three", partition_keys=["k1", "k2", None],
-            ordering_keys=[None, "o2", None], tags=[None, "t", None], event_times_ms=[0, 77, 0],
-            properties=[None, {"color": "red"}, None],
-        ))
+        publisher.session.publish(
+            publisher.batch(
+                b"one",
+                b"two",
+                b"three",
+                partition_keys=["k1", "k2", None],
+                ordering_keys=[None, "o2", None],
+                tags=[None, "t", None],
+                event_times_ms=[0, 77, 0],
+                properties=[None, {"color": "red"}, None],
+            )
+        )
         await until(lambda: bool(publisher.receipts))
         stored = publisher.receipts[0]
         giver = await Giver.open(node)
@@ -55,8 +62,15 @@ async def test_a_dead_letter_has_all_of_its_message_and_says_where_from_and_why(
         assert letter is not None
         assert properties["color"] == "red"
         assert letter == DeadLetter(
-            TOPIC, "s", f"{stored.ledger_id}:{stored.entry_id}:-1:1", 5, "no such customer",
-            letter.failed_at_ms, 1, "p", 1,
+            TOPIC,
+            "s",
+            f"{stored.ledger_id}:{stored.entry_id}:-1:1",
+            5,
+            "no such customer",
+            letter.failed_at_ms,
+            1,
+            "p",
+            1,
         )
         assert abs(letter.failed_at_ms - node.clock.wall_ms()) < 60_000
         assert giver.subscription.backlog_messages == 2
@@ -87,8 +101,9 @@ async def test_messages_out_of_a_compressed_batch_keep_their_checksums() -> None
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
         payloads = [b"%d" % number * 500 for number in range(10)]
-        publisher.session.publish(encode_batch(
-            "p", 0, payloads, publish_time_ms=1, codec=Codec.ZSTD, columns=Columns()))
+        publisher.session.publish(
+            encode_batch("p", 0, payloads, publish_time_ms=1, codec=Codec.ZSTD, columns=Columns())
+        )
         await until(lambda: bool(publisher.receipts))
         stored = publisher.receipts[0]
         giver = await Giver.open(node)
@@ -99,7 +114,9 @@ async def test_messages_out_of_a_compressed_batch_keep_their_checksums() -> None
         found = await dead_letters(node)
         assert [view.payload(index) for view, index in found] == [payloads[0], payloads[9]]
         assert [view.checksum(index) for view, index in found] == [
-            crc32c(payloads[0]), crc32c(payloads[9])]
+            crc32c(payloads[0]),
+            crc32c(payloads[9]),
+        ]
 
 
 async def test_what_cannot_go_out_waits_unacknowledged_says_why_and_goes_in_order() -> None:
@@ -124,7 +141,9 @@ async def test_what_cannot_go_out_waits_unacknowledged_says_why_and_goes_in_orde
         await giver.told(5)
 
         assert await dead_payloads(node) == [b"0", b"1", b"2", b"3", b"4"]
-        assert giver.subscription.backlog_messages == giver.topic.forward_queues.waiting_messages == 0
+        assert (
+            giver.subscription.backlog_messages == giver.topic.forward_queues.waiting_messages == 0
+        )
         assert giver.topic.forward_queues.problems == {}
 
 
@@ -150,10 +169,16 @@ async def test_one_that_is_too_large_holds_back_its_key_only_until_the_limit_is_
     async with world() as made:
         node = await made.broker(policies=TopicPolicies(max_message_size_bytes=8_000))
         publisher = await Publisher.open(node, "p")
-        publisher.session.publish(publisher.batch(
-            b"large " * 1_000, b"k after", b"other", b"no key", b"k last",
-            partition_keys=["k", "k", "other", None, "k"],
-        ))
+        publisher.session.publish(
+            publisher.batch(
+                b"large " * 1_000,
+                b"k after",
+                b"other",
+                b"no key",
+                b"k last",
+                partition_keys=["k", "k", "other", None, "k"],
+            )
+        )
         await until(lambda: bool(publisher.receipts))
         stored = publisher.receipts[0]
         giver = await Giver.open(node)
@@ -164,7 +189,9 @@ async def test_one_that_is_too_large_holds_back_its_key_only_until_the_limit_is_
 
         assert await dead_payloads(node) == [b"other", b"no key"]
         assert giver.lane.messages_aside == 3
-        await until(lambda: "max_message_size_bytes" in giver.topic.forward_queues.problems.get("s", ""))
+        await until(
+            lambda: "max_message_size_bytes" in giver.topic.forward_queues.problems.get("s", "")
+        )
         assert giver.done == []
 
         (await node.topic(DEAD)).policies = TopicPolicies(max_message_size_bytes=8_000)
@@ -206,7 +233,8 @@ async def test_what_others_acknowledged_meanwhile_is_not_sent() -> None:
         await giver.give(stored.ledger_id, stored.entry_id, 0b11)
 
         giver.subscription.acknowledge(
-            [MessagePosition(stored.ledger_id, stored.entry_id, 0)], None, lambda _error: None)
+            [MessagePosition(stored.ledger_id, stored.entry_id, 0)], None, lambda _error: None
+        )
         await until(lambda: giver.subscription.backlog_messages == 1)
         made.forwarder.failure = None
         await giver.told()
@@ -357,18 +385,20 @@ async def test_a_plan_is_kept_by_snapshots_and_forgotten_by_a_seek() -> None:
 
         records = giver.topic.state.snapshot()
         assert [one for one in records if isinstance(one, ForwardPlanned)] == [
-            giver.subscription.forward_plans[DEAD]]
+            giver.subscription.forward_plans[DEAD]
+        ]
 
         await consumer.session.seek(initial_position=EARLIEST)
-        assert not any(
-            isinstance(one, ForwardPlanned) for one in giver.topic.state.snapshot())
+        assert not any(isinstance(one, ForwardPlanned) for one in giver.topic.state.snapshot())
 
 
 def test_names_of_dead_letter_topics_and_their_producers() -> None:
     assert default_dead_letter_topic("orders", "audit") == (
-        "persistent://public/default/orders-audit-dead")
+        "persistent://public/default/orders-audit-dead"
+    )
     assert default_dead_letter_topic("orders-partition-7", "audit") == (
-        "persistent://public/default/orders-audit-dead")
+        "persistent://public/default/orders-audit-dead"
+    )
     odd = default_dead_letter_topic("orders", "a/b c")
     assert odd.startswith("persistent://public/default/orders-a_b_c-") and odd.endswith("-dead")
     assert odd != default_dead_letter_topic("orders", "a b/c")

@@ -21,8 +21,11 @@ async def fail(
     client: Client, topic: str, subscription: str, reason: str, target: str | None = None
 ) -> None:
     async with await client.subscribe(
-        topic, subscription, consumer_type=ConsumerType.Shared,
-        initial_position=InitialPosition.Earliest, dead_letter_policy=DeadLetterPolicy(1, target),
+        topic,
+        subscription,
+        consumer_type=ConsumerType.Shared,
+        initial_position=InitialPosition.Earliest,
+        dead_letter_policy=DeadLetterPolicy(1, target),
     ) as consumer:
         consumer.negative_acknowledge(await consumer.receive(5_000), reason=reason)
 
@@ -59,14 +62,19 @@ async def test_it_goes_back_level_by_level() -> None:
         assert DeadLetter.of(last) is None
 
 
-@pytest.mark.parametrize("steps", [
-    [("orders", "s", None), ("orders-s-dead", "s", None), ("orders-s-dead-s-dead", "s", None)],
-    [("orders", "a", "x"), ("x", "b", "y"), ("y", "a", "x"), ("x", "b", "y")],
-    [(f"t{number}", "s", f"t{number + 1}") for number in range(MAX_LEVELS + 1)],
-], ids=["ever new topics", "circle", "long chain"])
+@pytest.mark.parametrize(
+    "steps",
+    [
+        [("orders", "s", None), ("orders-s-dead", "s", None), ("orders-s-dead-s-dead", "s", None)],
+        [("orders", "a", "x"), ("x", "b", "y"), ("y", "a", "x"), ("x", "b", "y")],
+        [(f"t{number}", "s", f"t{number + 1}") for number in range(MAX_LEVELS + 1)],
+    ],
+    ids=["ever new topics", "circle", "long chain"],
+)
 async def test_one_that_fails_everywhere_comes_to_rest(steps) -> None:
     async with (
-        machine() as made, made.broker("b1") as node,
+        machine() as made,
+        made.broker("b1") as node,
         Client(f"magnetar://{node.address}") as client,
     ):
         async with await client.create_producer(steps[0][0]) as producer:
@@ -104,4 +112,5 @@ def test_one_that_goes_elsewhere_is_as_its_producer_sent_it() -> None:
 
     assert without_dead_letter(properties, "elsewhere") == {"color": "red"}
     assert without_dead_letter(properties, f"{given_up(2).topic}-partition-3") == with_dead_letter(
-        {"color": "red"}, given_up(1))
+        {"color": "red"}, given_up(1)
+    )

@@ -26,8 +26,7 @@ ELSEWHERE = "persistent://public/default/elsewhere"
 async def forwarder_of(
     broker: Served, limits: ForwarderLimits | None = None
 ) -> AsyncIterator[SdkForwarder]:
-    made = SdkForwarder(
-        Address.parse(broker.address), TestClock(), random.Random(1), limits)
+    made = SdkForwarder(Address.parse(broker.address), TestClock(), random.Random(1), limits)
     try:
         yield made
     finally:
@@ -40,7 +39,9 @@ def batch(name: str, first: int, *payloads: bytes) -> bytes:
 
 async def test_batches_reach_a_topic_of_another_broker_under_the_outlets_name() -> None:
     async with (
-        world() as made, served(made, "b1") as here, served(made, "b2") as there,
+        world() as made,
+        served(made, "b1") as here,
+        served(made, "b2") as there,
         forwarder_of(here) as forwarder,
     ):
         topic = await there.node.topic(ELSEWHERE)
@@ -128,7 +129,9 @@ async def test_what_cannot_be_opened_raises_and_takes_no_room() -> None:
 
 async def test_dead_letters_go_to_another_broker_by_the_sdk() -> None:
     async with (
-        world() as made, served(made, "b1") as here, served(made, "b2") as there,
+        world() as made,
+        served(made, "b1") as here,
+        served(made, "b2") as there,
         forwarder_of(here) as forwarder,
     ):
         here.node.broker.forwarding = replace(here.node.broker.forwarding, forwarder=forwarder)
@@ -155,8 +158,9 @@ async def test_a_byte_budget_grants_in_order_and_survives_cancelling() -> None:
             order.append(name)
             await hold.wait()
 
-    tasks = [asyncio.ensure_future(claim(name, size)) for name, size in
-             (("a", 8), ("b", 20), ("c", 1))]
+    tasks = [
+        asyncio.ensure_future(claim(name, size)) for name, size in (("a", 8), ("b", 20), ("c", 1))
+    ]
     await settle()
     assert order == ["a"] and budget.waiting == 2  # c fits, and waits for its turn
 

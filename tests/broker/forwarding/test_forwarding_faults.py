@@ -61,8 +61,7 @@ class FaultyForwarder(MemoryForwarder):
 
 
 def faulty(made: World, chance: random.Random) -> None:
-    forwarder = FaultyForwarder(
-        lambda: [node.broker for node in made.nodes if node.broker.serving])
+    forwarder = FaultyForwarder(lambda: [node.broker for node in made.nodes if node.broker.serving])
     forwarder.chance = chance
     made.forwarder = forwarder
 
@@ -71,8 +70,7 @@ async def next_owner(made: World, number: int) -> Node:
     """Every topic's owner dies; this one comes after."""
     for node in list(made.nodes):
         await made.kill(node)
-    return await made.broker(
-        f"b{number}", queue_limits=replace(LANE_LIMITS, max_batch_messages=7))
+    return await made.broker(f"b{number}", queue_limits=replace(LANE_LIMITS, max_batch_messages=7))
 
 
 async def give_all_up(node: Node) -> Giver:
@@ -94,7 +92,7 @@ async def test_every_dead_letter_arrives_once_and_in_order(seed: int) -> None:
         node = await next_owner(made, 1)
         publisher = await Publisher.open(node, "p")
         for start in range(0, 60, 4):
-            await publisher.publish(*MESSAGES[start:start + 4])
+            await publisher.publish(*MESSAGES[start : start + 4])
         await Giver.open(node)
         for number in range(2, 6):
             await give_all_up(node)
@@ -115,10 +113,13 @@ async def test_every_redriven_message_arrives_once_and_in_order(seed: int) -> No
         node = await next_owner(made, 1)
         publisher = await Publisher.open(node, "p", topic=DEAD)
         for start in range(0, 60, 6):
-            batch = publisher.batch(*MESSAGES[start:start + 6], properties=[
-                {"dead_letter.topic": TOPIC if number % 2 else f"{TOPIC}2"}
-                for number in range(6)
-            ])
+            batch = publisher.batch(
+                *MESSAGES[start : start + 6],
+                properties=[
+                    {"dead_letter.topic": TOPIC if number % 2 else f"{TOPIC}2"}
+                    for number in range(6)
+                ],
+            )
             publisher.session.publish(batch)
         await until(lambda: sum(one.count for one in publisher.receipts) == 60)
         for number in range(2, 6):
@@ -142,5 +143,4 @@ async def test_every_redriven_message_arrives_once_and_in_order(seed: int) -> No
 
 async def one_run(node: Node) -> None:
     topic = await node.topic(DEAD)
-    await Redrive(
-        topic, replace(REQUEST, patience_s=5.0), node.clock, lambda _progress: None).run()
+    await Redrive(topic, replace(REQUEST, patience_s=5.0), node.clock, lambda _progress: None).run()

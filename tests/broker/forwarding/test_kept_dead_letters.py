@@ -37,10 +37,15 @@ def backlog(here, name, subscription):
 
 
 async def fail_four(here, target=None):
-    async with await here.client.subscribe(
-        "orders", "billing", consumer_type=ConsumerType.Shared,
-        dead_letter_policy=DeadLetterPolicy(1, target),
-    ) as consumer, await here.client.create_producer("orders") as producer:
+    async with (
+        await here.client.subscribe(
+            "orders",
+            "billing",
+            consumer_type=ConsumerType.Shared,
+            dead_letter_policy=DeadLetterPolicy(1, target),
+        ) as consumer,
+        await here.client.create_producer("orders") as producer,
+    ):
         await (await producer.send_many([b"x"] * 4))
         for message in await received(consumer, 4):
             consumer.negative_acknowledge(message, 0)
@@ -57,8 +62,10 @@ async def two_hours_later(here, name):
 
 
 @pytest.mark.parametrize("limit", LIMITS)
-@pytest.mark.parametrize(("target", "partitions", "reloaded"), [
-    (None, 0, False), (None, 0, True), ("failures", 2, False), ("failures", 2, True)])
+@pytest.mark.parametrize(
+    ("target", "partitions", "reloaded"),
+    [(None, 0, False), (None, 0, True), ("failures", 2, False), ("failures", 2, True)],
+)
 async def test_only_a_limit_of_their_own_topic_discards_dead_letters(
     limit, target, partitions, reloaded
 ):
@@ -85,7 +92,8 @@ async def test_dead_letters_stay_without_the_redrive_subscription():
         await fail_four(here, "failures")
         await admin.subscriptions.delete("failures", "redrive")
         await admin.policies.set(
-            {"message_ttl_ms": HOUR_MS, "retention_minutes": 1}, namespace=NAMESPACE)
+            {"message_ttl_ms": HOUR_MS, "retention_minutes": 1}, namespace=NAMESPACE
+        )
         await admin.topics.unload("failures")
 
         await two_hours_later(here, "failures")
@@ -113,7 +121,8 @@ async def test_a_dead_letter_topic_that_would_not_keep_them_is_refused(target):
         await here.create("orders", 2)
         with pytest.raises(InvalidArgument, match="dead-letter topic"):
             await here.client.subscribe(
-                "orders", "billing", dead_letter_policy=DeadLetterPolicy(1, target))
+                "orders", "billing", dead_letter_policy=DeadLetterPolicy(1, target)
+            )
 
 
 @pytest.mark.parametrize("target", [None, "orders-failed"])
@@ -123,19 +132,24 @@ async def test_a_pattern_consumer_leaves_out_its_own_dead_letter_topic(target):
         await here.create(target or DEFAULT, 2)
 
         consumer = await here.client.subscribe(
-            pattern="orders.*", subscription_name="billing",
-            dead_letter_policy=DeadLetterPolicy(1, target))
+            pattern="orders.*",
+            subscription_name="billing",
+            dead_letter_policy=DeadLetterPolicy(1, target),
+        )
 
         assert consumer.topics == [full("orders")]
 
 
-@pytest.mark.parametrize(("pattern", "subscription", "name", "wanted"), [
-    ("orders.*", "billing", "orders-deleted-billing-dead", False),
-    ("orders.*", "billing", "orders-billing-dead-shipping-dead", False),
-    ("orders.*", "shipping", DEFAULT, True),
-    (".*-billing-dead", "billing", "refunds-billing-dead", True),
-    (r"orders\pL*.*", "billing", DEFAULT, False),
-])
+@pytest.mark.parametrize(
+    ("pattern", "subscription", "name", "wanted"),
+    [
+        ("orders.*", "billing", "orders-deleted-billing-dead", False),
+        ("orders.*", "billing", "orders-billing-dead-shipping-dead", False),
+        ("orders.*", "shipping", DEFAULT, True),
+        (".*-billing-dead", "billing", "refunds-billing-dead", True),
+        (r"orders\pL*.*", "billing", DEFAULT, False),
+    ],
+)
 def test_which_dead_letter_topics_a_pattern_leaves_out(pattern, subscription, name, wanted):
     choice = TopicPattern.parse(pattern).for_subscription(subscription, None)
 

@@ -24,7 +24,7 @@ from tests.broker.world import (
 )
 
 FAST = BrokerLimits(
-    idle_unload_s=0.0, topic_scan_reads_per_second=1e6, topic_scan_loads_per_second=1e6,
+    idle_unload_s=0.0, topic_scan_reads_per_second=1e6, topic_scan_loads_per_second=1e6
 )
 NOBODY = ConnectionFailed("nobody there")
 
@@ -115,8 +115,9 @@ async def test_a_consumer_of_another_type_makes_no_second_ones() -> None:
 
 async def test_what_expires_after_it_was_given_up_is_written_once() -> None:
     async with world() as made:
-        node = await made.broker(policies=TopicPolicies(
-            message_ttl_ms=60_000, dead_letter_expired=True))
+        node = await made.broker(
+            policies=TopicPolicies(message_ttl_ms=60_000, dead_letter_expired=True)
+        )
         await given_up(made, node)
         topic = await node.topic()
         node.clock.wall_offset_ms = 120_000
@@ -181,6 +182,8 @@ async def test_after_a_seek_they_are_given_up_anew() -> None:
 
         one.session.negative(positions_of(one.deliveries[2:], b"bad"))
         topic = await node.topic()
-        await until(lambda: topic.forward_queues.waiting_messages == 0 and bool(made.forwarder.batches))
+        await until(
+            lambda: topic.forward_queues.waiting_messages == 0 and bool(made.forwarder.batches)
+        )
 
         assert await dead_payloads(node) == [b"bad"]

@@ -30,9 +30,7 @@ async def partitioned(node: Node, partitions: int) -> None:
 
 
 async def found(node: Node, partitions: int) -> list[list[bytes]]:
-    return [
-        await dead_payloads(node, f"{DEAD}-partition-{number}") for number in range(partitions)
-    ]
+    return [await dead_payloads(node, f"{DEAD}-partition-{number}") for number in range(partitions)]
 
 
 async def test_a_key_goes_to_one_partition_and_what_has_none_to_all() -> None:
@@ -106,7 +104,8 @@ async def test_what_may_be_in_a_former_dead_letter_topic_goes_to_no_other() -> N
         await second.expect_nobody()
 
         two = await Subscriber.open(
-            second, shared=True, max_deliveries=1, dead_letter_topic="other")
+            second, shared=True, max_deliveries=1, dead_letter_topic="other"
+        )
         await settle()
         assert await dead_payloads(second, OTHER) == []
         made.forwarder.failing.clear()

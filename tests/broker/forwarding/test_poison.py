@@ -45,9 +45,16 @@ class Handler:
 
 
 async def subscribed(client: Client, kind: ConsumerType = ConsumerType.Shared) -> Handler:
-    return Handler(await client.subscribe(
-        "orders", "s", consumer_type=kind, initial_position=EARLIEST,
-        redelivery_backoff=[0.001, 0.005, 0.01], dead_letter_policy=DeadLetterPolicy(3)))
+    return Handler(
+        await client.subscribe(
+            "orders",
+            "s",
+            consumer_type=kind,
+            initial_position=EARLIEST,
+            redelivery_backoff=[0.001, 0.005, 0.01],
+            dead_letter_policy=DeadLetterPolicy(3),
+        )
+    )
 
 
 async def publish(client: Client, messages: dict[bytes, str]) -> None:
@@ -96,7 +103,8 @@ async def test_poison_backs_off_becomes_a_dead_letter_and_is_handled_when_redriv
 
 async def test_poison_holds_back_its_own_key_only_even_without_a_dead_letter_topic() -> None:
     messages = {
-        b"poison": "bad", b"behind it": "bad",
+        b"poison": "bad",
+        b"behind it": "bad",
         **{b"order %d" % number: f"k{number}" for number in range(20)},
     }
     async with world() as made, served(made) as broker, Client(broker.url) as client:

@@ -33,8 +33,14 @@ async def test_dead_letters_go_back_as_they_were() -> None:
     async with world() as made:
         node = await made.broker()
         await given_up(
-            node, b"a", b"b", partition_keys=["k", None], tags=["t", None],
-            event_times_ms=[7, 0], properties=[{"color": "red"}, None])
+            node,
+            b"a",
+            b"b",
+            partition_keys=["k", None],
+            tags=["t", None],
+            event_times_ms=[7, 0],
+            properties=[{"color": "red"}, None],
+        )
 
         progress = await redrive(node)
 
@@ -70,8 +76,13 @@ async def test_only_what_is_wanted_goes_and_the_rest_can_go_later() -> None:
     async with world() as made:
         node = await made.broker()
         await given_up(
-            node, b"0", b"1", b"2", b"3",
-            properties=[{"region": region} for region in ("eu", "us", "eu", "eu")])
+            node,
+            b"0",
+            b"1",
+            b"2",
+            b"3",
+            properties=[{"region": region} for region in ("eu", "us", "eu", "eu")],
+        )
 
         eu = replace(REQUEST, filter=parse_filter("*", "region = 'eu'"), max_messages=2)
         assert (await redrive(node, eu)).moved == 2
@@ -89,8 +100,10 @@ async def test_all_go_to_another_topic_where_one_is_named_by_key_if_it_has_parti
     async with world() as made:
         node = await made.broker()
         await given_up(
-            node, *[b"%d" % number for number in range(8)],
-            partition_keys=["a", "b", None, None, "a", "b", "a", "b"])
+            node,
+            *[b"%d" % number for number in range(8)],
+            partition_keys=["a", "b", None, None, "a", "b", "a", "b"],
+        )
         await node.broker.catalog.create_topic(TopicName.parse("other"), 4)
 
         progress = await redrive(node, replace(REQUEST, to="other"))
@@ -219,7 +232,7 @@ async def test_a_large_run_goes_in_order_within_bounds() -> None:
         expected = [b"%d" % number for number in range(9_000)]
         publisher = await Publisher.open(node, "p", topic=DEAD)
         for start in range(0, 9_000, 500):
-            await publisher.publish(*expected[start:start + 500])
+            await publisher.publish(*expected[start : start + 500])
 
         progress = await redrive(node, replace(REQUEST, to="other"))
 

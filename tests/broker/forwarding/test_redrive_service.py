@@ -35,7 +35,8 @@ async def test_a_client_redrives_and_is_told_what_was_done() -> None:
         assert report == RedriveReport(moved=2, targets={TOPIC: 2})
 
         consumer = await client.subscribe(
-            "orders", "after", initial_position=InitialPosition.Earliest)
+            "orders", "after", initial_position=InitialPosition.Earliest
+        )
         received = [await consumer.receive(5_000) for _ in range(5)]
         assert [one.data for one in received] == [b"a", b"b", b"c", b"a", b"b"]
         assert [one.producer_name for one in received] == ["p"] * 5
@@ -51,7 +52,8 @@ async def test_all_partitions_of_a_dead_letter_topic_are_redriven() -> None:
         await broker.node.broker.catalog.create_topic(TopicName.parse("dead"), 3)
         for number in range(3):
             publisher = await Publisher.open(
-                broker.node, "p", topic=f"{TOPIC.rpartition('/')[0]}/dead-partition-{number}")
+                broker.node, "p", topic=f"{TOPIC.rpartition('/')[0]}/dead-partition-{number}"
+            )
             await publisher.publish(b"%d" % number)
 
         assert (await client.redrive("dead")).without_target == 3
@@ -97,7 +99,8 @@ async def test_a_redrive_that_gets_nowhere_tells_why_and_how_much_it_moved() -> 
 async def relayed_redrive(via: Served) -> list[pb.RedriveReply]:
     async with channel_to(via) as channel:
         call = channel.unary_stream("/magnetar.v1.Broker/Redrive")(
-            pb.RedriveRequest(topic=DEAD_NAME, relay=True).SerializeToString())  # type: ignore[arg-type]
+            pb.RedriveRequest(topic=DEAD_NAME, relay=True).SerializeToString()
+        )  # type: ignore[arg-type]
         found = []
         while (frame := await call.read()) is not grpc.aio.EOF:
             found.append(pb.RedriveReply.FromString(frame))

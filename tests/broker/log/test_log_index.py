@@ -74,7 +74,8 @@ def test_a_long_ledger_keeps_few_samples_and_stays_near(entries: int) -> None:
 
 def test_ledgers_of_earlier_owners_count_by_what_the_record_says() -> None:
     log = Log(
-        LedgerInfo(LedgerId(1), 10, 1_000, 0, 1, 1), LedgerInfo(LedgerId(2), 10, 3_000, 10, 1, 1),
+        LedgerInfo(LedgerId(1), 10, 1_000, 0, 1, 1),
+        LedgerInfo(LedgerId(2), 10, 3_000, 10, 1, 1),
         LedgerInfo(LedgerId(3)),
     )
     index = index_of(log)

@@ -33,7 +33,8 @@ def lived_long(ledgers: int) -> TopicRecord:
             LedgerInfo(LedgerId(FIRST + n), 1, 1_000_000, FIRST + n, NOW_MS, NOW_MS)
             for n in range(ledgers)
         ),
-        last_ledger_id=LedgerId(FIRST + ledgers - 1), next_ordinal=FIRST + ledgers,
+        last_ledger_id=LedgerId(FIRST + ledgers - 1),
+        next_ordinal=FIRST + ledgers,
     )
 
 
@@ -112,7 +113,8 @@ async def test_a_broker_writes_pages_once_all_brokers_read_them(level: int) -> N
         )
         await until(lambda: len(node.broker.directory.all()) == 2)
         name = next(
-            name for name in (f"persistent://public/default/t{n}" for n in range(100))
+            name
+            for name in (f"persistent://public/default/t{n}" for n in range(100))
             if preferred(name, node.broker.directory.all()).broker_id == "b1"
         )
         publisher = await Publisher.open(node, "p", topic=name)

@@ -24,8 +24,14 @@ class Kept:
         self.held_bytes = 0
         self.done: list[Position | LedgerError] = []
         self.log = MemoryLog(
-            "non-persistent://public/default/x", Owner(BrokerId("b1"), "i", 5), LedgerId(FIRST),
-            segment_bytes, SystemClock(), LogPolicy(), self._begun, self._added,
+            "non-persistent://public/default/x",
+            Owner(BrokerId("b1"), "i", 5),
+            LedgerId(FIRST),
+            segment_bytes,
+            SystemClock(),
+            LogPolicy(),
+            self._begun,
+            self._added,
         )
 
     def _begun(self) -> None:
@@ -34,13 +40,15 @@ class Kept:
     def _added(self, size_bytes: int) -> None:
         self.held_bytes += size_bytes
 
-    def fill(self, count: int, body: Callable[[int], bytes] = lambda number: b"%05d" % number
-             ) -> None:
+    def fill(
+        self, count: int, body: Callable[[int], bytes] = lambda number: b"%05d" % number
+    ) -> None:
         for number in range(count):
             self.log.append(body(number), self.done.append)
 
-    async def read(self, start: Position = BEFORE_FIRST, most: int = 1_000,
-                   size_bytes: int = 1 << 20) -> list[bytes]:
+    async def read(
+        self, start: Position = BEFORE_FIRST, most: int = 1_000, size_bytes: int = 1 << 20
+    ) -> list[bytes]:
         return [one.body for one in await self.log.read(start, most, size_bytes)]
 
 
@@ -56,7 +64,10 @@ async def test_an_append_is_confirmed_at_once_and_segments_follow_each_other() -
     assert kept.done == [at(0, 0), at(0, 1), at(1, 0), at(1, 1), at(2, 0)]
     assert kept.log.last_confirmed == at(2, 0) and kept.begun == 3
     assert [(one.entries, one.size_bytes) for one in kept.log.record.ledgers] == [
-        (2, 10), (2, 10), (-1, 0)]
+        (2, 10),
+        (2, 10),
+        (-1, 0),
+    ]
     assert (kept.log.entries, kept.log.size_bytes) == (5, 25)
     assert kept.held_bytes == kept.log.held_bytes == 25 + 5 * ENTRY_OVERHEAD_BYTES
 
@@ -109,6 +120,5 @@ async def test_after_the_end_nothing_is_taken() -> None:
     kept.log.state.append(b"", kept.done.append)
     await asyncio.sleep(0)
 
-    assert [type(one) for one in kept.done] == [
-        Position, LedgerClosed, LedgerFenced, LedgerFenced]
+    assert [type(one) for one in kept.done] == [Position, LedgerClosed, LedgerFenced, LedgerFenced]
     assert kept.held_bytes == kept.log.held_bytes == 0

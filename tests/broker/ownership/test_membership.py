@@ -43,9 +43,15 @@ class Cluster:
         session = self.store.open_session()
         self.sessions.append(session)
         return Membership(
-            session, self.probe, self.clock, random.Random(len(self.sessions)),
-            BrokerSettings(BrokerId("host-6650"), machine=machine), address, {},
-            self.replaced.append)
+            session,
+            self.probe,
+            self.clock,
+            random.Random(len(self.sessions)),
+            BrokerSettings(BrokerId("host-6650"), machine=machine),
+            address,
+            {},
+            self.replaced.append,
+        )
 
     async def holder(self) -> str:
         found = await BrokerRepository(self.sessions[0]).get(BrokerId("host-6650"))

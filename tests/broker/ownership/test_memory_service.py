@@ -72,9 +72,13 @@ async def test_every_type_of_subscription_works_in_memory(kind: ConsumerType) ->
         alone = kind is ConsumerType.Exclusive
         consumers = [
             await client.subscribe(
-                TOPIC, "s", consumer_type=kind, consumer_name=name,
-                negative_ack_redelivery_delay_ms=1)
-            for name in ("a", "b")[:1 if alone else 2]
+                TOPIC,
+                "s",
+                consumer_type=kind,
+                consumer_name=name,
+                negative_ack_redelivery_delay_ms=1,
+            )
+            for name in ("a", "b")[: 1 if alone else 2]
         ]
         copies = len(consumers) if kind is ConsumerType.Broadcast else 1
         wanted = [b"%d" % number for number in range(100)]
@@ -92,8 +96,7 @@ async def test_every_type_of_subscription_works_in_memory(kind: ConsumerType) ->
                 await consumer.acknowledge(message)
 
         workers = [
-            asyncio.create_task(work(one, into))
-            for one, into in zip(consumers, got, strict=True)
+            asyncio.create_task(work(one, into)) for one, into in zip(consumers, got, strict=True)
         ]
         producer = await client.create_producer(TOPIC)
         for number, content in enumerate(wanted):
@@ -147,7 +150,9 @@ async def test_the_command_line_takes_the_full_name() -> None:
         done = await asyncio.to_thread(
             subprocess.run,
             [sys.executable, "-m", "magnetar", "produce", TOPIC, "-m", "x", "--url", broker.url],
-            capture_output=True, text=True, timeout=60,
+            capture_output=True,
+            text=True,
+            timeout=60,
         )
 
         assert done.returncode == 0, done.stderr

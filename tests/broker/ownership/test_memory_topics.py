@@ -13,26 +13,11 @@ from broker.settings import BrokerLimits
 from broker.topic.memory_keeper import MemoryKeeper
 from broker.topic.space_report import LedgerUse, space_report
 from broker.topic.topic import Topic
-from magnetar.errors import (
-    InvalidArgument,
-    MagnetarError,
-    NotOwner,
-    NotSupported,
-    TopicNotFound,
-)
+from magnetar.errors import InvalidArgument, MagnetarError, NotOwner, NotSupported, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.topics import TopicRepository
 from tenants.policies import TopicPolicies
-from tests.broker.world import (
-    Node,
-    Publisher,
-    Subscriber,
-    World,
-    position_of,
-    settle,
-    until,
-    world,
-)
+from tests.broker.world import Node, Publisher, Subscriber, World, position_of, settle, until, world
 
 NAME = "non-persistent://public/default/ticks"
 EARLIEST = InitialPosition.EARLIEST
@@ -94,8 +79,9 @@ async def test_subscriptions_filters_seeks_and_redelivery_work_as_ever() -> None
         assert await everything.receive(4) == [b"0", b"1", b"2", b"3"]
         await until(lambda: sum(len(one.payloads) for one in shared) == 4)
 
-        assert await everything.acknowledge(
-            cumulative=position_of(everything.deliveries[1])) is None
+        assert (
+            await everything.acknowledge(cumulative=position_of(everything.deliveries[1])) is None
+        )
         everything.session.close()
         again = await subscriber_of(node, "all")
         assert await again.receive(2) == [b"2", b"3"], "the subscription stayed"
@@ -135,8 +121,7 @@ async def test_the_oldest_are_dropped_and_counted() -> None:
 
 
 async def test_all_topics_together_have_a_bound_and_the_idle_one_loses_first() -> None:
-    limits = BrokerLimits(
-        memory_bytes=10_000, memory_topic_bytes=8_000, memory_segment_bytes=1_000)
+    limits = BrokerLimits(memory_bytes=10_000, memory_topic_bytes=8_000, memory_segment_bytes=1_000)
     async with world() as made:
         node = await made.broker(limits=limits)
         idle, busy = f"{NAME}-idle", f"{NAME}-busy"

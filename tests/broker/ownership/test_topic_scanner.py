@@ -141,9 +141,9 @@ async def test_each_topic_is_one_brokers_to_look_after() -> None:
         other = await made.broker("b2", limits=FAST)
         names = [f"persistent://public/default/t{number}" for number in range(20)]
         for name in names:
-            await made.ground.topics.create(TopicRecord(name, ledgers=(
-                LedgerInfo(LedgerId(1), 1, 1, 0, 1, 1),
-            )))
+            await made.ground.topics.create(
+                TopicRecord(name, ledgers=(LedgerInfo(LedgerId(1), 1, 1, 0, 1, 1),))
+            )
 
         mine = {str(name) async for name in node.broker.topic_scanner._mine()}
         others = {str(name) async for name in other.broker.topic_scanner._mine()}
@@ -178,10 +178,15 @@ async def test_ledgers_whose_deletion_is_confirmed_are_forgotten_when_the_topic_
         (TopicPolicies(retention_minutes=-1, message_ttl_ms=7), [1_007]),
         (TopicPolicies(retention_minutes=1, message_ttl_ms=90_000), [61_000, 91_000]),
         (TopicPolicies(retention_minutes=-1, backlog_quota_age_ms=9), []),
-        (TopicPolicies(
-            retention_minutes=-1, backlog_quota_age_ms=9, backlog_quota_bytes=1,
-            backlog_quota_policy=BacklogQuotaPolicy.EVICT_OLDEST,
-        ), [1_009, 1_000]),
+        (
+            TopicPolicies(
+                retention_minutes=-1,
+                backlog_quota_age_ms=9,
+                backlog_quota_bytes=1,
+                backlog_quota_policy=BacklogQuotaPolicy.EVICT_OLDEST,
+            ),
+            [1_009, 1_000],
+        ),
     ],
 )
 def test_when_a_visit_may_free_something(policies: TopicPolicies, dues_ms: list[int]) -> None:

@@ -20,9 +20,15 @@ NAMESPACE = "public/default"
 
 
 async def replicate(site, clusters: str = "east,west", **more) -> None:
-    await site.admin.policies.set({
-        "replication_clusters": clusters, "replicate_subscriptions": True,
-        "active_cluster": "east", **more}, namespace=NAMESPACE)
+    await site.admin.policies.set(
+        {
+            "replication_clusters": clusters,
+            "replicate_subscriptions": True,
+            "active_cluster": "east",
+            **more,
+        },
+        namespace=NAMESPACE,
+    )
 
 
 async def fail_over(asked, target: str) -> None:
@@ -91,7 +97,8 @@ async def test_a_standby_refuses_producers_but_writes_its_dead_letters():
         earliest = {"initial_position": InitialPosition.Earliest}
         dead = await west.client.subscribe("dead", "s", **earliest)
         consumer = await west.client.subscribe(
-            "t", "s", dead_letter_policy=DeadLetterPolicy(2, "dead"), **earliest)
+            "t", "s", dead_letter_policy=DeadLetterPolicy(2, "dead"), **earliest
+        )
         for _ in range(2):
             consumer.negative_acknowledge(await consumer.receive(20_000), 0)
         assert (await dead.receive(20_000)).data == b"poison"
@@ -179,7 +186,8 @@ async def test_a_planned_failover_names_the_subscriptions_that_stay_behind():
         assert status.incomplete_subscriptions == len(status.gaps) == 2
         assert (
             "t-partition-1 in east: subscription 'local' with a backlog of 1 messages does not"
-            " exist in west") in status.gaps[1]
+            " exist in west"
+        ) in status.gaps[1]
         await west.admin.subscriptions.create("t", "local", InitialPosition.Latest)
         [gap] = (await first_status(east, "west"))[0].gaps
         assert "'local' has a backlog of 1 messages, but only 0 in west" in gap
@@ -199,7 +207,8 @@ async def test_a_planned_failover_names_a_backlog_that_the_target_dropped(capsys
 
         with pytest.raises(typer.Exit) as ended:
             await asyncio.to_thread(
-                clusters.failover.__wrapped__, NAMESPACE, "west", output=Format.TABLE, url=east.url)
+                clusters.failover.__wrapped__, NAMESPACE, "west", output=Format.TABLE, url=east.url
+            )
 
         assert ended.value.exit_code == 1
         assert "'s' has a backlog of 2 messages, but only 1 in west" in capsys.readouterr().out

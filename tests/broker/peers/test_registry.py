@@ -73,8 +73,11 @@ async def test_mistakes_are_refused_and_change_nothing():
             (clusters.delete("wset"), ResourceNotFound, r"no peer wset \(it has west\)"),
             (clusters.failover("public/default", "west"), InvalidArgument, "not replicated"),
             (admin.policies.set(BOTH), InvalidArgument, "for a namespace"),
-            (admin.policies.set({"replication_clusters": "wset"}, topic="t"), InvalidArgument,
-             "no cluster wset, only east, west"),
+            (
+                admin.policies.set({"replication_clusters": "wset"}, topic="t"),
+                InvalidArgument,
+                "no cluster wset, only east, west",
+            ),
             (admin.namespaces.create("local/n", BOTH), InvalidArgument, "may use only east"),
         ]:
             with pytest.raises(kind, match=text):
@@ -84,9 +87,11 @@ async def test_mistakes_are_refused_and_change_nothing():
 
 async def test_the_command_asks_before_the_default_name_becomes_permanent():
     async with sites("standalone") as (site,):
+
         async def create(*words):
             return await asyncio.to_thread(
-                CliRunner().invoke, app, ["create", *words, site.url, "--url", site.url])
+                CliRunner().invoke, app, ["create", *words, site.url, "--url", site.url]
+            )
 
         with pytest.raises(InvalidArgument, match="clusters rename"):
             await site.admin.namespaces.create("public/shop", BOTH)
@@ -97,6 +102,7 @@ async def test_the_command_asks_before_the_default_name_becomes_permanent():
 
 async def test_statistics_point_to_a_registration_at_one_site_only():
     async with sites("east", "west", joined=False) as (east, west):
+
         async def is_explained():
             links = (await east.admin.topics.stats("public/shop/t")).replication
             return any("both names at both sites" in one.waiting for one in links)

@@ -26,7 +26,8 @@ ROOT, APP, PEER = (KEY.sign({"sub": role}) for role in ("root", "app", "peer"))
 
 def client(site, token: str) -> Client:
     return Client(
-        site.url, authentication=AuthenticationToken(token), **client_arguments(site.guest))
+        site.url, authentication=AuthenticationToken(token), **client_arguments(site.guest)
+    )
 
 
 @pytest.fixture
@@ -40,24 +41,36 @@ async def both(tmp_path, monkeypatch, caplog):
             authority, host = Authority(tmp_path / name), await enter(machine(name))
             secured = {
                 "access": access(replication_roles=("peer=*",)),
-                "tls": authority.issue("broker", mutual=True)}
+                "tls": authority.issue("broker", mutual=True),
+            }
             node, other = [await enter(host.broker(one, **secured)) for one in ("b1", "b2")]
             site = SimpleNamespace(
-                name=name, node=node, other=other, url=f"magnetar+tls://{node.address}",
-                guest=authority.issue("guest"))
+                name=name,
+                node=node,
+                other=other,
+                url=f"magnetar+tls://{node.address}",
+                guest=authority.issue("guest"),
+            )
             site.admin = (await enter(client(site, ROOT))).admin
             await site.admin.clusters.rename(name)
             found.append(site)
         for site, peer in permutations(found):
             await site.admin.clusters.create(
-                peer.name, peer.url, token=ROOT, tls_trust_certs=peer.guest.trust_certs,
-                tls_certificate=peer.guest.certificate, tls_key=peer.guest.key)
+                peer.name,
+                peer.url,
+                token=ROOT,
+                tls_trust_certs=peer.guest.trust_certs,
+                tls_certificate=peer.guest.certificate,
+                tls_key=peer.guest.key,
+            )
             await site.node.broker.peers.refresh()
         await replicate(found[0])
         yield found
     assert not any(
         ROOT in record.getMessage()
-        for phase in ("setup", "call") for record in caplog.get_records(phase))
+        for phase in ("setup", "call")
+        for record in caplog.get_records(phase)
+    )
 
 
 @pytest.mark.parametrize("token", [ROOT, PEER], ids=["superuser", "replication role"])
@@ -89,8 +102,11 @@ async def test_a_new_token_of_a_peer_renews_its_open_links(both, monkeypatch):
     east, west = both
     async with client(east, ROOT) as root:
         await (await root.create_producer("t")).send(b"1")
-    await until(lambda: any(
-        one.operation == REPLICATE for one in admitted(west.node, west.other, role="root")))
+    await until(
+        lambda: any(
+            one.operation == REPLICATE for one in admitted(west.node, west.other, role="root")
+        )
+    )
     links, new = admitted(west.node, west.other, role="root"), KEY.sign({"sub": "root", "jti": "2"})
     await east.admin.clusters.update("west", token=new)
     await until(lambda: all(one.principal.current.token_id == token_id(new) for one in links))
@@ -100,7 +116,8 @@ async def test_a_new_token_of_a_peer_renews_its_open_links(both, monkeypatch):
 async def test_wrong_credentials_are_explained_and_can_be_corrected(both, tmp_path):
     east, west = both
     for wrong, text in [
-        ({"token": APP}, "superuser"), ({"tls_trust_certs": f"{tmp_path}/gone.pem"}, "gone.pem"),
+        ({"token": APP}, "superuser"),
+        ({"tls_trust_certs": f"{tmp_path}/gone.pem"}, "gone.pem"),
     ]:
         await east.admin.clusters.update("west", **wrong)
         await east.node.broker.peers.refresh()

@@ -30,7 +30,9 @@ async def lose_link(producer: Producer) -> None:
 
 async def test_waiting_goes_on_beyond_the_operation_timeout() -> None:
     async with (
-        world() as made, served(made) as broker, Client(broker.url) as client,
+        world() as made,
+        served(made) as broker,
+        Client(broker.url) as client,
         Client(broker.url, operation_timeout_seconds=0.3, connection_timeout_ms=200) as hasty,
     ):
         first = await client.create_producer("orders", "first", access_mode=EXCLUSIVE)
@@ -72,7 +74,9 @@ async def test_the_fenced_producer_ends() -> None:
         await winner.send(b"mine")
         reader = await client.create_reader("orders", InitialPosition.Earliest)
         assert [one.data for one in [await reader.read_next(5_000) for _ in range(2)]] == [
-            b"before", b"mine"]
+            b"before",
+            b"mine",
+        ]
 
 
 async def test_an_exclusive_producer_comes_back_after_its_link_broke() -> None:
@@ -88,8 +92,10 @@ async def test_an_exclusive_producer_comes_back_after_its_link_broke() -> None:
 
 async def test_who_came_back_too_late_is_fenced() -> None:
     async with (
-        world() as made, served(made) as broker,
-        Client(broker.url) as client, Client(broker.url) as other,
+        world() as made,
+        served(made) as broker,
+        Client(broker.url) as client,
+        Client(broker.url) as other,
     ):
         producer = await client.create_producer("orders", access_mode=EXCLUSIVE)
         waiting = asyncio.create_task(other.create_producer("orders", access_mode=WAIT))
@@ -104,8 +110,10 @@ async def test_who_came_back_too_late_is_fenced() -> None:
 
 async def test_a_shared_producer_waits_out_an_exclusive_one() -> None:
     async with (
-        world() as made, served(made) as broker,
-        Client(broker.url) as client, Client(broker.url) as other,
+        world() as made,
+        served(made) as broker,
+        Client(broker.url) as client,
+        Client(broker.url) as other,
     ):
         shared = await client.create_producer("orders")
         impatient = await client.create_producer("orders", send_timeout_millis=500)
@@ -131,8 +139,7 @@ async def test_waiting_survives_the_loss_of_the_broker_it_waits_at() -> None:
         async with Client(url) as client:
             holder = await client.create_producer("orders", access_mode=EXCLUSIVE)
             waiting = asyncio.create_task(client.create_producer("orders", access_mode=WAIT))
-            owner, other = (
-                (first, second) if len(first.node.broker.registry) else (second, first))
+            owner, other = (first, second) if len(first.node.broker.registry) else (second, first)
             await waiting_in(owner, 1)
 
             await made.kill(owner.node)
@@ -177,10 +184,22 @@ async def test_programs_without_a_loop_have_them_too() -> None:
 
 async def test_the_command_line_names_the_modes() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
+
         async def produce(mode: str) -> tuple[int | None, str]:
             process = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", "magnetar", "produce", "orders", "-m", "x", "--access-mode",
-                mode, "--url", f"magnetar://{broker.address}", stderr=asyncio.subprocess.PIPE)
+                sys.executable,
+                "-m",
+                "magnetar",
+                "produce",
+                "orders",
+                "-m",
+                "x",
+                "--access-mode",
+                mode,
+                "--url",
+                f"magnetar://{broker.address}",
+                stderr=asyncio.subprocess.PIPE,
+            )
             _, said = await process.communicate()
             return process.returncode, said.decode()
 

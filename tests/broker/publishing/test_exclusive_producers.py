@@ -22,9 +22,7 @@ def back(before: Publisher, mode: AccessMode = AccessMode.EXCLUSIVE) -> Access:
     return Access(mode, before.session.topic_epoch)
 
 
-def waiting_open(
-    node: Node, name: str, told: list[str]
-) -> asyncio.Task[Publisher]:
+def waiting_open(node: Node, name: str, told: list[str]) -> asyncio.Task[Publisher]:
     access = Access(AccessMode.WAIT_FOR_EXCLUSIVE, waiting=lambda: told.append(name))
     return asyncio.create_task(Publisher.open(node, name, access=access))
 
@@ -93,7 +91,9 @@ async def test_who_waits_gets_its_turn_in_the_order_of_coming() -> None:
         assert epochs == [1, 2, 3]
         with pytest.raises(ProducerFenced):
             await Publisher.open(
-                node, "second", second.session.producer_epoch,
+                node,
+                "second",
+                second.session.producer_epoch,
                 access=back(second, AccessMode.WAIT_FOR_EXCLUSIVE),
             )
 
@@ -179,9 +179,7 @@ async def test_after_a_while_it_is_not_expected_any_more() -> None:
         await (await Publisher.open(successor)).publish(b"in between")
 
         with pytest.raises(ProducerFenced):
-            await Publisher.open(
-                successor, "e", before.session.producer_epoch, access=back(before)
-            )
+            await Publisher.open(successor, "e", before.session.producer_epoch, access=back(before))
 
 
 async def test_an_older_epoch_is_refused_by_every_later_owner() -> None:
@@ -236,9 +234,7 @@ async def test_a_second_stream_of_the_exclusive_producer_takes_the_first_ones_pl
         node = await made.broker()
         first = await Publisher.open(node, "e", access=EXCLUSIVE)
 
-        again = await Publisher.open(
-            node, "e", first.session.producer_epoch, access=back(first)
-        )
+        again = await Publisher.open(node, "e", first.session.producer_epoch, access=back(first))
 
         assert first.session.closed and not isinstance(first.ended[0], ProducerFenced)
         await again.publish(b"x")
@@ -255,8 +251,6 @@ async def test_an_opening_that_fails_gives_the_topic_back() -> None:
             one.session.close(permanently=True)
 
         with pytest.raises(ProducerFenced, match="took over the name"):
-            await Publisher.open(
-                node, "n", named.session.producer_epoch, access=replace(EXCLUSIVE)
-            )
+            await Publisher.open(node, "n", named.session.producer_epoch, access=replace(EXCLUSIVE))
 
         assert (await Publisher.open(node, "n", access=EXCLUSIVE)).session.topic_epoch == 2

@@ -62,8 +62,12 @@ async def test_a_message_without_room_for_more_properties_waits_alone():
     async with world() as made:
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
-        stored = await published(publisher, publisher.batch(
-            b"full", b"good", properties=[dict.fromkeys(map(str, range(65_535)), ""), None]))
+        stored = await published(
+            publisher,
+            publisher.batch(
+                b"full", b"good", properties=[dict.fromkeys(map(str, range(65_535)), ""), None]
+            ),
+        )
         giver = await Giver.open(node)
 
         await giver.give(stored.ledger_id, stored.entry_id, 0b11)

@@ -53,7 +53,11 @@ async def test_receipts_of_one_turn_go_out_together() -> None:
         calls: list[int] = []
         session = await node.broker.open_producer(
             SYSTEM,
-            "orders", "", 0, lambda receipts: calls.append(len(receipts)), lambda _error: None
+            "orders",
+            "",
+            0,
+            lambda receipts: calls.append(len(receipts)),
+            lambda _error: None,
         )
         publisher = Publisher(session=session)
         await publisher.session.ready()

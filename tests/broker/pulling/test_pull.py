@@ -8,13 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from broker.api import (
-    Failed,
-    InitialPosition,
-    MessagePosition,
-    PullRequest,
-    SubscriptionKind,
-)
+from broker.api import Failed, InitialPosition, MessagePosition, PullRequest, SubscriptionKind
 from broker.pulling.pull_sessions import PullLimits
 from magnetar.entry import Codec, encode_batch
 from magnetar.errors import ConsumerBusy, InvalidArgument, NotOwner, SubscriptionNotFound
@@ -103,8 +97,7 @@ async def test_the_bound_in_bytes_holds_for_compressed_messages_and_the_rest_of_
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
         large = [random.Random(number).randbytes(500).hex().encode() for number in range(8)]
-        publisher.session.publish(encode_batch(
-            "p", 0, large, publish_time_ms=1, codec=Codec.ZSTD))
+        publisher.session.publish(encode_batch("p", 0, large, publish_time_ms=1, codec=Codec.ZSTD))
         await until(lambda: len(publisher.receipts) == 1)
         publisher.next_sequence_id = 8
         await publisher.publish(*large)
@@ -342,7 +335,8 @@ async def test_pullers_share_a_subscription_with_pushed_consumers() -> None:
         assert await puller.pull(2) == numbered(0, 1)
 
         consumer = await Subscriber.open(
-            node, shared=True, initial_position=InitialPosition.EARLIEST)
+            node, shared=True, initial_position=InitialPosition.EARLIEST
+        )
         assert await consumer.receive(4) == numbered(2, 3, 4, 5)
 
         await puller.settle(negative=[Failed(puller.positions)])
@@ -353,8 +347,9 @@ async def test_a_puller_with_a_filter_gets_only_what_it_wants() -> None:
     async with world() as made:
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
-        publisher.session.publish(publisher.batch(
-            b"0", b"1", b"2", b"3", tags=["a", "b", "a", "a"]))
+        publisher.session.publish(
+            publisher.batch(b"0", b"1", b"2", b"3", tags=["a", "b", "a", "a"])
+        )
         await until(lambda: bool(publisher.receipts))
         puller = Puller(node, tags="a")
 
@@ -418,8 +413,11 @@ async def test_keys_are_pulled_in_order_by_pullers_that_share_them() -> None:
     async with world() as made:
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
-        publisher.session.publish(publisher.batch(
-            *numbered(*range(12)), partition_keys=[f"k{number % 3}" for number in range(12)]))
+        publisher.session.publish(
+            publisher.batch(
+                *numbered(*range(12)), partition_keys=[f"k{number % 3}" for number in range(12)]
+            )
+        )
         await until(lambda: bool(publisher.receipts))
         pullers = [Puller(node, name, SubscriptionKind.KEY_SHARED) for name in ("a", "b")]
 

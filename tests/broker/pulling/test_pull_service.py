@@ -9,13 +9,7 @@ import pytest
 
 from broker.pulling import pull_session
 from magnetar import Client, ConsumerType, InitialPosition, sync
-from magnetar.errors import (
-    AlreadyClosed,
-    ConsumerBusy,
-    EndOfTopic,
-    InvalidArgument,
-    MagnetarError,
-)
+from magnetar.errors import AlreadyClosed, ConsumerBusy, EndOfTopic, InvalidArgument, MagnetarError
 from magnetar.message import Message
 from magnetar.message_id import MessageId
 from magnetar.receiving import pull_log
@@ -93,7 +87,8 @@ async def test_leases_end_and_are_extended() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         await send(client, b"a", b"b")
         puller = await client.create_puller(
-            "orders", "s", initial_position=EARLIEST, lease_millis=10_000)
+            "orders", "s", initial_position=EARLIEST, lease_millis=10_000
+        )
         first, second = await puller.pull(2)
         topic = await broker.node.topic()
 
@@ -149,9 +144,18 @@ async def test_pulls_are_relayed_to_an_owner_the_client_cannot_reach() -> None:
         async with Client(owner.url) as client, channel_to(via) as channel:
             await send(client, b"a")
             receive: Any = channel.unary_unary("/magnetar.v1.Broker/Receive")
-            asked = pb.ReceiveRequest(max_messages=1, wait_ms=1_000, consumer=pb.OpenConsumer(
-                topic=TOPIC, subscription="s", type=pb.SHARED, initial_position=pb.EARLIEST,
-                durable=True, consumer_name="me"))
+            asked = pb.ReceiveRequest(
+                max_messages=1,
+                wait_ms=1_000,
+                consumer=pb.OpenConsumer(
+                    topic=TOPIC,
+                    subscription="s",
+                    type=pb.SHARED,
+                    initial_position=pb.EARLIEST,
+                    durable=True,
+                    consumer_name="me",
+                ),
+            )
 
             not_here = pb.ReceiveReply.FromString(await receive(asked.SerializeToString()))
             assert not_here.error.code == pb.NOT_OWNER
@@ -162,10 +166,18 @@ async def test_pulls_are_relayed_to_an_owner_the_client_cannot_reach() -> None:
 
             tell: Any = channel.unary_unary("/magnetar.v1.Broker/Settle")
             told = pb.SettleRequest(
-                topic=TOPIC, subscription="s", consumer_name="me", relay=True,
-                individual=[pb.Position(
-                    ledger_id=reply.deliveries[0].ledger_id,
-                    entry_id=reply.deliveries[0].entry_id, batch_index=-1)])
+                topic=TOPIC,
+                subscription="s",
+                consumer_name="me",
+                relay=True,
+                individual=[
+                    pb.Position(
+                        ledger_id=reply.deliveries[0].ledger_id,
+                        entry_id=reply.deliveries[0].entry_id,
+                        batch_index=-1,
+                    )
+                ],
+            )
             answer = pb.SettleReply.FromString(await tell(told.SerializeToString()))
             assert not answer.HasField("error")
             topic = await owner.node.topic()
@@ -319,14 +331,22 @@ async def test_the_blocking_sdk_pulls_too() -> None:
 
     async with world() as made, served(made) as broker:
         assert await asyncio.get_running_loop().run_in_executor(None, work, broker.url) == [
-            b"a", b"b", b"b", b"b"]
+            b"a",
+            b"b",
+            b"b",
+            b"b",
+        ]
 
 
 async def test_bad_requests_are_refused_before_they_are_sent() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         puller = await client.create_puller("orders", "s")
-        for bad in ({"max_messages": 0}, {"wait_millis": -1}, {"max_bytes": -1},
-                    {"max_messages": 1_000_000}):
+        for bad in (
+            {"max_messages": 0},
+            {"wait_millis": -1},
+            {"max_bytes": -1},
+            {"max_messages": 1_000_000},
+        ):
             with pytest.raises(InvalidArgument):
                 await puller.pull(**bad)
         with pytest.raises(InvalidArgument):

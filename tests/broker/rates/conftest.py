@@ -42,7 +42,9 @@ class Limited:
 async def limited(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Limited]:
     clock = TestClock()
     async with (
-        world() as made, admin_served(made) as served, Client(served.url, clock=clock) as client,
+        world() as made,
+        admin_served(made) as served,
+        Client(served.url, clock=clock) as client,
     ):
         found = Limited(served.node, client, clock, math.ceil(clock.monotonic_s()))
         monkeypatch.setattr(served.node.clock, "monotonic_s", lambda: found.now_s)

@@ -29,7 +29,8 @@ async def test_consumers_that_come_at_once(limited: Limited, policy: str) -> Non
 
     found = await asyncio.gather(
         *(limited.client.subscribe("t", "s", consumer_type=ConsumerType.Shared) for _ in range(5)),
-        return_exceptions=True)
+        return_exceptions=True,
+    )
 
     refused = [str(one) for one in found if isinstance(one, ConsumerBusy)]
     assert len(refused) == 3
@@ -37,7 +38,7 @@ async def test_consumers_that_come_at_once(limited: Limited, policy: str) -> Non
 
 
 async def test_readers_count_as_consumers_and_a_refused_one_leaves_nothing(
-    limited: Limited
+    limited: Limited,
 ) -> None:
     await limited.limit(max_consumers_per_topic=1)
     first = await limited.client.create_reader("orders", MessageId.earliest)
@@ -72,7 +73,8 @@ async def test_topics_however_they_are_created(limited: Limited) -> None:
 
     assert sum(isinstance(one, InvalidArgument) for one in found) == 2
     for more in (
-        lambda: topics.grow("parts", 3), lambda: client.create_producer("new"),
+        lambda: topics.grow("parts", 3),
+        lambda: client.create_producer("new"),
         lambda: client.create_producer("non-persistent://public/default/new"),
     ):
         with pytest.raises(InvalidArgument, match=r"\(3; policy max_topics_per_namespace\)"):
@@ -87,7 +89,8 @@ async def test_non_persistent_topics(limited: Limited) -> None:
 
     found = await asyncio.gather(
         *(limited.client.create_producer(f"non-persistent://public/default/{x}") for x in "abc"),
-        return_exceptions=True)
+        return_exceptions=True,
+    )
 
     assert sum(isinstance(one, InvalidArgument) for one in found) == 1
 
@@ -101,7 +104,8 @@ async def test_a_consumer_that_connects_too_often_waits_and_others_do_not(limite
 
     assert await limited.blocked("t", "subscribe_rate") == (
         "each consumer is limited to 2 connections per 30 seconds (policy subscribe_rate);"
-        " waiting: consumer 'restless' of 's' at 127.0.0.1")
+        " waiting: consumer 'restless' of 's' at 127.0.0.1"
+    )
     await (await limited.client.subscribe("t", "s", consumer_name="calm")).close()
     assert not third.done()
     limited.now_s += 16
@@ -117,9 +121,15 @@ async def test_the_subscribe_rate_does_not_keep_long_names(limited: Limited) -> 
     assert len(kept) < 1_000
 
 
-@pytest.mark.parametrize("peer, host", [
-    ("ipv4:127.0.0.1:5", "127.0.0.1"), ("ipv6:%5B::1%5D:5", "::1"), ("ipv6:[::1]:5", "::1"),
-    ("127.0.0.1", "127.0.0.1"), ("::1", "::1"),
-])
+@pytest.mark.parametrize(
+    "peer, host",
+    [
+        ("ipv4:127.0.0.1:5", "127.0.0.1"),
+        ("ipv6:%5B::1%5D:5", "::1"),
+        ("ipv6:[::1]:5", "::1"),
+        ("127.0.0.1", "127.0.0.1"),
+        ("::1", "::1"),
+    ],
+)
 def test_a_host_has_one_name_over_grpc_and_http(peer: str, host: str) -> None:
     assert Principal(peer).host == host

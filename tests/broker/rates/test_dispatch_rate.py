@@ -23,7 +23,9 @@ async def publish(limited: Limited, topic: str = "t", **options: Any) -> None:
 def delivered(limited: Limited) -> int:
     return sum(
         one.dispatcher.traffic.messages
-        for topic in limited.node.broker.registry.all() for one in topic.subscriptions())
+        for topic in limited.node.broker.registry.all()
+        for one in topic.subscriptions()
+    )
 
 
 async def expect_100_per_second(limited: Limited, topic: str, who: str) -> None:
@@ -55,7 +57,8 @@ async def test_delayed_messages_that_are_due_together_keep_the_rate(limited: Lim
         await settle()
 
     await limited.client.subscribe(
-        "t", "s", consumer_name="c", initial_position=InitialPosition.Earliest)
+        "t", "s", consumer_name="c", initial_position=InitialPosition.Earliest
+    )
 
     await expect_100_per_second(limited, "t", "c")
 
@@ -65,7 +68,8 @@ async def test_consumers_share_the_rate_of_the_topic(limited: Limited, topic: st
     await limited.limit(dispatch_rate_messages=100)
     for name in "ab":
         await limited.client.subscribe(
-            topic, "s", consumer_type=ConsumerType.KeyShared, consumer_name=name)
+            topic, "s", consumer_type=ConsumerType.KeyShared, consumer_name=name
+        )
 
     await publish(limited, topic)
 
@@ -110,8 +114,10 @@ async def test_acknowledging_the_part_of_a_batch_that_came_leaves_the_rest(
     assert "10 messages per 3,600 seconds" in await limited.blocked("t", "dispatch_rate")
 
     await (
-        consumer.acknowledge_cumulative(first[-1]) if cumulative
-        else consumer.acknowledge_many(first))
+        consumer.acknowledge_cumulative(first[-1])
+        if cumulative
+        else consumer.acknowledge_many(first)
+    )
     await limited.limit(dispatch_rate_messages=-1)
 
     assert [(await consumer.receive(WAIT_S * 1000)).data for _ in range(190)] == MESSAGES[10:]

@@ -21,8 +21,10 @@ from tests.broker.world import TOPIC, Publisher, TestClock, settle, until
 
 
 @pytest.mark.parametrize(
-    ("topic", "delay_s"), [("t", None), ("t", 3_600), ("non-persistent://public/default/t", None)],
-    ids=["persistent", "delayed", "non-persistent"])
+    ("topic", "delay_s"),
+    [("t", None), ("t", 3_600), ("non-persistent://public/default/t", None)],
+    ids=["persistent", "delayed", "non-persistent"],
+)
 async def test_messages_are_stored_at_the_rate(
     limited: Limited, topic: str, delay_s: int | None
 ) -> None:
@@ -35,7 +37,8 @@ async def test_messages_are_stored_at_the_rate(
         await until(lambda stored=stored: producer.acknowledged_messages >= stored)
         assert await limited.blocked(topic, "publish_rate") == (
             "publishing is limited to 100 messages per second (policy publish_rate_messages);"
-            " slowed down: eager")
+            " slowed down: eager"
+        )
         assert limited.node.broker.counters.published_messages == stored
         limited.now_s += 0.5
     assert len(set(await tickets)) == 250
@@ -82,7 +85,8 @@ async def test_frames_with_an_unknown_field_wait_too(limited: Limited) -> None:
 
     stream = ProducerStream(limited.node.broker, SYSTEM, SimpleNamespace(write=asyncio.Queue().put))
     serving = asyncio.ensure_future(
-        stream.run(pb.OpenProducer(topic=TOPIC, producer_name="p"), frames()))
+        stream.run(pb.OpenProducer(topic=TOPIC, producer_name="p"), frames())
+    )
     try:
         await limited.blocked(TOPIC, "publish_rate")
         assert [len(batches) for batches in topic.publishing.throttle.waiting.values()] == [1]
@@ -95,7 +99,8 @@ async def test_frames_with_an_unknown_field_wait_too(limited: Limited) -> None:
 async def test_a_redrive_fits_its_batches_to_the_rate_of_its_target(rate: dict[str, int]) -> None:
     """One large batch would hold up the target's other producers, and outlast the patience."""
     async with (
-        machine() as made, made.broker("b1") as node,
+        machine() as made,
+        made.broker("b1") as node,
         Client(f"magnetar://{node.address}") as client,
     ):
         await client.admin.policies.set(rate, topic=TOPIC)

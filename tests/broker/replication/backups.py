@@ -96,9 +96,14 @@ async def two_sites(folder, **policies):
             await one.start()
             stack.push_async_callback(one.stop)
         await introduce(east, west)
-        await east.set(**{
-            "replication_clusters": "east,west", "replicate_subscriptions": True,
-            "retention_minutes": -1, **policies})
+        await east.set(
+            **{
+                "replication_clusters": "east,west",
+                "replicate_subscriptions": True,
+                "retention_minutes": -1,
+                **policies,
+            }
+        )
         await eventually(lambda: west.admin.policies.get(namespace=NAMESPACE))
         await east.admin.topics.create(TOPIC)
         await east.admin.subscriptions.create(TOPIC, "s", InitialPosition.Earliest)

@@ -22,8 +22,11 @@ from tests.broker.peers.sites import eventually
 
 TOPIC = "persistent://public/default/orders"
 WAIT_MS = 30_000
-LIMITS = BrokerLimits(replication=ReplicationLimits(
-    acknowledgement_delay_s=0.001, heartbeat_s=0.05, retry_max_s=0.05, scan_interval_s=0.1))
+LIMITS = BrokerLimits(
+    replication=ReplicationLimits(
+        acknowledgement_delay_s=0.001, heartbeat_s=0.05, retry_max_s=0.05, scan_interval_s=0.1
+    )
+)
 
 
 @dataclass
@@ -63,8 +66,10 @@ class Cluster:
         served = SimpleNamespace(broker=self.node.broker, doors=[])
         return {
             tuple(sample.labels.values()): sample.value
-            for family in BrokerMetrics(lambda: served, []).collect() for sample in family.samples
-            if sample.name == "magnetar_replication_discarded_messages_total"}
+            for family in BrokerMetrics(lambda: served, []).collect()
+            for sample in family.samples
+            if sample.name == "magnetar_replication_discarded_messages_total"
+        }
 
     async def until_link(self, holds: Callable[[ReplicationStats], object]) -> None:
         async def found() -> bool:
@@ -77,7 +82,8 @@ class Cluster:
             links = (await self.client.admin.topics.stats(topic)).replication
             return bool(links) and all(
                 one.connected and not one.backlog_messages and not one.pending_acknowledgements
-                for one in links)
+                for one in links
+            )
 
         await eventually(is_drained)
 

@@ -25,9 +25,10 @@ async def test_under_an_age_limit_a_copy_counts_from_its_arrival(policy):
 
 
 async def test_the_timer_leaves_a_replicated_subscription_to_its_consumer_elsewhere(monkeypatch):
-    async with clusters(
-        "east", "west", message_ttl_ms=600_000, dead_letter_expired=True
-    ) as (east, west):
+    async with clusters("east", "west", message_ttl_ms=600_000, dead_letter_expired=True) as (
+        east,
+        west,
+    ):
         consumer = await subscribe(east)
         await east.publish("held")
         await east.drained()

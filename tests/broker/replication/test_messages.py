@@ -40,10 +40,23 @@ async def test_a_copy_is_the_same_message_and_leaves_its_producers_name_free() -
         await producer.send(b"two", sequence_id=0)
         await west.drained()
 
-        here, there = [[
-            (one.data, one.properties, one.partition_key, one.ordering_key, one.event_timestamp,
-             one.tag, one.publish_timestamp, one.producer_name, one.sequence_id)
-            for one in await cluster.messages()] for cluster in (east, west)]
+        here, there = [
+            [
+                (
+                    one.data,
+                    one.properties,
+                    one.partition_key,
+                    one.ordering_key,
+                    one.event_timestamp,
+                    one.tag,
+                    one.publish_timestamp,
+                    one.producer_name,
+                    one.sequence_id,
+                )
+                for one in await cluster.messages()
+            ]
+            for cluster in (east, west)
+        ]
         assert here == there
         assert [one[0] for one in there] == [b"one", b"two"]
 
@@ -54,8 +67,9 @@ async def test_three_clusters_get_each_message_once_and_in_order(topology: str) 
         for number in range(3):
             await asyncio.gather(*(one.publish(f"{one.name}{number}") for one in everyone))
 
-        await asyncio.gather(*(
-            complete(one, origin) for one in everyone for origin in "abc" if origin != one.name))
+        await asyncio.gather(
+            *(complete(one, origin) for one in everyone for origin in "abc" if origin != one.name)
+        )
         for one in everyone:
             await one.drained()
 
@@ -64,7 +78,8 @@ async def test_three_clusters_get_each_message_once_and_in_order(topology: str) 
             assert by_origin == [f"{name}{number}" for name in "abc" for number in range(3)]
             links = await one.links()
             assert [link.outgoing.messages for link in links] == (
-                [6] if topology == "ring" else [3, 3])
+                [6] if topology == "ring" else [3, 3]
+            )
 
 
 async def test_a_message_goes_only_to_the_clusters_it_names() -> None:
@@ -72,9 +87,12 @@ async def test_a_message_goes_only_to_the_clusters_it_names() -> None:
         producer = await a.client.create_producer(TOPIC)
         choices = {"all": None, "none": [], "b": ["b"], "c": ["a", "c"], "both": ["b", "c"]}
 
-        await asyncio.gather(*(
-            producer.send(text.encode(), replication_clusters=names)
-            for text, names in choices.items()))
+        await asyncio.gather(
+            *(
+                producer.send(text.encode(), replication_clusters=names)
+                for text, names in choices.items()
+            )
+        )
         await a.drained()
 
         assert await a.texts() == list(choices)
@@ -135,7 +153,8 @@ async def test_a_backlog_is_shown_kept_and_sent_by_the_next_owner_without_a_clie
         (await west.topic()).abandon()
 
         await east.until_link(
-            lambda link: link.backlog_messages == 3 and link.backlog_bytes and link.backlog_seconds)
+            lambda link: link.backlog_messages == 3 and link.backlog_bytes and link.backlog_seconds
+        )
         assert known_ms <= await complete_until_ms(west, "east") < published_ms
         space = await east.client.admin.topics.why_space(TOPIC)
         assert "unreplicated" in {one.reason for one in space.ledgers[0].held_by}
@@ -163,7 +182,8 @@ async def test_a_quota_drops_what_a_peer_has_not_got_and_counts_it() -> None:
             await east.publish(text * 1_000)
 
         await east.client.admin.policies.set(
-            {"backlog_quota_bytes": 1_500, "backlog_quota_policy": "evict_oldest"}, topic=TOPIC)
+            {"backlog_quota_bytes": 1_500, "backlog_quota_policy": "evict_oldest"}, topic=TOPIC
+        )
         await east.until_link(lambda link: link.dropped_messages == 2)
         await east.reconnect(west)
         await east.drained()
@@ -180,7 +200,8 @@ async def test_the_counter_of_discarded_messages_does_not_follow_its_topic() -> 
         assert east.discarded() == {("public/default", "west"): 0}
 
         await east.client.admin.policies.set(
-            {"backlog_quota_bytes": 1_500, "backlog_quota_policy": "evict_oldest"}, topic=TOPIC)
+            {"backlog_quota_bytes": 1_500, "backlog_quota_policy": "evict_oldest"}, topic=TOPIC
+        )
         await east.until_link(lambda link: link.dropped_messages == 2)
         await east.client.admin.topics.unload(TOPIC)
         assert east.discarded() == {("public/default", "west"): 2}
@@ -196,7 +217,8 @@ async def test_a_rate_holds_the_backlog_back_and_says_so() -> None:
         await east.publish("b")
 
         await east.until_link(
-            lambda link: "replication_rate_bytes" in link.waiting and link.backlog_messages == 1)
+            lambda link: "replication_rate_bytes" in link.waiting and link.backlog_messages == 1
+        )
         await east.set(replication_rate_bytes=0)
         await east.drained()
 
@@ -233,8 +255,9 @@ async def test_delayed_messages_wait_at_both_sites_and_either_can_cancel_or_move
     async with clusters("east", "west") as (east, west):
         consumers = [await one.client.subscribe(TOPIC, "s") for one in (east, west)]
         producer = await east.client.create_producer(TOPIC)
-        ids = await asyncio.gather(*(
-            producer.send(text, deliver_after=600) for text in (b"cancelled", b"moved", b"waits")))
+        ids = await asyncio.gather(
+            *(producer.send(text, deliver_after=600) for text in (b"cancelled", b"moved", b"waits"))
+        )
 
         await east.client.admin.schedule.cancel(TOPIC, ids[0])
         await east.drained()
@@ -312,4 +335,5 @@ async def test_a_move_crosses_with_its_own_time_after_a_clock_ran_ahead(monkeypa
 
 def test_heartbeats_that_start_close_together_wake_at_one_time_and_never_at_once() -> None:
     assert {round(now_s + until_tick_s(now_s, 0.25), 6) for now_s in (9.9, 9.999, 10, 10.1)} == {
-        10.25}
+        10.25
+    }

@@ -18,8 +18,12 @@ from tests.broker.replication.clusters import TOPIC, WAIT_MS, Cluster, clusters
 
 async def subscribe(cluster: Cluster, **options: Any) -> Consumer:
     return await cluster.client.subscribe(
-        TOPIC, "s", consumer_type=ConsumerType.Shared, replicate_subscription_state_enabled=True,
-        **options)
+        TOPIC,
+        "s",
+        consumer_type=ConsumerType.Shared,
+        replicate_subscription_state_enabled=True,
+        **options,
+    )
 
 
 async def receive(consumer: Consumer, count: int) -> dict[str, Message]:
@@ -34,9 +38,12 @@ async def test_holes_and_delivery_counts_cross_both_ways_also_in_cut_batches() -
         await west.publish("x", "y")
         await west.drained()
         producer = await east.client.create_producer(TOPIC)
-        await asyncio.gather(*(
-            producer.send(text.encode(), replication_clusters=[] if text == "b" else None)
-            for text in "abcde"))
+        await asyncio.gather(
+            *(
+                producer.send(text.encode(), replication_clusters=[] if text == "b" else None)
+                for text in "abcde"
+            )
+        )
         got = await receive(consumer, 7)
 
         consumer.negative_acknowledge(got["d"], 0)
@@ -173,9 +180,10 @@ async def test_a_dead_letter_stays_where_it_failed_and_is_acknowledged_everywher
 
 
 async def test_acknowledgements_are_counted_and_cross_after_their_messages_are_deleted() -> None:
-    async with clusters(
-        "east", "west", replicate_subscriptions=True, max_ledger_entries=1
-    ) as (east, west):
+    async with clusters("east", "west", replicate_subscriptions=True, max_ledger_entries=1) as (
+        east,
+        west,
+    ):
         consumer = await east.client.subscribe(TOPIC, "s")
         for text in "abc":
             await east.publish(text)
@@ -203,7 +211,7 @@ async def test_acknowledgements_are_counted_and_cross_after_their_messages_are_d
 
 
 async def test_an_operator_replicates_a_subscription_and_sees_the_lag(
-    capsys: pytest.CaptureFixture[str]
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     async with clusters("east", "west") as (east, west), aiohttp.ClientSession() as http:
         url = f"http://{east.node.admin_address}/admin/v2/{TOPIC.replace(':/', '')}"
@@ -242,9 +250,11 @@ async def test_beyond_the_limit_of_origin_runs_messages_come_again_and_the_stats
         assert await west.backlog() == ["old"]
 
 
-@pytest.mark.parametrize("policies", [
-    {}, {"message_ttl_ms": 1}, {"backlog_quota_bytes": 1, "backlog_quota_policy": "evict_oldest"},
-], ids=["truncated", "expired", "evicted"])
+@pytest.mark.parametrize(
+    "policies",
+    [{}, {"message_ttl_ms": 1}, {"backlog_quota_bytes": 1, "backlog_quota_policy": "evict_oldest"}],
+    ids=["truncated", "expired", "evicted"],
+)
 async def test_a_backlog_that_one_cluster_drops_stays_in_the_other(policies: Any) -> None:
     async with clusters("east", "west") as (east, west):
         await subscribe(east)

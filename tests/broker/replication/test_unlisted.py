@@ -56,7 +56,9 @@ async def test_an_unlisted_cluster_sends_messages_and_changes_nothing_else(
             monkeypatch.setattr(Replica, "is_listed", True)
             monkeypatch.setattr(
                 "broker.replication.cursor_changes.CursorChanges.ignored",
-                property(lambda _: False, lambda *_: None), raising=False)
+                property(lambda _: False, lambda *_: None),
+                raising=False,
+            )
 
         await west.client.admin.subscriptions.clear_backlog(TOPIC, "s")
         await west.client.admin.subscriptions.delete(TOPIC, "t")
@@ -87,7 +89,8 @@ async def test_a_cluster_that_leaves_the_list_tells_its_peer_so_and_nothing_late
         await share(east, west)
 
         assert await west.client.admin.policies.get(namespace=NAMESPACE) == {
-            "replication_clusters": "west"}
+            "replication_clusters": "west"
+        }
 
 
 @pytest.mark.parametrize("partitions", [0, 2])
@@ -135,7 +138,8 @@ async def test_a_deleted_namespace_and_its_settings_do_not_return(with_tenant) -
     async with sites("east", "west") as (east, west):
         await east.admin.tenants.create("shop", admin_roles=["former"])
         await east.admin.namespaces.create(
-            "shop/old", {"replication_clusters": "east,west", "message_ttl_ms": 1})
+            "shop/old", {"replication_clusters": "east,west", "message_ttl_ms": 1}
+        )
         await eventually(lambda: west.admin.policies.get(namespace="shop/old"))
         await east.admin.policies.set({"replication_clusters": "east"}, namespace="shop/old")
         await east.admin.namespaces.delete("shop/old")
@@ -150,5 +154,6 @@ async def test_a_deleted_namespace_and_its_settings_do_not_return(with_tenant) -
         await share(west, east, namespace="shop/old")
 
         assert await east.admin.policies.get(namespace="shop/old") == {
-            "replication_clusters": "east,west"}
+            "replication_clusters": "east,west"
+        }
         assert bool((await east.admin.tenants.get("shop")).admin_roles) != with_tenant

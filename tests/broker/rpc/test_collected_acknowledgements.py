@@ -27,7 +27,8 @@ async def publish(client: Client, count: int = MESSAGES) -> None:
 async def subscribe(client: Client, **options: object) -> Consumer:
     options.setdefault("ack_grouping_time_ms", HOUR_MS)
     return await client.subscribe(
-        "orders", "s", initial_position=InitialPosition.Earliest, **options)  # type: ignore[arg-type]
+        "orders", "s", initial_position=InitialPosition.Earliest, **options
+    )  # type: ignore[arg-type]
 
 
 async def test_they_go_together_and_at_once_when_one_is_awaited() -> None:
@@ -66,14 +67,17 @@ async def test_what_else_is_told_the_broker_takes_them_along() -> None:
         assert topic.state.subscriptions["s"].backlog_messages == 0
 
 
-@pytest.mark.parametrize("kind", [
-    ConsumerType.Exclusive, ConsumerType.Failover, ConsumerType.Shared, ConsumerType.KeyShared,
-])
+@pytest.mark.parametrize(
+    "kind",
+    [ConsumerType.Exclusive, ConsumerType.Failover, ConsumerType.Shared, ConsumerType.KeyShared],
+)
 @pytest.mark.parametrize("most", [1, 3])
 async def test_a_consumer_at_its_bound_waits_for_none(kind: ConsumerType, most: int) -> None:
     policies = TopicPolicies(max_unacked_messages_per_consumer=most)
     async with (
-        world() as made, served(made, policies=policies) as broker, Client(broker.url) as client
+        world() as made,
+        served(made, policies=policies) as broker,
+        Client(broker.url) as client,
     ):
         await publish(client)
         one = await subscribe(client, consumer_type=kind)
@@ -88,7 +92,9 @@ async def test_a_consumer_at_its_bound_waits_for_none(kind: ConsumerType, most: 
 async def test_consumers_at_the_bound_of_their_subscription_wait_for_none() -> None:
     policies = TopicPolicies(max_unacked_messages_per_subscription=2)
     async with (
-        world() as made, served(made, policies=policies) as broker, Client(broker.url) as client
+        world() as made,
+        served(made, policies=policies) as broker,
+        Client(broker.url) as client,
     ):
         seen: list[bytes] = []
 
@@ -114,7 +120,9 @@ class StoppedClock(SystemClock):
 
 async def test_with_a_grouping_time_of_zero_none_is_held() -> None:
     async with (
-        world() as made, served(made) as broker, Client(broker.url, clock=StoppedClock()) as client
+        world() as made,
+        served(made) as broker,
+        Client(broker.url, clock=StoppedClock()) as client,
     ):
         await publish(client, 2)
         one = await subscribe(client, ack_grouping_time_ms=0)

@@ -8,14 +8,7 @@ from typing import Any
 
 import pytest
 
-from magnetar import (
-    Client,
-    Consumer,
-    ConsumerType,
-    DeadLetterPolicy,
-    InitialPosition,
-    Message,
-)
+from magnetar import Client, Consumer, ConsumerType, DeadLetterPolicy, InitialPosition, Message
 from magnetar.errors import ConsumerBusy, OperationTimeout
 from tests.broker.peers.sites import eventually
 from tests.broker.served import served
@@ -50,7 +43,8 @@ async def drain(consumer: Consumer, seen: list[str], wait_ms: int = 300) -> list
 
 async def subscribe(client: Client, kind: ConsumerType, **options: Any) -> Consumer:
     return await client.subscribe(
-        "orders", "s", consumer_type=kind, initial_position=EARLIEST, **options)
+        "orders", "s", consumer_type=kind, initial_position=EARLIEST, **options
+    )
 
 
 async def test_failover_hands_over_when_the_active_one_closes() -> None:
@@ -62,9 +56,11 @@ async def test_failover_hands_over_when_the_active_one_closes() -> None:
 
         await publish(client, names("a", 20))
         first = await subscribe(
-            client, ConsumerType.Failover, consumer_name="1", on_active_changed=changed)
+            client, ConsumerType.Failover, consumer_name="1", on_active_changed=changed
+        )
         second = await subscribe(
-            client, ConsumerType.Failover, consumer_name="2", on_active_changed=changed)
+            client, ConsumerType.Failover, consumer_name="2", on_active_changed=changed
+        )
         await until(lambda: ("1", True) in told)
         for _ in range(5):
             await first.acknowledge(await first.receive(5000))
@@ -105,7 +101,8 @@ async def test_a_failed_message_holds_its_key_and_no_other(
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         await publish(client, names("abc", 30), batching=batching)
         consumer = await subscribe(
-            client, kind, hold_failed_keys=True, redelivery_backoff=[0.02, 0.2])
+            client, kind, hold_failed_keys=True, redelivery_backoff=[0.02, 0.2]
+        )
         handed: list[tuple[str, int]] = []
         with suppress(OperationTimeout):
             while True:
@@ -140,15 +137,19 @@ async def test_what_was_not_tried_counts_no_delivery() -> None:
         assert {message.redelivery_count for message in again} == {0}
         counts = {message.data.decode(): message.redelivery_count for message in rest}
         assert {name for name, count in counts.items() if count} == {
-            message.data.decode() for message in (*messages[:2], *again)}
+            message.data.decode() for message in (*messages[:2], *again)
+        }
 
 
 async def test_what_fails_too_often_is_moved_with_its_reason() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         await publish(client, names("a", 3))
         consumer = await subscribe(
-            client, ConsumerType.Shared, redelivery_backoff=[0],
-            dead_letter_policy=DeadLetterPolicy(3, "orders-dead"))
+            client,
+            ConsumerType.Shared,
+            redelivery_backoff=[0],
+            dead_letter_policy=DeadLetterPolicy(3, "orders-dead"),
+        )
         deliveries: list[str] = []
         dead = await client.subscribe("orders-dead", "s", initial_position=EARLIEST)
         for _ in range(5):
@@ -171,7 +172,8 @@ async def test_a_terminated_topic_ends_behind_what_failed(kind: ConsumerType) ->
         await publish(client, names("a", 5))
         await (await broker.node.topic()).terminate()
         consumer = await subscribe(
-            client, kind, dead_letter_policy=DeadLetterPolicy(2), redelivery_backoff=[0.02])
+            client, kind, dead_letter_policy=DeadLetterPolicy(2), redelivery_backoff=[0.02]
+        )
         received: list[tuple[str, int]] = []
         async with asyncio.timeout(20):
             async for message in consumer:
@@ -184,7 +186,14 @@ async def test_a_terminated_topic_ends_behind_what_failed(kind: ConsumerType) ->
                     await consumer.acknowledge(message)
 
         assert sorted(received) == [
-            ("a0", 0), ("a1", 0), ("a1", 1), ("a2", 0), ("a3", 0), ("a4", 0), ("a4", 1)]
+            ("a0", 0),
+            ("a1", 0),
+            ("a1", 1),
+            ("a2", 0),
+            ("a3", 0),
+            ("a4", 0),
+            ("a4", 1),
+        ]
 
 
 async def test_broadcast_members_keep_positions_of_their_own() -> None:
@@ -201,14 +210,15 @@ async def test_broadcast_members_keep_positions_of_their_own() -> None:
 
         again = await subscribe(client, ConsumerType.Broadcast, consumer_name="2")
 
-        assert await drain(again, []) == names("a", 10)[len(messages):]
+        assert await drain(again, []) == names("a", 10)[len(messages) :]
 
 
 async def test_an_acknowledgement_timeout_gives_the_message_to_another() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         await publish(client, ["a0"])
         sleepy = await subscribe(
-            client, ConsumerType.Shared, unacked_messages_timeout_ms=50, redelivery_backoff=[0])
+            client, ConsumerType.Shared, unacked_messages_timeout_ms=50, redelivery_backoff=[0]
+        )
         forgotten = await sleepy.receive(5000)
         other = await subscribe(client, ConsumerType.Shared)
         sleepy.pause()
@@ -233,9 +243,15 @@ async def test_handlers_go_on_after_a_restart_without_loss() -> None:
             await publish(client, names(KEYS, 30))
         for enough in (60, 240):
             async with Client(broker.url) as client:
+
                 @client.on(
-                    "orders", "s", initial_position=EARLIEST, concurrency=4,
-                    consumer_type=ConsumerType.KeyShared, redelivery_backoff=[0])
+                    "orders",
+                    "s",
+                    initial_position=EARLIEST,
+                    concurrency=4,
+                    consumer_type=ConsumerType.KeyShared,
+                    redelivery_backoff=[0],
+                )
                 async def handle(message: Message) -> None:
                     await asyncio.sleep(0)
                     name = message.data.decode()
@@ -255,16 +271,20 @@ async def test_handlers_go_on_after_a_restart_without_loss() -> None:
 
 async def test_requests_are_answered_over_a_topic_in_memory() -> None:
     async with (
-        world() as made, served(made) as broker, Client(broker.url) as client,
+        world() as made,
+        served(made) as broker,
+        Client(broker.url) as client,
         Client(broker.url) as server,
     ):
+
         @server.reply("prices", concurrency=20)
         async def price(request: Message) -> bytes:
             return request.data.upper()
 
         await server.start_listeners()
-        replies = await asyncio.gather(*(
-            client.request("prices", b"x%d" % number) for number in range(100)))
+        replies = await asyncio.gather(
+            *(client.request("prices", b"x%d" % number) for number in range(100))
+        )
 
         assert [reply.data for reply in replies] == [b"X%d" % number for number in range(100)]
         assert all(reply.topic_name.startswith("non-persistent://") for reply in replies)

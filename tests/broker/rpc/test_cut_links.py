@@ -22,8 +22,11 @@ from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle
 RETURN_MS = 100
 SHORT = TopicPolicies(consumer_return_ms=RETURN_MS)
 SHARED, EXCLUSIVE, FAILOVER, KEY_SHARED = (
-    SubscriptionKind.SHARED, SubscriptionKind.EXCLUSIVE, SubscriptionKind.FAILOVER,
-    SubscriptionKind.KEY_SHARED)
+    SubscriptionKind.SHARED,
+    SubscriptionKind.EXCLUSIVE,
+    SubscriptionKind.FAILOVER,
+    SubscriptionKind.KEY_SHARED,
+)
 
 
 async def join(node: Node, kind: SubscriptionKind = SHARED, **options: object) -> Subscriber:
@@ -33,18 +36,19 @@ async def join(node: Node, kind: SubscriptionKind = SHARED, **options: object) -
 async def come_back(
     node: Node, before: Subscriber, *in_hand: bytes, kind: SubscriptionKind = SHARED
 ) -> Subscriber:
-    positions = [
-        MessagePosition(one.ledger_id, one.entry_id, batch_mask=1 << one.batch_index)
-        for one in positions_of(before.deliveries, *in_hand)
-    ] if in_hand else []
-    return await join(
-        node, kind, return_token=before.session.return_token, in_hand=positions)
+    positions = (
+        [
+            MessagePosition(one.ledger_id, one.entry_id, batch_mask=1 << one.batch_index)
+            for one in positions_of(before.deliveries, *in_hand)
+        ]
+        if in_hand
+        else []
+    )
+    return await join(node, kind, return_token=before.session.return_token, in_hand=positions)
 
 
 @pytest.mark.parametrize("kind", [SHARED, EXCLUSIVE, FAILOVER, KEY_SHARED])
-async def test_a_consumer_that_comes_back_keeps_what_it_has_in_hand(
-    kind: SubscriptionKind,
-) -> None:
+async def test_a_consumer_that_comes_back_keeps_what_it_has_in_hand(kind: SubscriptionKind) -> None:
     async with world() as made:
         node = await made.broker(policies=SHORT)
         first = await join(node, kind)
@@ -110,8 +114,7 @@ async def test_a_second_loss_counts_what_was_begun_and_nothing_else() -> None:
 async def test_a_consumer_that_leaves_in_order_gives_back_at_once(
     positions_a_request: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(
-        negative_acknowledgements, "POSITIONS_A_REQUEST", positions_a_request)
+    monkeypatch.setattr(negative_acknowledgements, "POSITIONS_A_REQUEST", positions_a_request)
     async with world() as made, served(made) as broker:
         async with Client(broker.url) as client, Client(broker.url) as other:
             producer = await client.create_producer("orders", batching_enabled=False)
@@ -119,7 +122,9 @@ async def test_a_consumer_that_leaves_in_order_gives_back_at_once(
                 producer.send(b"%d" % number)
             await producer.flush()
             options: dict[str, Any] = {
-                "consumer_type": ConsumerType.Shared, "initial_position": InitialPosition.Earliest}
+                "consumer_type": ConsumerType.Shared,
+                "initial_position": InitialPosition.Earliest,
+            }
             first = await client.subscribe("orders", "s", **options)
             await first.acknowledge(await first.receive(5_000))
             await until(lambda: first._queue.count == 19)  # type: ignore[attr-defined]
@@ -237,12 +242,16 @@ async def test_a_consumer_of_an_older_release_is_treated_as_ever() -> None:
 
 async def test_the_sdk_goes_on_with_its_job_after_a_cut() -> None:
     async with (
-        world() as made, served(made) as broker,
-        Client(broker.url) as client, Client(broker.url) as other,
+        world() as made,
+        served(made) as broker,
+        Client(broker.url) as client,
+        Client(broker.url) as other,
     ):
         producer = await client.create_producer("orders", batching_enabled=False)
         options: dict[str, Any] = {
-            "consumer_type": ConsumerType.Shared, "initial_position": InitialPosition.Earliest}
+            "consumer_type": ConsumerType.Shared,
+            "initial_position": InitialPosition.Earliest,
+        }
         worker: Any = await client.subscribe("orders", "s", **options)
         await producer.send(b"long job")
         job = await worker.receive(5_000)
@@ -250,8 +259,11 @@ async def test_the_sdk_goes_on_with_its_job_after_a_cut() -> None:
         for _ in range(4):
             before = worker._stream
             before.close()
-            await until(lambda before=before: (  # type: ignore[misc]
-                worker._stream not in (None, before)))
+            await until(
+                lambda before=before: (  # type: ignore[misc]
+                    worker._stream not in (None, before)
+                )
+            )
             with pytest.raises(OperationTimeout):
                 await bystander.receive(50)
 
@@ -265,8 +277,12 @@ async def test_what_fails_while_the_next_link_opens_comes_again(counted: bool) -
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         producer = await client.create_producer("orders", batching_enabled=False)
         worker: Any = await client.subscribe(
-            "orders", "s", consumer_type=ConsumerType.Shared,
-            initial_position=InitialPosition.Earliest, negative_ack_redelivery_delay_ms=10)
+            "orders",
+            "s",
+            consumer_type=ConsumerType.Shared,
+            initial_position=InitialPosition.Earliest,
+            negative_ack_redelivery_delay_ms=10,
+        )
         await producer.send(b"job")
         in_hand = [await worker.receive(5_000)]
         say_what_is_in_hand = worker._first_frame

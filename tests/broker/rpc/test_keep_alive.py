@@ -19,31 +19,43 @@ INTERVAL_MS = 50
 
 async def test_streams_are_never_idle() -> None:
     async with (
-        world() as made, served(made) as broker,
+        world() as made,
+        served(made) as broker,
         grpc.aio.insecure_channel(broker.address, options=CLIENT_OPTIONS) as channel,
     ):
         producing, consuming = (RawStream(channel, name) for name in ("Produce", "Consume"))
-        await producing.write(pb.ProduceRequest(open=pb.OpenProducer(
-            topic=TOPIC, keep_alive_ms=INTERVAL_MS)).SerializeToString())
-        await consuming.write(pb.ConsumeRequest(open=pb.OpenConsumer(
-            topic=TOPIC, subscription="s", keep_alive_ms=INTERVAL_MS)).SerializeToString())
+        await producing.write(
+            pb.ProduceRequest(
+                open=pb.OpenProducer(topic=TOPIC, keep_alive_ms=INTERVAL_MS)
+            ).SerializeToString()
+        )
+        await consuming.write(
+            pb.ConsumeRequest(
+                open=pb.OpenConsumer(topic=TOPIC, subscription="s", keep_alive_ms=INTERVAL_MS)
+            ).SerializeToString()
+        )
         opened = pb.ProduceReply.FromString(await producing.read()).opened
         assert opened.keep_alive_ms == INTERVAL_MS
         assert pb.ConsumeReply.FromString(await consuming.read()).opened.keep_alive_ms == (
-            INTERVAL_MS)
+            INTERVAL_MS
+        )
         for stream in (producing, consuming):
             assert [await stream.read() for _ in range(3)] == [b""] * 3
 
 
 async def test_a_watch_of_topics_is_never_idle_and_is_told_of_changes_all_the_same() -> None:
     async with (
-        world() as made, served(made) as broker, Client(broker.url) as client,
+        world() as made,
+        served(made) as broker,
+        Client(broker.url) as client,
         grpc.aio.insecure_channel(broker.address, options=CLIENT_OPTIONS) as channel,
     ):
         begin: Any = channel.unary_stream("/magnetar.v1.Broker/WatchTopics")
-        call = begin(pb.WatchTopicsRequest(
-            namespace="public/default", pattern=".*", keep_alive_ms=INTERVAL_MS,
-        ).SerializeToString())
+        call = begin(
+            pb.WatchTopicsRequest(
+                namespace="public/default", pattern=".*", keep_alive_ms=INTERVAL_MS
+            ).SerializeToString()
+        )
         first = pb.WatchTopicsReply.FromString(await call.read())
         assert (first.keep_alive_ms, first.unchanged) == (INTERVAL_MS, False)
         assert pb.WatchTopicsReply.FromString(await call.read()).unchanged
@@ -58,14 +70,22 @@ async def test_a_watch_of_topics_is_never_idle_and_is_told_of_changes_all_the_sa
 
 async def test_a_producer_that_waits_for_its_turn_is_told_so_again_and_again() -> None:
     async with (
-        world() as made, served(made) as broker, Client(broker.url) as client,
+        world() as made,
+        served(made) as broker,
+        Client(broker.url) as client,
         grpc.aio.insecure_channel(broker.address, options=CLIENT_OPTIONS) as channel,
     ):
         first = await client.create_producer(TOPIC, access_mode=ProducerAccessMode.Exclusive)
         stream = RawStream(channel, "Produce")
-        await stream.write(pb.ProduceRequest(open=pb.OpenProducer(
-            topic=TOPIC, access_mode=pb.PRODUCER_WAIT_FOR_EXCLUSIVE, keep_alive_ms=INTERVAL_MS,
-        )).SerializeToString())
+        await stream.write(
+            pb.ProduceRequest(
+                open=pb.OpenProducer(
+                    topic=TOPIC,
+                    access_mode=pb.PRODUCER_WAIT_FOR_EXCLUSIVE,
+                    keep_alive_ms=INTERVAL_MS,
+                )
+            ).SerializeToString()
+        )
         for _ in range(3):
             assert pb.ProduceReply.FromString(await stream.read()).waiting
             await stream.write(b"")

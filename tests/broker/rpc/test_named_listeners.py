@@ -33,9 +33,12 @@ async def two_brokers(*, advertised_works: bool) -> AsyncIterator[BrokerNode]:
     """Yields the broker that does not own the topic."""
     own, other = free_address(), free_address()
     listeners = {"external": own, "balancer": other, "broken": free_address()}
-    async with machine() as made, made.broker(
-        "owner", own, None if advertised_works else free_address(), listeners=listeners
-    ) as owner:
+    async with (
+        machine() as made,
+        made.broker(
+            "owner", own, None if advertised_works else free_address(), listeners=listeners
+        ) as owner,
+    ):
         assert owner.broker is not None
         await owner.broker.lookup(Principal("test"), TOPIC)
         async with made.broker(
@@ -79,8 +82,10 @@ async def test_a_wrong_listener_name_is_refused() -> None:
 
 async def test_a_hand_off_names_the_new_owner_by_its_listener() -> None:
     async with (
-        machine() as made, made.broker("new", listeners={"external": Address("gate", 1)}),
-        made.broker("old") as old, Client(f"magnetar://{old.address}") as operator,
+        machine() as made,
+        made.broker("new", listeners={"external": Address("gate", 1)}),
+        made.broker("old") as old,
+        Client(f"magnetar://{old.address}") as operator,
         grpc.aio.insecure_channel(str(old.address), CLIENT_OPTIONS) as channel,
     ):
         stream = BrokerStub(channel).Produce(metadata=[(LISTENER_HEADER, "external")])
@@ -95,9 +100,11 @@ async def test_a_hand_off_names_the_new_owner_by_its_listener() -> None:
 async def test_the_lookup_over_http_takes_a_listener_name() -> None:
     path = "/lookup/v2/topic/persistent/public/default/orders?listenerName="
     async with (
-        machine() as made, made.broker("b1", listeners={"external": Address("gate", 1)}) as node,
+        machine() as made,
+        made.broker("b1", listeners={"external": Address("gate", 1)}) as node,
         aiohttp.ClientSession(f"http://{node.admin_address}") as http,
-        http.get(path + "external") as known, http.get(path + "other") as unknown,
+        http.get(path + "external") as known,
+        http.get(path + "other") as unknown,
     ):
         assert (await known.json())["brokerUrl"] == "magnetar://gate:1"
         assert "no listener 'other'" in await unknown.text()

@@ -38,18 +38,28 @@ async def test_a_client_is_served_where_it_came_in(topic: str) -> None:
 async def test_a_client_of_the_first_release_asks_for_a_relay_and_is_served_too() -> None:
     port = free_port()
     async with (
-        machine() as made, made.broker("b1", Address("127.0.0.1", port), NOWHERE),
+        machine() as made,
+        made.broker("b1", Address("127.0.0.1", port), NOWHERE),
         grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel,
     ):
         look_up: Any = channel.unary_unary("/magnetar.v1.Broker/Lookup")
         first = pb.LookupReply.FromString(
-            await look_up(pb.LookupRequest(topic="orders").SerializeToString()))
-        second = pb.LookupReply.FromString(await look_up(pb.LookupRequest(
-            topic="orders", unreachable_address=first.owner_address).SerializeToString()))
+            await look_up(pb.LookupRequest(topic="orders").SerializeToString())
+        )
+        second = pb.LookupReply.FromString(
+            await look_up(
+                pb.LookupRequest(
+                    topic="orders", unreachable_address=first.owner_address
+                ).SerializeToString()
+            )
+        )
         begin: Any = channel.stream_stream("/magnetar.v1.Broker/Produce")
         produce = begin()
-        await produce.write(pb.ProduceRequest(open=pb.OpenProducer(
-            topic="orders", relay=second.relay)).SerializeToString())
+        await produce.write(
+            pb.ProduceRequest(
+                open=pb.OpenProducer(topic="orders", relay=second.relay)
+            ).SerializeToString()
+        )
         opened = pb.ProduceReply.FromString(await produce.read())
         produce.cancel()
     assert (first.owner_address, first.relay) == (str(NOWHERE), False)
@@ -60,12 +70,17 @@ async def test_a_broker_reaches_itself_whatever_it_is_known_by() -> None:
     """It copies dead letters to their topic as a client of its own."""
     port = free_port()
     async with (
-        machine() as made, made.broker("b1", Address("127.0.0.1", port), NOWHERE) as node,
+        machine() as made,
+        made.broker("b1", Address("127.0.0.1", port), NOWHERE) as node,
         Client(url_of(node, port)) as client,
     ):
         consumer = await client.subscribe(
-            "orders", "s", consumer_type=ConsumerType.Shared, negative_ack_redelivery_delay_ms=0,
-            dead_letter_policy=DeadLetterPolicy(1, "buried"))
+            "orders",
+            "s",
+            consumer_type=ConsumerType.Shared,
+            negative_ack_redelivery_delay_ms=0,
+            dead_letter_policy=DeadLetterPolicy(1, "buried"),
+        )
         await (await client.create_producer("orders")).send(b"x")
         consumer.negative_acknowledge(await consumer.receive(5_000))
         buried = await client.create_reader("buried", InitialPosition.Earliest)

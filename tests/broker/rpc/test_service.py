@@ -16,9 +16,7 @@ from tests.broker.world import until, world
 async def test_what_is_published_is_consumed_and_acknowledged() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         producer = await client.create_producer("orders", "p")
-        consumer = await client.subscribe(
-            "orders", "s", initial_position=InitialPosition.Earliest
-        )
+        consumer = await client.subscribe("orders", "s", initial_position=InitialPosition.Earliest)
         await producer.send_many([b"%d" % number for number in range(1_000)])
         await producer.flush()
 
@@ -38,8 +36,7 @@ async def test_negative_acknowledgement_seek_and_unsubscribe() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         producer = await client.create_producer("orders")
         consumer = await client.subscribe(
-            "orders", "s", consumer_type=ConsumerType.Shared,
-            negative_ack_redelivery_delay_ms=1,
+            "orders", "s", consumer_type=ConsumerType.Shared, negative_ack_redelivery_delay_ms=1
         )
         ids = [await producer.send(b"%d" % number) for number in range(3)]
         first = await consumer.receive(5_000)
@@ -71,7 +68,9 @@ async def test_readers_and_refusals() -> None:
 
 async def test_clients_are_sent_to_the_owner_and_on_when_it_dies() -> None:
     async with (
-        world() as made, served(made, "b1") as one, served(made, "b2") as two,
+        world() as made,
+        served(made, "b1") as one,
+        served(made, "b2") as two,
         Client(f"{one.url},{two.address}") as client,
     ):
         producer = await client.create_producer("orders")
@@ -94,9 +93,11 @@ async def test_a_relay_serves_clients_that_cannot_reach_the_owner() -> None:
         await one.node.broker._topic("orders")
         async with channel_to(two) as channel:
             stream = RawStream(channel, "Produce")
-            await stream.write(pb.ProduceRequest(
-                open=pb.OpenProducer(topic="orders", producer_name="p", relay=True)
-            ).SerializeToString())
+            await stream.write(
+                pb.ProduceRequest(
+                    open=pb.OpenProducer(topic="orders", producer_name="p", relay=True)
+                ).SerializeToString()
+            )
             reply = pb.ProduceReply.FromString(await stream.read())
             assert reply.opened.producer_name == "p"
             assert two.service.relay.streams == 1
@@ -120,15 +121,19 @@ async def test_bad_frames_end_their_own_stream_only() -> None:
                     assert error.code == pb.INVALID_FRAME and error.message
                     assert await stream.ended()
             stream = RawStream(channel, "Produce")
-            await stream.write(pb.ProduceRequest(
-                open=pb.OpenProducer(topic="orders")).SerializeToString())
+            await stream.write(
+                pb.ProduceRequest(open=pb.OpenProducer(topic="orders")).SerializeToString()
+            )
             await stream.read()
             await stream.write(pb.ProduceRequest(batches=[b"x" * 60]).SerializeToString())
             reply_frame = pb.ProduceReply.FromString(await stream.read())
             assert reply_frame.error.code == pb.INVALID_FRAME
             stream = RawStream(channel, "Consume")
-            await stream.write(pb.ConsumeRequest(
-                open=pb.OpenConsumer(topic="a b", subscription="s")).SerializeToString())
+            await stream.write(
+                pb.ConsumeRequest(
+                    open=pb.OpenConsumer(topic="a b", subscription="s")
+                ).SerializeToString()
+            )
             bad = pb.ConsumeReply.FromString(await stream.read())
             assert bad.error.code == pb.INVALID_TOPIC_NAME
 
@@ -155,7 +160,9 @@ async def test_a_client_that_vanishes_gives_its_messages_back() -> None:
 
 async def test_a_stopping_broker_sends_its_clients_on() -> None:
     async with (
-        world() as made, served(made, "b1") as one, served(made, "b2") as two,
+        world() as made,
+        served(made, "b1") as one,
+        served(made, "b2") as two,
         Client(f"{one.url},{two.address}") as client,
     ):
         producer = await client.create_producer("orders")

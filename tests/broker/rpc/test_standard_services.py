@@ -39,7 +39,11 @@ async def test_health_follows_the_broker() -> None:
             await health.Check(HealthCheckRequest(service="other"))
     await server.stop(None)
     assert [HealthCheckResponse.ServingStatus.Name(one.status) for one in seen] == [
-        "SERVING", "SERVING", "NOT_SERVING", "NOT_SERVING"]
+        "SERVING",
+        "SERVING",
+        "NOT_SERVING",
+        "NOT_SERVING",
+    ]
 
 
 async def test_health_watches_are_bounded_and_share_one_timer(monkeypatch) -> None:
@@ -74,12 +78,16 @@ async def test_reflection_describes_every_service(tmp_path: Path) -> None:
             database = ProtoReflectionDescriptorDatabase(channel)
             pool = DescriptorPool(database)
             return {
-                method.full_name for service in database.get_services()
-                for method in pool.FindServiceByName(service).methods}
+                method.full_name
+                for service in database.get_services()
+                for method in pool.FindServiceByName(service).methods
+            }
 
     async with standalone(tmp_path) as (_, _, address):
         found = await asyncio.to_thread(methods, str(address))
 
     assert found >= {
-        "magnetar.v1.Broker.Produce", "magnetar.v1.Admin.CreateTopic",
-        "grpc.health.v1.Health.Check"}
+        "magnetar.v1.Broker.Produce",
+        "magnetar.v1.Admin.CreateTopic",
+        "grpc.health.v1.Health.Check",
+    }

@@ -42,13 +42,18 @@ async def test_brokers_reach_each_other_with_mutual_tls(
 ) -> None:
     tls = authority.issue("broker", mutual=True)
     async with (
-        made.broker("b1", tls=tls) as first, made.broker("b2", tls=tls) as second,
+        made.broker("b1", tls=tls) as first,
+        made.broker("b2", tls=tls) as second,
         client(first, authority.issue("alice")) as alice,
     ):
         topic, dead = await topic_of(second, "t", first), await topic_of(first, "dead", second)
         consumer = await alice.subscribe(
-            topic, "s", consumer_type=ConsumerType.Shared, negative_ack_redelivery_delay_ms=1,
-            dead_letter_policy=DeadLetterPolicy(1, dead_letter_topic=dead))
+            topic,
+            "s",
+            consumer_type=ConsumerType.Shared,
+            negative_ack_redelivery_delay_ms=1,
+            dead_letter_policy=DeadLetterPolicy(1, dead_letter_topic=dead),
+        )
         await (await alice.create_producer(topic)).send(b"poison")
         consumer.negative_acknowledge(await consumer.receive(WAIT_MS))
         reader = await alice.create_reader(dead, InitialPosition.Earliest)
@@ -64,13 +69,16 @@ async def test_a_lookup_names_the_port_of_the_kind_that_the_client_uses(
 ) -> None:
     tls = authority.issue("broker", mode=TlsMode.PERMISSIVE)
     async with (
-        made.broker("b1", tls=tls) as first, made.broker("b2", tls=tls) as second,
-        client(first, tls) as encrypted, Client(f"magnetar://{first.address}") as plain,
+        made.broker("b1", tls=tls) as first,
+        made.broker("b2", tls=tls) as second,
+        client(first, tls) as encrypted,
+        Client(f"magnetar://{first.address}") as plain,
     ):
         topic = await topic_of(second, "t", first)
 
         assert await encrypted._connections.owner_of(topic) == Owner(
-            str(second.tls_address), str(first.tls_address), relay=False)
+            str(second.tls_address), str(first.tls_address), relay=False
+        )
         detour = await encrypted._connections.owner_of(topic, unreachable=str(second.tls_address))
         assert detour.address == str(first.tls_address)
         assert "does not use TLS" not in caplog.text
@@ -89,7 +97,8 @@ async def test_an_owner_without_the_clients_kind_of_port_is_reached_by_relay(
     both = authority.issue("both", mode=TlsMode.PERMISSIVE)
     strict = authority.issue("strict", mutual=True) if owner_has_tls else None
     async with (
-        made.broker("b1", tls=both) as first, made.broker("b2", tls=strict) as owner,
+        made.broker("b1", tls=both) as first,
+        made.broker("b2", tls=strict) as owner,
         Client(f"magnetar://{first.address}") if owner_has_tls else client(first, both) as user,
     ):
         producer = await user.create_producer(await topic_of(owner, "t", first))
@@ -104,10 +113,14 @@ async def test_brokers_present_their_client_certificate_to_each_other(
     own = authority.issue("inner")
     public = replace(
         authority.issue_for_servers("public", ec.generate_private_key(ec.SECP256R1())),
-        client_ca=authority.path, client_certificate=own.certificate, client_key=own.key)
+        client_ca=authority.path,
+        client_certificate=own.certificate,
+        client_key=own.key,
+    )
     async with (
         made.broker("b1", tls=replace(public, mode=TlsMode.PERMISSIVE)) as first,
-        made.broker("b2", tls=public) as owner, Client(f"magnetar://{first.address}") as user,
+        made.broker("b2", tls=public) as owner,
+        Client(f"magnetar://{first.address}") as user,
     ):
         await (await user.create_producer(await topic_of(owner, "t", first))).send(b"x")
 

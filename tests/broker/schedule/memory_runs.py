@@ -22,9 +22,7 @@ class MemoryRunWriter:
     async def write(self, body: bytes) -> None:
         self._bodies.append(body)
 
-    async def complete(
-        self, replaced: Sequence[LedgerId], covered: Covered | None
-    ) -> ScheduleRun:
+    async def complete(self, replaced: Sequence[LedgerId], covered: Covered | None) -> ScheduleRun:
         run = ScheduleRun(self.ledger_id, len(self._bodies), sum(map(len, self._bodies)))
         await self._runs.completed(run, self._bodies, replaced, covered)
         return run
@@ -47,7 +45,10 @@ class MemoryRuns:
         return MemoryRunWriter(self, LedgerId(self._last_id))
 
     async def completed(
-        self, run: ScheduleRun, bodies: list[bytes], replaced: Sequence[LedgerId],
+        self,
+        run: ScheduleRun,
+        bodies: list[bytes],
+        replaced: Sequence[LedgerId],
         covered: Covered | None,
     ) -> None:
         self._bodies[run.ledger_id] = bodies
@@ -57,9 +58,7 @@ class MemoryRuns:
             self.covered = covered
 
     async def drop(self, ledger_ids: Sequence[LedgerId]) -> None:
-        self.finished = tuple(
-            run for run in self.finished if run.ledger_id not in ledger_ids
-        )
+        self.finished = tuple(run for run in self.finished if run.ledger_id not in ledger_ids)
         for ledger_id in ledger_ids:
             self._bodies.pop(ledger_id, None)
 
@@ -71,4 +70,4 @@ class MemoryRuns:
     ) -> list[bytes]:
         if ledger_id not in self._bodies:
             raise LedgerNotFound(f"run {ledger_id} is deleted")
-        return self._bodies[ledger_id][first:first + max_entries]
+        return self._bodies[ledger_id][first : first + max_entries]

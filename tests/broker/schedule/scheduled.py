@@ -33,10 +33,16 @@ async def stored(node: Node) -> list[Stored]:
         view = EntryView(batch)
         for index in range(view.count):
             origin = view.origin(index)
-            found.append(Stored(
-                view.payload(index), origin.producer_name, origin.sequence_id, origin.scheduled,
-                prefix.mark, prefix.append_time_ms,
-            ))
+            found.append(
+                Stored(
+                    view.payload(index),
+                    origin.producer_name,
+                    origin.sequence_id,
+                    origin.scheduled,
+                    prefix.mark,
+                    prefix.append_time_ms,
+                )
+            )
     return found
 
 
@@ -56,11 +62,10 @@ async def schedule(
     return publisher.receipts[-1]
 
 
-def delayed(
-    publisher: Publisher, *messages: tuple[bytes, int], first: int | None = None
-) -> bytes:
+def delayed(publisher: Publisher, *messages: tuple[bytes, int], first: int | None = None) -> bytes:
     return publisher.batch(
-        *(payload for payload, _ in messages), first=first,
+        *(payload for payload, _ in messages),
+        first=first,
         deliver_at_ms=[due for _, due in messages],
     )
 

@@ -28,9 +28,11 @@ from magnetar.errors import CorruptRecord
 from magnetar.ids import LedgerId
 
 GOLDEN = Path(__file__).parent / "golden"
-VIEW = EntryView(encode_batch(
-    "p", 4, [b"a", b"bc", b"d"], publish_time_ms=1, columns=Columns(deliver_at_ms=[9, 8, 9])
-))
+VIEW = EntryView(
+    encode_batch(
+        "p", 4, [b"a", b"bc", b"d"], publish_time_ms=1, columns=Columns(deliver_at_ms=[9, 8, 9])
+    )
+)
 MARKS = [ScheduleMark(8, 6), ScheduleMark(9, 5), ScheduleMark(9, 7)]
 NAMES = [
     Name(SchedulePlace(3, 4, 0), ScheduleMark(9, 5), Fate.SCHEDULED),
@@ -41,7 +43,8 @@ NAMES = [
 
 def messages() -> bytes:
     batch = gather(
-        [(VIEW, 1), (VIEW, 0)], [SchedulePlace(3, 4, 1), SchedulePlace(3, 4, 0)],
+        [(VIEW, 1), (VIEW, 0)],
+        [SchedulePlace(3, 4, 1), SchedulePlace(3, 4, 0)],
         deliver_at_ms=[8, 9],
     )
     return encode_messages(array("q", [6, 5]), batch)
@@ -97,10 +100,12 @@ def test_names_come_back() -> None:
 def test_damaged_blocks_are_refused(name: str) -> None:
     stored = BLOCKS[name]()
     decode = {
-        "run_messages": decode_messages, "run_tombs": decode_tombstones, "run_foot": decode_foot
+        "run_messages": decode_messages,
+        "run_tombs": decode_tombstones,
+        "run_foot": decode_foot,
     }[name]
     damaged = [b"", stored[:7], stored[:-1], stored + b"\0", BLOCKS["run_tombs"]()[:5] + b"\4"]
-    damaged += [stored[:at] + bytes([stored[at] ^ 1]) + stored[at + 1:] for at in (0, 4, 5, 20)]
+    damaged += [stored[:at] + bytes([stored[at] ^ 1]) + stored[at + 1 :] for at in (0, 4, 5, 20)]
     for data in damaged:
         with pytest.raises(CorruptRecord):
             decode(data)
@@ -121,10 +126,17 @@ def test_a_foot_tells_where_everything_is() -> None:
     assert not foot.names.changed.holds(SchedulePlace(3, 4, 0))
 
 
-@pytest.mark.parametrize(("after", "left"), [
-    (ScheduleMark(-1, -1), 3), (MARKS[0], 2), (ScheduleMark(9, 4), 2), (MARKS[1], 1),
-    (MARKS[2], 0), (ScheduleMark(99, 0), 0),
-])
+@pytest.mark.parametrize(
+    ("after", "left"),
+    [
+        (ScheduleMark(-1, -1), 3),
+        (MARKS[0], 2),
+        (ScheduleMark(9, 4), 2),
+        (MARKS[1], 1),
+        (MARKS[2], 0),
+        (ScheduleMark(99, 0), 0),
+    ],
+)
 def test_a_cursor_finds_what_comes_behind_a_mark(after: ScheduleMark, left: int) -> None:
     bodies, foot = build()
     cursor = MarkCursor(foot.messages, after)

@@ -35,4 +35,5 @@ async def test_a_run_that_a_cancelled_flush_has_completed_is_not_dropped(monkeyp
 
         assert runs.covered == covered
         assert [one.ledger_id for one in topic.log.managed.record.schedule_runs] == [
-            finished.ledger_id]
+            finished.ledger_id
+        ]

@@ -76,8 +76,10 @@ async def test_what_was_moved_or_cancelled_meanwhile_stays_so() -> None:
         node = await made.broker()
         publisher = await fired_ahead(node)
         now_ms = node.clock.wall_ms()
-        receipt = await schedule(publisher, *(
-            (name, now_ms + 10 * MINUTE_MS) for name in (b"cancelled", b"moved", b"kept")))
+        receipt = await schedule(
+            publisher,
+            *((name, now_ms + 10 * MINUTE_MS) for name in (b"cancelled", b"moved", b"kept")),
+        )
         schedule_here = (await node.topic()).schedule
         await schedule_here.cancel([place_of(receipt, 0)])
         await schedule_here.move(place_of(receipt, 1), now_ms + 40 * MINUTE_MS)

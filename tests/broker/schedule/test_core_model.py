@@ -20,14 +20,7 @@ from hypothesis.stateful import RuleBasedStateMachine, rule
 
 from broker.schedule.core import NOTHING, Known, ScheduleCore, State, Taken
 from broker.schedule.late import LATE_MS
-from broker.schedule.records import (
-    BatchScheduled,
-    Cancelled,
-    Head,
-    Moved,
-    ScheduleRecord,
-    Target,
-)
+from broker.schedule.records import BatchScheduled, Cancelled, Head, Moved, ScheduleRecord, Target
 from broker.schedule.runs.blocks import Fate
 from broker.schedule.runs.reader import RunReader
 from broker.schedule.upkeep import Frozen, Upkeep
@@ -90,9 +83,16 @@ class Model:
         self.frozen: Frozen | None = None
         self.reader = RunReader(self.runs)
         self.upkeep = Upkeep(
-            core, self.runs, self.reader, SystemClock(),
-            self.never, lambda: self.durable_mark, lambda: self.oldest_ledger, lambda: None,
-            lambda _error: None, BrokerLimits(schedule_blocks=SMALL),
+            core,
+            self.runs,
+            self.reader,
+            SystemClock(),
+            self.never,
+            lambda: self.durable_mark,
+            lambda: self.oldest_ledger,
+            lambda: None,
+            lambda _error: None,
+            BrokerLimits(schedule_blocks=SMALL),
         )
 
     async def never(self) -> Covered:
@@ -319,8 +319,10 @@ class Model:
             self.core.resume_run(self.run(self.reader.open(run, self.core.handed)))
         for number, record in enumerate(self.records):
             at = place_of(number)
-            times = () if isinstance(record, Cancelled) else (
-                EntryView(record.batch).delivery_times_ms()
+            times = (
+                ()
+                if isinstance(record, Cancelled)
+                else (EntryView(record.batch).delivery_times_ms())
             )
             if at > self.runs.covered.record and at.ledger_id >= self.oldest_ledger:
                 self.core.replay(at.ledger_id, at.entry_id, record, times)
@@ -339,7 +341,8 @@ class Model:
     def the_count_is_exact(self) -> None:
         handed = self.handed()
         waiting = {
-            one.place for one in self.messages.values()
+            one.place
+            for one in self.messages.values()
             if not one.cancelled and one.place not in handed
         }
         assert self.core.count == len(waiting)
@@ -392,7 +395,6 @@ class Model:
         assert sorted(self.fired) == sorted(expected)
         assert self.core.count == 0
 
-
     def all_that_is_due_fires(self) -> None:
         if self.core.runs or self.frozen is not None:
             return  # a new owner does not know what stands behind its time there
@@ -405,17 +407,29 @@ class Model:
             self.log.append(taken)
         handed = self.handed()
         left = [
-            one for one in self.messages.values()
-            if not one.cancelled and one.place not in handed and (
-                one.due_ms <= self.now_ms - LATE_MS)
+            one
+            for one in self.messages.values()
+            if not one.cancelled
+            and one.place not in handed
+            and (one.due_ms <= self.now_ms - LATE_MS)
         ]
         assert not left, "due, and not delivered"
 
 
 STEPS = {
-    Model.admit: 4, Model.store: 3, Model.cancel: 2, Model.move: 2, Model.pass_time: 3,
-    Model.take: 4, Model.confirm: 3, Model.freeze: 2, Model.thaw: 2, Model.merge: 1,
-    Model.tidy: 1, Model.crash: 1, Model.hasten: 2,
+    Model.admit: 4,
+    Model.store: 3,
+    Model.cancel: 2,
+    Model.move: 2,
+    Model.pass_time: 3,
+    Model.take: 4,
+    Model.confirm: 3,
+    Model.freeze: 2,
+    Model.thaw: 2,
+    Model.merge: 1,
+    Model.tidy: 1,
+    Model.crash: 1,
+    Model.hasten: 2,
 }
 """What may happen, and how often beside the rest."""
 
@@ -437,9 +451,7 @@ class ScheduleMachine(RuleBasedStateMachine):
         self.model.finish()
 
 
-ScheduleMachine.TestCase.settings = settings(
-    max_examples=80, stateful_step_count=40, deadline=None
-)
+ScheduleMachine.TestCase.settings = settings(max_examples=80, stateful_step_count=40, deadline=None)
 TestScheduleMachine = ScheduleMachine.TestCase
 
 
@@ -471,8 +483,9 @@ def test_lives_after_which_cancellations_in_runs_that_are_gone_were_counted(seed
 
 def test_nothing_fires_before_anything_was_stored() -> None:
     core = ScheduleCore()
-    core.admit(encode_batch(
-        "p", 0, [b"m"], publish_time_ms=1, columns=Columns(deliver_at_ms=[1])), [1])
+    core.admit(
+        encode_batch("p", 0, [b"m"], publish_time_ms=1, columns=Columns(deliver_at_ms=[1])), [1]
+    )
 
     assert core.take(10, 1, 1) is None
     assert core.held_back is False and core.handed == ScheduleMark(-1, -1)
@@ -482,9 +495,12 @@ def test_what_comes_in_overdue_without_a_pause_does_not_hold_back_what_is_due() 
     core = ScheduleCore()
 
     def admit(due_ms: int) -> None:
-        core.admit(encode_batch(
-            "p", 0, [b"m"], publish_time_ms=1, columns=Columns(deliver_at_ms=[due_ms])
-        ), [due_ms])
+        core.admit(
+            encode_batch(
+                "p", 0, [b"m"], publish_time_ms=1, columns=Columns(deliver_at_ms=[due_ms])
+            ),
+            [due_ms],
+        )
 
     admit(5_000)
     core.stored(1, 0)

@@ -47,7 +47,8 @@ def test_what_is_left_of_a_delay_is_sent_in_the_form_that_the_broker_takes() -> 
     core = ProducerCore(clock)
     core.opened("p", 1, -1, 0)
     options: list[Options] = [
-        options_of(clock, deliver_after=60), options_of(clock, deliver_at=77),
+        options_of(clock, deliver_after=60),
+        options_of(clock, deliver_at=77),
         options_of(clock, deliver_after=-5),
     ]
     for one in options:

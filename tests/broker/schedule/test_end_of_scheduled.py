@@ -11,9 +11,7 @@ from tests.broker.administered import Directly
 from tests.broker.schedule.scheduled import HOUR_MS, pass_time, place_of, schedule, until_stored
 from tests.broker.world import TOPIC, Node, Publisher, World, settle, until, world
 
-WAITS = (
-    r"delayed messages \(2\); `magnetar admin schedule list .*orders` shows them: cancel them,"
-)
+WAITS = r"delayed messages \(2\); `magnetar admin schedule list .*orders` shows them: cancel them,"
 
 
 async def with_two_waiting(made: World) -> tuple[Node, Publisher]:

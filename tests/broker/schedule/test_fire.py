@@ -99,8 +99,9 @@ async def test_all_messages_of_one_time_fire_in_entries_of_bounded_size() -> Non
 
         assert [int(one.payload) for one in messages] == list(range(1_500))
         limit = node.broker.settings.limits.schedule_entry_messages
-        per_entry = [[one.mark for one in messages].count(mark)
-                     for mark in {one.mark for one in messages}]
+        per_entry = [
+            [one.mark for one in messages].count(mark) for mark in {one.mark for one in messages}
+        ]
         assert max(per_entry) <= limit
 
 
@@ -125,7 +126,10 @@ async def test_what_becomes_due_within_the_pause_behind_an_entry_goes_in_one_ent
 
         assert within == 1
         assert [one.mark.due_ms for one in messages if one.mark] == [
-            times_ms[0], times_ms[2], times_ms[2]]
+            times_ms[0],
+            times_ms[2],
+            times_ms[2],
+        ]
 
 
 async def test_what_is_due_already_does_not_wait_for_the_pause() -> None:
@@ -194,12 +198,19 @@ async def test_a_batch_that_could_not_be_read_when_due_is_refused_at_once() -> N
     async with world() as made:
         node = await made.broker()
         publisher = await Publisher.open(node)
-        batch = bytearray(encode_batch(
-            publisher.session.producer_name, 0, [b"payload" * 50], publish_time_ms=1,
-            codec=Codec.LZ4, columns=Columns(deliver_at_ms=[node.clock.wall_ms() + HOUR_MS]),
-        ))
+        batch = bytearray(
+            encode_batch(
+                publisher.session.producer_name,
+                0,
+                [b"payload" * 50],
+                publish_time_ms=1,
+                codec=Codec.LZ4,
+                columns=Columns(deliver_at_ms=[node.clock.wall_ms() + HOUR_MS]),
+            )
+        )
         batch[-5:] = b"\xff" * 5
         from crc32c import crc32c
+
         batch[:4] = crc32c(bytes(batch[4:])).to_bytes(4, "little")
 
         publisher.session.publish(bytes(batch))

@@ -23,7 +23,10 @@ async def test_a_delayed_message_is_published_when_it_is_stored_and_not_when_it_
             made.ground.bookies[name].release()
         await until(lambda: len(publisher.receipts) == 1)
         after_intake = (
-            counters.published_messages, counters.published_batches, counters.published_bytes)
+            counters.published_messages,
+            counters.published_batches,
+            counters.published_bytes,
+        )
         await pass_time(node, 2 * HOUR_MS)
         await until_stored(node, 2)
 

@@ -44,7 +44,7 @@ def test_topics_with_delayed_messages_are_held_while_there_are_too_many() -> Non
 
 
 def test_that_producers_are_held_back_is_logged_once_a_minute(
-    caplog: pytest.LogCaptureFixture
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     clock, schedule = TestClock(), Schedule()
     memory = ScheduleMemory(100, clock)
@@ -82,9 +82,17 @@ def test_of_compressed_batches_what_comes_out_of_them_counts_as_well() -> None:
     def waiting_bytes(codec: Codec) -> int:
         core = ScheduleCore()
         due_ms = [1_000] * 20
-        core.admit(encode_batch(
-            "p", 0, [b"x" * 1_000] * 20, publish_time_ms=1, codec=codec,
-            columns=Columns(deliver_at_ms=due_ms)), due_ms)
+        core.admit(
+            encode_batch(
+                "p",
+                0,
+                [b"x" * 1_000] * 20,
+                publish_time_ms=1,
+                codec=codec,
+                columns=Columns(deliver_at_ms=due_ms),
+            ),
+            due_ms,
+        )
         core.stored(1, 0)
         return core.memory_bytes
 

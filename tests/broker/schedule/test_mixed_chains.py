@@ -42,7 +42,8 @@ async def lose(made: World, chain: Send) -> None:
     """From now on nothing of this chain reaches the bookies."""
     record, _ = await made.ground.topics.get(TOPIC)
     made.ground.bookies.unreachable |= (
-        {info.ledger_id for info in record.ledgers} if chain is at_once
+        {info.ledger_id for info in record.ledgers}
+        if chain is at_once
         else set(record.schedule_ledgers)
     )
 
@@ -51,9 +52,9 @@ async def everything(node: Node) -> list[bytes]:
     """All payloads, those delayed too."""
     topic = await node.topic()
     await pass_time(node, 2 * HOUR_MS)
-    await until(lambda: not (
-        topic.schedule.count or topic.schedule.in_flight or topic.log.pending_entries
-    ))
+    await until(
+        lambda: not (topic.schedule.count or topic.schedule.in_flight or topic.log.pending_entries)
+    )
     return sorted(one.payload for one in await until_stored(node, topic.log.end_ordinal))
 
 
@@ -184,10 +185,17 @@ async def test_after_an_overlap_nothing_that_waits_is_stored() -> None:
 async def test_a_damaged_message_that_waited_is_refused() -> None:
     async with world() as made:
         node, publisher = await both_chains_open(made)
-        damaged = encode_batch(
-            "p", 3, [b"x" * 1_000], publish_time_ms=1, codec=Codec.LZ4,
-            columns=Columns(deliver_at_ms=[node.clock.wall_ms() + HOUR_MS]),
-        )[4:-1] + b"?"
+        damaged = (
+            encode_batch(
+                "p",
+                3,
+                [b"x" * 1_000],
+                publish_time_ms=1,
+                codec=Codec.LZ4,
+                columns=Columns(deliver_at_ms=[node.clock.wall_ms() + HOUR_MS]),
+            )[4:-1]
+            + b"?"
+        )
         at_once(publisher, node)
         publisher.session.publish(crc32c(damaged).to_bytes(4, "little") + damaged)
         await until(lambda: len(publisher.receipts) == 4)

@@ -48,8 +48,7 @@ def test_golden_records_are_read_and_written_as_ever(name: str) -> None:
 def test_damaged_records_are_refused(name: str) -> None:
     stored = encode_schedule_record(RECORDS[name])
     damaged = [stored[:-1], stored[:20], b"", stored + b"\0"]
-    damaged += [stored[:at] + bytes([stored[at] ^ 1]) + stored[at + 1:] for at in (0, 4, 5, 30)]
+    damaged += [stored[:at] + bytes([stored[at] ^ 1]) + stored[at + 1 :] for at in (0, 4, 5, 30)]
     for data in damaged:
         with pytest.raises(CorruptRecord):
             decode_schedule_record(data)
-

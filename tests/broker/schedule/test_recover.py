@@ -264,9 +264,8 @@ async def test_the_order_goes_on_across_owners(due_ms: int) -> None:
         assert [one.mark for one in messages] == [ScheduleMark(1_000, 0), ScheduleMark(1_000, 1)]
 
 
-
 async def test_a_topic_that_is_lost_while_it_loads_starts_nothing(
-    monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with world() as made:
         first = await made.broker("b1")

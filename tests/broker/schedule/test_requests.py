@@ -79,10 +79,17 @@ async def test_what_was_delivered_cannot_be_cancelled() -> None:
         assert rest == [DELIVERED, DELIVERED, CANCELLED]
 
 
-@pytest.mark.parametrize("place", [
-    SchedulePlace(99, 0, 0), SchedulePlace(1, 7, 0), SchedulePlace(1, 0, 3),
-    SchedulePlace(0, -1, 0), SchedulePlace(2**63, 0, 0), SchedulePlace(1, 0, -1),
-])
+@pytest.mark.parametrize(
+    "place",
+    [
+        SchedulePlace(99, 0, 0),
+        SchedulePlace(1, 7, 0),
+        SchedulePlace(1, 0, 3),
+        SchedulePlace(0, -1, 0),
+        SchedulePlace(2**63, 0, 0),
+        SchedulePlace(1, 0, -1),
+    ],
+)
 async def test_an_id_that_never_was_is_unknown(place: SchedulePlace) -> None:
     async with world() as made:
         node = await made.broker()
@@ -174,7 +181,8 @@ async def test_a_message_is_moved_again_and_cancelled_under_its_first_id() -> No
         moved = await topic.schedule.move(first, now_ms)
 
         assert [(one.place, one.deliver_at_ms) for one in page.messages][-1] == (
-            first, now_ms + 8 * HOUR_MS
+            first,
+            now_ms + 8 * HOUR_MS,
         )
         assert (cancelled, moved, topic.schedule.count) == ([CANCELLED], CANCELLED, 2)
 
@@ -326,7 +334,8 @@ async def test_pages_list_what_waits_in_the_order_of_delivery() -> None:
         now_ms = node.clock.wall_ms() + HOUR_MS
         for number in range(10):
             await schedule(
-                publisher, (b"late %d" % number, now_ms + 100 - number),
+                publisher,
+                (b"late %d" % number, now_ms + 100 - number),
                 (b"soon %d" % number, now_ms + number),
             )
         topic = await node.topic()
@@ -336,8 +345,9 @@ async def test_pages_list_what_waits_in_the_order_of_delivery() -> None:
         third = await topic.schedule.list(limit=8, cursor=second.cursor)
         range_of_time = await topic.schedule.list(from_ms=now_ms + 8, until_ms=now_ms + 92)
 
-        dues = [one.deliver_at_ms - now_ms
-                for page in (first, second, third) for one in page.messages]
+        dues = [
+            one.deliver_at_ms - now_ms for page in (first, second, third) for one in page.messages
+        ]
         assert dues == [*range(10), *range(91, 101)]
         assert first.cursor and second.cursor and not third.cursor
         assert [one.deliver_at_ms - now_ms for one in range_of_time.messages] == [8, 9, 91]

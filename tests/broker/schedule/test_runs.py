@@ -125,9 +125,9 @@ async def test_a_run_that_was_not_finished_is_thrown_away() -> None:
         for name in BOOKIES:
             made.ground.bookies[name].held = True
         topic.schedule.reduce()
-        await until(lambda: any(
-            run.entries == UNFINISHED for run in topic.log.managed.record.schedule_runs
-        ))
+        await until(
+            lambda: any(run.entries == UNFINISHED for run in topic.log.managed.record.schedule_runs)
+        )
         unfinished = topic.log.managed.record.schedule_runs[0].ledger_id
         for name in BOOKIES:
             made.ground.bookies[name].waiting.clear()
@@ -207,14 +207,20 @@ async def test_answers_stay_exact_when_memory_was_flushed_and_the_owner_changed(
 
         second = await takeover(made, first, "b2")
         topic = await second.topic()
-        answers = await topic.schedule.cancel([
-            *places[:6], places[0]._replace(batch_index=99), places[0]._replace(ledger_id=999),
-        ])
+        answers = await topic.schedule.cancel(
+            [*places[:6], places[0]._replace(batch_index=99), places[0]._replace(ledger_id=999)]
+        )
 
         cancelled, delivered = ScheduleAnswer.CANCELLED, ScheduleAnswer.DELIVERED
         assert answers == [
-            cancelled, cancelled, cancelled, cancelled, delivered, delivered,
-            ScheduleAnswer.UNKNOWN, ScheduleAnswer.UNKNOWN,
+            cancelled,
+            cancelled,
+            cancelled,
+            cancelled,
+            delivered,
+            delivered,
+            ScheduleAnswer.UNKNOWN,
+            ScheduleAnswer.UNKNOWN,
         ]
         assert topic.schedule.count == 49
 
@@ -229,7 +235,8 @@ async def test_what_a_run_takes_over_while_another_is_looked_for_is_still_found(
         await flushed(topic)
         in_memory = place_of(await schedule(publisher, (b"2", due_ms)))
         cancelled = await overtaken_by_a_flush(
-            made, topic, topic.schedule.cancel([in_memory, in_run]))
+            made, topic, topic.schedule.cancel([in_memory, in_run])
+        )
 
         assert cancelled == [ScheduleAnswer.CANCELLED, ScheduleAnswer.CANCELLED]
         assert topic.schedule.count == 0
@@ -251,17 +258,15 @@ async def test_what_is_cancelled_is_not_listed_though_a_run_takes_that_over_mean
 
 async def test_runs_are_merged_and_spent_ones_dropped() -> None:
     async with world() as made:
-        node = await made.broker(
-            limits=BrokerLimits(schedule_runs=3, schedule_runs_merged=4)
-        )
+        node = await made.broker(limits=BrokerLimits(schedule_runs=3, schedule_runs_merged=4))
         places: list[SchedulePlace] = []
         topic = await node.topic()
         publisher = await Publisher.open(node, "p")
         start_ms = node.clock.wall_ms() + HOUR_MS
         for part in range(5):
-            receipt = await schedule(publisher, *(
-                (b"%d" % (n * 5 + part), start_ms + n * 5 + part) for n in range(20)
-            ))
+            receipt = await schedule(
+                publisher, *((b"%d" % (n * 5 + part), start_ms + n * 5 + part) for n in range(20))
+            )
             places += [place_of(receipt, n) for n in range(20)]
             await flushed(topic)
         await topic.schedule.cancel(places[::10])
@@ -335,8 +340,9 @@ async def test_nothing_is_freed_while_what_fired_is_not_durable() -> None:
             made.ground.bookies[name].waiting.clear()
             made.ground.bookies[name].held = False
             made.ground.bookies[name].ledgers = {
-                ledger_id: ledger for ledger_id, ledger
-                in made.ground.bookies[name].ledgers.items() if ledger_id in kept
+                ledger_id: ledger
+                for ledger_id, ledger in made.ground.bookies[name].ledgers.items()
+                if ledger_id in kept
             }
 
         second = await takeover(made, first, "b2")
@@ -583,11 +589,13 @@ async def test_a_late_page_does_not_visit_the_messages_before_it(
         node = await made.broker()
         topic, start_ms = await node.topic(), node.clock.wall_ms() + HOUR_MS
         await schedule(
-            await Publisher.open(node, "p"), *((b"x", start_ms + n * 7 % 500) for n in range(500)))
+            await Publisher.open(node, "p"), *((b"x", start_ms + n * 7 % 500) for n in range(500))
+        )
         marks = [mark for mark, _ in topic.schedule.core.waiting(core.NOTHING)]
         mark_of, visited = PendingBatch.mark_of, []
         monkeypatch.setattr(
-            PendingBatch, "mark_of", lambda *asked: visited.append(asked) or mark_of(*asked))
+            PendingBatch, "mark_of", lambda *asked: visited.append(asked) or mark_of(*asked)
+        )
 
         page = [mark for mark, _ in topic.schedule.core.waiting(marks[-4])]
 

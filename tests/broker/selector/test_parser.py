@@ -28,8 +28,11 @@ SAME = [
     ("a = 1.0", "a = 1"),
 ]
 DIFFERENT = [
-    ("a = 1", "a = TRUE"), ("a = 1", "a = '1'"), ("tag = 'x'", "\"tag\" = 'x'"),
-    ("a = 'A'", "A = 'A'"), ("a IN (1)", "a IN (TRUE)"),
+    ("a = 1", "a = TRUE"),
+    ("a = 1", "a = '1'"),
+    ("tag = 'x'", "\"tag\" = 'x'"),
+    ("a = 'A'", "A = 'A'"),
+    ("a IN (1)", "a IN (TRUE)"),
 ]
 REFUSED = [
     ("", 1, 1, "expected a property"),
@@ -85,9 +88,7 @@ def test_what_differs_is_not_the_same(one: str, other: str) -> None:
 
 
 @pytest.mark.parametrize(("text", "line", "column", "problem"), REFUSED)
-def test_mistakes_are_shown_at_their_place(
-    text: str, line: int, column: int, problem: str
-) -> None:
+def test_mistakes_are_shown_at_their_place(text: str, line: int, column: int, problem: str) -> None:
     with pytest.raises(FilterSyntaxError) as caught:
         parse_expression(text)
 
@@ -100,10 +101,15 @@ def test_mistakes_are_shown_at_their_place(
 
 def test_limits_are_kept_however_the_text_grows() -> None:
     for text in (
-        "(" * 500 + "a" + ")" * 500, "NOT " * 500 + "a", "- " * 500 + "1 = a",
-        "a" + " + 1" * 300 + " = 1", " + ".join(["a"] * (MAX_DEPTH + 5)) + " > 1",
-        " AND ".join(["a = 1"] * MAX_NODES), "a IN (" + ",".join(["1"] * MAX_NODES) + ")",
-        "a = '" + "x" * MAX_FILTER_CHARACTERS + "'", "a LIKE '" + "x" * 257 + "'",
+        "(" * 500 + "a" + ")" * 500,
+        "NOT " * 500 + "a",
+        "- " * 500 + "1 = a",
+        "a" + " + 1" * 300 + " = 1",
+        " + ".join(["a"] * (MAX_DEPTH + 5)) + " > 1",
+        " AND ".join(["a = 1"] * MAX_NODES),
+        "a IN (" + ",".join(["1"] * MAX_NODES) + ")",
+        "a = '" + "x" * MAX_FILTER_CHARACTERS + "'",
+        "a LIKE '" + "x" * 257 + "'",
     ):
         with pytest.raises(FilterSyntaxError):
             parse_expression(text)
@@ -124,11 +130,46 @@ def test_tags() -> None:
     assert parse_filter("*", " ") is None
 
 
-WORDS = st.sampled_from([
-    "a", "b", "tag", '"a b"', "1", "2.5", "-3", "1e300", "'x'", "'5'", "''", "'%_'", "TRUE",
-    "FALSE", "NULL", "AND", "OR", "NOT", "IN", "LIKE", "ESCAPE", "'!'", "IS", "BETWEEN", "=",
-    "<>", "<", ">=", "+", "-", "*", "/", "(", ")", ",", "event_time",
-])
+WORDS = st.sampled_from(
+    [
+        "a",
+        "b",
+        "tag",
+        '"a b"',
+        "1",
+        "2.5",
+        "-3",
+        "1e300",
+        "'x'",
+        "'5'",
+        "''",
+        "'%_'",
+        "TRUE",
+        "FALSE",
+        "NULL",
+        "AND",
+        "OR",
+        "NOT",
+        "IN",
+        "LIKE",
+        "ESCAPE",
+        "'!'",
+        "IS",
+        "BETWEEN",
+        "=",
+        "<>",
+        "<",
+        ">=",
+        "+",
+        "-",
+        "*",
+        "/",
+        "(",
+        ")",
+        ",",
+        "event_time",
+    ]
+)
 VALUES = st.one_of(
     st.none(), st.text(max_size=8), st.sampled_from(["1", "-2.5", "true", "1e308", "nan", "x"])
 )
@@ -154,6 +195,7 @@ def test_any_text_is_read_or_refused_and_never_fails(
 @st.composite
 def conditions(draw: st.DrawFn, depth: int = 4) -> str:
     """Texts that are conditions."""
+
     def value() -> str:
         return str(draw(st.sampled_from(["a", "b", "1", "0", "2.5", "(a + 1)", "(b / a)", "-b"])))
 

@@ -40,7 +40,8 @@ class Counter:
     async def open(self, node: Node) -> None:
         self.session = await node.broker.open_consumer(
             SYSTEM,
-            OpenConsumer(TOPIC, "s", initial_position=InitialPosition.EARLIEST), self.deliver,
+            OpenConsumer(TOPIC, "s", initial_position=InitialPosition.EARLIEST),
+            self.deliver,
             lambda _: None,
         )
         self.session.add_permits(2 * TOTAL)

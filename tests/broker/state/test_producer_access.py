@@ -10,14 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from broker.api import AccessMode
-from broker.state.producer_access import (
-    OPENINGS,
-    Admission,
-    Answer,
-    Coming,
-    ProducerAccess,
-    Seat,
-)
+from broker.state.producer_access import OPENINGS, Admission, Answer, Coming, ProducerAccess, Seat
 from magnetar.errors import ConnectionFailed, InvalidArgument, ProducerBusy, ProducerFenced
 
 SHARED, EXCLUSIVE = AccessMode.SHARED, AccessMode.EXCLUSIVE

@@ -61,11 +61,16 @@ RECORDS: dict[str, StateRecord] = {
     "origins_forgotten": OriginsForgotten(((EAST, 300),)),
     "runs_lost": RunsLost(True, 2**60, 2**100),
     "checked_peer_cursor": PeerCursor(
-        "west", Progress(9, Position(4, 2), 7), True, 1, 3, ((0, 2**90),),
-        PeerCheck(2, 1_700_000_000_000, ((EAST, 12),), 4, 9, ("north/5",))),
+        "west",
+        Progress(9, Position(4, 2), 7),
+        True,
+        1,
+        3,
+        ((0, 2**90),),
+        PeerCheck(2, 1_700_000_000_000, ((EAST, 12),), 4, 9, ("north/5",)),
+    ),
     "received": Received(((EAST, 300),), (("east", 1_700_000_000_123),)),
-    "peer_cursor": PeerCursor(
-        "west", Progress(9, Position(4, 2), 7), False, 1, 3, ((0, 2**90),)),
+    "peer_cursor": PeerCursor("west", Progress(9, Position(4, 2), 7), False, 1, 3, ((0, 2**90),)),
     "subscription_shared": SubscriptionShared("s", 5, 300, True, False, ((EAST, 12),)),
     "shared_with_scope": SubscriptionShared("s", 5, 300, seek_scope=((EAST, 12),)),
     "acknowledgements_held": AcknowledgementsHeld("s", EAST, ((2, 0b101),)),
@@ -78,39 +83,50 @@ RECORDS: dict[str, StateRecord] = {
     "redelivered": Redelivered(
         "s", (RedeliveryCount(9, 0b101, 2), RedeliveryCount(1 << 40, 1, 300))
     ),
-    "failed": Redelivered("s", (
-        RedeliveryCount(9, 0b101, 2, 1_700_000_000_000, 60_000, "größe", True),
-        RedeliveryCount(1 << 40, 1, 300),
-        RedeliveryCount(7, 1, 0, 5, 300, "größe"),
-    )),
+    "failed": Redelivered(
+        "s",
+        (
+            RedeliveryCount(9, 0b101, 2, 1_700_000_000_000, 60_000, "größe", True),
+            RedeliveryCount(1 << 40, 1, 300),
+            RedeliveryCount(7, 1, 0, 5, 300, "größe"),
+        ),
+    ),
     "consumers_counted": ConsumersCounted("größe", SubscriptionKind.KEY_SHARED, 300),
     "seeks_counted": SeeksCounted("größe", 300),
     "suspected": Suspected("größe", ((9, 0b101), (1 << 40, 1 << 300))),
-    "sources_advanced": SourcesAdvanced((
-        SourceProgress("p", False, 3, 41, 0, (StoredBatch(40, 41, 7, 0), StoredBatch(2, 2, 1, 9))),
-        SourceProgress("~1-1", True, 1, -1, 1_700_000_000_000, ()),
-    )),
-    "sources_with_details": SourcesAdvanced((
-        SourceProgress("p", False, 3, 41, 0, (StoredBatch(2, 41, 7, 0, 300),), 1000),
-        SourceProgress("~1-1", True, 1, 5, 0, (StoredBatch(0, 5, 7, 1),)),
-    )),
-    "schedule_sources_with_details": ScheduleSourcesAdvanced((
-        SourceProgress("p", False, 0, 41, 0, (StoredBatch(40, 41, 7, 0, 2),)),
-    )),
+    "sources_advanced": SourcesAdvanced(
+        (
+            SourceProgress(
+                "p", False, 3, 41, 0, (StoredBatch(40, 41, 7, 0), StoredBatch(2, 2, 1, 9))
+            ),
+            SourceProgress("~1-1", True, 1, -1, 1_700_000_000_000, ()),
+        )
+    ),
+    "sources_with_details": SourcesAdvanced(
+        (
+            SourceProgress("p", False, 3, 41, 0, (StoredBatch(2, 41, 7, 0, 300),), 1000),
+            SourceProgress("~1-1", True, 1, 5, 0, (StoredBatch(0, 5, 7, 1),)),
+        )
+    ),
+    "schedule_sources_with_details": ScheduleSourcesAdvanced(
+        (SourceProgress("p", False, 0, 41, 0, (StoredBatch(40, 41, 7, 0, 2),)),)
+    ),
     "sources_forgotten": SourcesForgotten(("~1-1", "~1-2")),
     "options_set": OptionsSet("s", 2, 300, "persistent://public/default/größe"),
     "options_with_roles": OptionsSet("s", 0, 3, "persistent://a/b/dead", ("app", "größe")),
     "filter_set": FilterSet("s", "A || B", "größe > 1"),
     "forward_planned": ForwardPlanned(
-        "s", "persistent://public/default/orders-s-dead", 300,
+        "s",
+        "persistent://public/default/orders-s-dead",
+        300,
         (PlannedPart(7, 2, 9, 0b101), PlannedPart(1 << 40, 0, 1 << 41, 1 << 20)),
     ),
     "checkpoint": Checkpoint(-1, -1, 0, 0),
     "schedule_progress": ScheduleProgress(7, 5, 1 << 40, 1_700_000_000_000, 12),
     "schedule_progress_none": ScheduleProgress(-1, -1, 1, -1, -1),
-    "schedule_sources_advanced": ScheduleSourcesAdvanced((
-        SourceProgress("p", False, 0, 41, 0, (StoredBatch(40, 41, 7, 0),)),
-    )),
+    "schedule_sources_advanced": ScheduleSourcesAdvanced(
+        (SourceProgress("p", False, 0, 41, 0, (StoredBatch(40, 41, 7, 0),)),)
+    ),
     "log_length": LogLength(7, 300, 1 << 33, 5, 1 << 40),
     "topic_epoch": TopicEpoch(300, "führung", True),
 }
@@ -137,7 +153,13 @@ def test_large_bitmaps_are_compressed() -> None:
 @pytest.mark.parametrize("name", RECORDS)
 def test_damaged_records_are_refused(name: str) -> None:
     stored = encode(RECORDS[name])
-    for damaged in (b"", stored[:1], stored[:-1], stored + b"\0", b"\x02" + stored[1:],
-                    stored[:1] + b"\x63" + stored[2:]):
+    for damaged in (
+        b"",
+        stored[:1],
+        stored[:-1],
+        stored + b"\0",
+        b"\x02" + stored[1:],
+        stored[:1] + b"\x63" + stored[2:],
+    ):
         with pytest.raises(CorruptRecord):
             decode(damaged)

@@ -13,7 +13,8 @@ EARLIEST = InitialPosition.EARLIEST
 
 async def member(node: Node, name: str, **options: object) -> Subscriber:
     return await Subscriber.open(
-        node, "g", kind=SubscriptionKind.BROADCAST, consumer_name=name, **options)
+        node, "g", kind=SubscriptionKind.BROADCAST, consumer_name=name, **options
+    )
 
 
 async def test_every_member_gets_everything_and_goes_on_where_it_was() -> None:
@@ -92,10 +93,12 @@ async def test_a_name_is_that_of_a_group_or_of_a_subscription() -> None:
             await Subscriber.open(node, "g")
         with pytest.raises(ConsumerBusy, match="not a broadcast group"):
             await Subscriber.open(
-                node, "plain", kind=SubscriptionKind.BROADCAST, consumer_name="one")
+                node, "plain", kind=SubscriptionKind.BROADCAST, consumer_name="one"
+            )
         with pytest.raises(InvalidArgument, match="control characters"):
             await node.broker.open_consumer(
-                SYSTEM, OpenConsumer(TOPIC, "g\x1fone"), lambda _: None, lambda _: None)
+                SYSTEM, OpenConsumer(TOPIC, "g\x1fone"), lambda _: None, lambda _: None
+            )
 
 
 async def test_failed_messages_of_a_member_are_its_own() -> None:

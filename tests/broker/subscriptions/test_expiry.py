@@ -230,7 +230,7 @@ async def test_a_backlog_that_expires_later_is_not_read_again_before() -> None:
 
 
 async def test_a_backlog_that_is_wholly_at_consumers_is_not_read(
-    monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with world() as made:
         node = await made.broker()

@@ -26,7 +26,8 @@ async def test_a_publish_wakes_only_subscriptions_with_consumers(
         woken: list[Dispatcher] = []
         schedule = Dispatcher.schedule
         monkeypatch.setattr(
-            Dispatcher, "schedule", lambda self: (woken.append(self), schedule(self))[1])
+            Dispatcher, "schedule", lambda self: (woken.append(self), schedule(self))[1]
+        )
 
         await publisher.publish(b"a")
 

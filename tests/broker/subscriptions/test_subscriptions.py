@@ -109,8 +109,9 @@ async def test_acknowledgements_are_answered_only_when_durable() -> None:
             made.ground.bookies[name].held = True
         answers: list[object] = []
 
-        subscriber.session.acknowledge([position_of(subscriber.deliveries[0])], None,
-                                       answers.append)
+        subscriber.session.acknowledge(
+            [position_of(subscriber.deliveries[0])], None, answers.append
+        )
         await settle()
         assert answers == []
         for name in ("k1", "k2"):
@@ -341,8 +342,9 @@ async def test_seek_by_id_time_and_end() -> None:
             node.clock.wall_offset_ms += 1_000
         await subscriber.receive(12)
         topic = await node.topic()
-        times = [await topic.log.entry_at(one.ledger_id, one.entry_id)
-                 for one in subscriber.deliveries]
+        times = [
+            await topic.log.entry_at(one.ledger_id, one.entry_id) for one in subscriber.deliveries
+        ]
         await subscriber.acknowledge(cumulative=position_of(subscriber.deliveries[5]))
 
         epoch = await subscriber.session.seek(position_of(subscriber.deliveries[4], 1))

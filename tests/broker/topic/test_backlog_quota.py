@@ -219,9 +219,11 @@ async def test_an_old_backlog_holds_producers_until_its_oldest_messages_are_cons
 
 async def test_messages_above_the_age_are_evicted() -> None:
     async with world() as made:
-        node = await made.broker(policies=TopicPolicies(
-            backlog_quota_age_ms=60_000, backlog_quota_policy=BacklogQuotaPolicy.EVICT_OLDEST,
-        ))
+        node = await made.broker(
+            policies=TopicPolicies(
+                backlog_quota_age_ms=60_000, backlog_quota_policy=BacklogQuotaPolicy.EVICT_OLDEST
+            )
+        )
         subscriber = await Subscriber.open(node, permits=0)
         publisher = await Publisher.open(node)
         for second in range(0, 100, 10):
@@ -282,7 +284,7 @@ async def test_publishing_does_not_look_at_the_backlog_each_time(subscriptions: 
 async def test_a_quota_that_is_lifted_while_it_evicts_spares_what_is_left() -> None:
     async with world() as made:
         policies = TopicPolicies(
-            backlog_quota_age_ms=60_000, backlog_quota_policy=BacklogQuotaPolicy.EVICT_OLDEST,
+            backlog_quota_age_ms=60_000, backlog_quota_policy=BacklogQuotaPolicy.EVICT_OLDEST
         )
         node = await made.broker(policies=policies)
         await Subscriber.open(node, permits=0)
@@ -321,7 +323,8 @@ async def test_what_was_too_old_for_a_quota_that_is_gone_is_not_evicted() -> Non
         assert topic.quota.holds
 
         topic.follow(
-            EVICTING.overlay({"backlog_quota_bytes": 10 * ENTRY_BYTES}), topic.log.managed.policy)
+            EVICTING.overlay({"backlog_quota_bytes": 10 * ENTRY_BYTES}), topic.log.managed.policy
+        )
         await until(lambda: not topic.quota.holds)
         await settle()
 

@@ -28,15 +28,7 @@ from magnetar.errors import (
 )
 from metadata.topics import LedgerInfo, TopicRecord
 from tenants.policies import TopicPolicies
-from tests.broker.world import (
-    TOPIC,
-    Publisher,
-    Subscriber,
-    position_of,
-    settle,
-    until,
-    world,
-)
+from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, settle, until, world
 
 EARLIEST = InitialPosition.EARLIEST
 Change = Callable[[TopicRecord], TopicRecord]
@@ -342,7 +334,8 @@ async def test_an_acknowledgement_from_before_a_seek_does_not_come_after_it() ->
         consumer = await Subscriber.open(node, permits=0)
         answers: list[MagnetarError | None] = []
         consumer.session.acknowledge(
-            [position_of(before.deliveries[0])], position_of(before.deliveries[2]), answers.append)
+            [position_of(before.deliveries[0])], position_of(before.deliveries[2]), answers.append
+        )
         await looking.wait()
 
         await consumer.session.seek(initial_position=EARLIEST)
@@ -388,8 +381,11 @@ async def test_a_seek_of_a_deleted_subscription_does_not_move_the_next_of_its_na
         locate, looking, go_on = topic.log.locate, asyncio.Event(), asyncio.Event()
 
         async def held(
-            position: MessagePosition | None, initial: InitialPosition, time_ms: int,
-            *, inclusive: bool = True,
+            position: MessagePosition | None,
+            initial: InitialPosition,
+            time_ms: int,
+            *,
+            inclusive: bool = True,
         ) -> tuple[Position, int]:
             if not looking.is_set():  # not of who comes after it
                 looking.set()

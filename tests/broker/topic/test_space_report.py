@@ -39,7 +39,9 @@ async def test_the_subscription_that_holds_a_ledger_is_named() -> None:
         ledgers = await ledgers_of(node)
 
         assert await holds_of(node) == [
-            [Hold.DUE], [Hold.UNCONSUMED], [Hold.UNCONSUMED],
+            [Hold.DUE],
+            [Hold.UNCONSUMED],
+            [Hold.UNCONSUMED],
             [Hold.OPEN, Hold.UNCONSUMED, Hold.UNCONSUMED],
         ]
         assert [(one.subscription, one.ordinal) for one in ledgers[1].held_by] == [("slow", 1)]
@@ -67,7 +69,9 @@ async def test_retention_and_the_lack_of_subscriptions_are_told() -> None:
         policies = TopicPolicies(retention_minutes=-1, retention_bytes=2 * size)
         topic.follow(policies, topic.log.managed.policy)
         assert await holds_of(node) == [
-            [Hold.DUE], [Hold.RETENTION_FOR_EVER], [Hold.RETENTION_FOR_EVER]
+            [Hold.DUE],
+            [Hold.RETENTION_FOR_EVER],
+            [Hold.RETENTION_FOR_EVER],
         ]
 
 

@@ -60,9 +60,9 @@ async def test_a_refused_send_says_why_and_can_be_repeated() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         consumer = await client.subscribe(TOPIC, "s", initial_position=InitialPosition.Earliest)
         producer = await client.create_producer(TOPIC, producer_name="p")
-        await follow(broker, SMALL.overlay(
-            {"backlog_quota_policy": BacklogQuotaPolicy.PRODUCER_REJECT}
-        ))
+        await follow(
+            broker, SMALL.overlay({"backlog_quota_policy": BacklogQuotaPolicy.PRODUCER_REJECT})
+        )
         with pytest.raises(BacklogQuotaExceeded, match="'s' is the slowest"):
             for _ in range(10):
                 await producer.send(PAYLOAD)

@@ -27,7 +27,8 @@ async def rules(node: Node, chains: dict[str, str]) -> AsyncIterator[PacketCount
     table = f"table ip chaos{next(_numbers)}"
     body = "".join(
         f"chain c{number} {{ type {kind};\n{text}\n}}\n"
-        for number, (kind, text) in enumerate(chains.items()))
+        for number, (kind, text) in enumerate(chains.items())
+    )
 
     async def packets() -> int:
         return sum(map(int, re.findall(r"packets (\d+)", await node.nft(f"list {table}\n"))))
@@ -47,10 +48,18 @@ async def cut(
     with site.fault("packet loss" if share else "partition", node) as fault:
         async with AsyncExitStack() as stack:
             counters = [
-                await stack.enter_async_context(rules(receiver, {
-                    "filter hook input priority 0":
-                        f"ip saddr {hosts(senders)} {share} counter drop"}))
-                for receiver, senders in deaf.items()]
+                await stack.enter_async_context(
+                    rules(
+                        receiver,
+                        {
+                            "filter hook input priority 0": (
+                                f"ip saddr {hosts(senders)} {share} counter drop"
+                            )
+                        },
+                    )
+                )
+                for receiver, senders in deaf.items()
+            ]
             yield
             if dropped := sum([await packets() for packets in counters]):
                 names = ", ".join(other.name for other in others)

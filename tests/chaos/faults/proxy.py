@@ -146,15 +146,20 @@ async def proxied(
         connections.append(asyncio.create_task(relay(target, End(*streams))))
 
     listeners = {
-        f"ip daddr {target.host} tcp dport {target.port}":
-            await asyncio.start_server(partial(accept, target), RUNNER_HOST)
-        for target in targets}
+        f"ip daddr {target.host} tcp dport {target.port}": await asyncio.start_server(
+            partial(accept, target), RUNNER_HOST
+        )
+        for target in targets
+    }
     chains = {
         "nat hook output priority -100": "\n".join(
             f"{match} dnat to {RUNNER_HOST}:{listener.sockets[0].getsockname()[1]}"
-            for match, listener in listeners.items()),
+            for match, listener in listeners.items()
+        ),
         "filter hook output priority 0": "\n".join(
-            f"{match} reject with tcp reset" for match in listeners)}
+            f"{match} reject with tcp reset" for match in listeners
+        ),
+    }
     with site.fault(behaviour.kind, node) as fault:
         async with rules(node, chains):
             try:

@@ -45,6 +45,7 @@ async def restart(site: Site, node: Node) -> None:
         fault.proof = f"exit status {status}"
         require(
             status == 0 or node.role is Role.ZOOKEEPER,
-            f"{node.name} answered SIGTERM with status {status}:\n{(await node.log())[-1_500:]}")
+            f"{node.name} answered SIGTERM with status {status}:\n{(await node.log())[-1_500:]}",
+        )
         await node.start()
         await until_ready(node)

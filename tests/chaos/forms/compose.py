@@ -47,30 +47,40 @@ def _override(layout: Layout, subnet: IPv4Network, options: Path) -> dict[str, A
     def node(role: Role, count: int, settings: dict[str, Any], disks: list[str]) -> dict[str, Any]:
         command = " ".join(SERVICES[role]["entrypoint"])
         return {
-            "scale": count, "restart": "no", "healthcheck": {"interval": "24h"},
+            "scale": count,
+            "restart": "no",
+            "healthcheck": {"interval": "24h"},
             "entrypoint": ["sh", "-c", f"exec {command} $$(cat /options/$$(uname -n))"],
             "volumes": [f"{options}:/options:ro", *disks],
             "environment": {
                 variable(role, key): str(value)
-                for key, value in {**settings, "session_timeout_s": SESSION_TIMEOUT_S}.items()}}
+                for key, value in {**settings, "session_timeout_s": SESSION_TIMEOUT_S}.items()
+            },
+        }
 
     numbers = range(1, layout.bookies + 1)
     disks = [f"bookie-{number}:/disks/{number}" for number in numbers]
     tmpfs = {"type": "tmpfs", "device": "tmpfs", "o": f"size={DISK_BYTES},uid=1000"}
     return {
         "services": {
-            **{name: {"restart": "no", "command": ["-XX:TieredStopAtLevel=1"]}
-               for name in ZOOKEEPERS},
+            **{
+                name: {"restart": "no", "command": ["-XX:TieredStopAtLevel=1"]}
+                for name in ZOOKEEPERS
+            },
             "bookie": node(Role.BOOKIE, layout.bookies, BOOKIE_SETTINGS, disks),
             "broker": node(Role.BROKER, layout.brokers, {}, []),
             "http": {"scale": 0},
             # Also keeps the disks mounted while all bookies are down.
             "tools": {
-                "image": SERVICES["initialize"]["image"], "entrypoint": ["sleep", "infinity"],
+                "image": SERVICES["initialize"]["image"],
+                "entrypoint": ["sleep", "infinity"],
                 "environment": SERVICES["initialize"]["environment"],
-                "volumes": [*SERVICES["initialize"]["volumes"], *disks]}},
+                "volumes": [*SERVICES["initialize"]["volumes"], *disks],
+            },
+        },
         "volumes": {f"bookie-{number}": {"driver_opts": tmpfs} for number in numbers},
-        "networks": {"default": {"internal": True, "ipam": {"config": [{"subnet": str(subnet)}]}}}}
+        "networks": {"default": {"internal": True, "ipam": {"config": [{"subnet": str(subnet)}]}}},
+    }
 
 
 class ContainerNode:
@@ -168,9 +178,15 @@ class ComposeCluster:
         return IPv4Network(network.attrs["IPAM"]["Config"][0]["Subnet"])
 
     def _containers(self, service: str) -> list[Container]:
-        found = self._engine.containers.list(all=True, filters={"label": [
-            f"com.docker.compose.project={self._project.name}",
-            f"com.docker.compose.service={service}"]})
+        found = self._engine.containers.list(
+            all=True,
+            filters={
+                "label": [
+                    f"com.docker.compose.project={self._project.name}",
+                    f"com.docker.compose.service={service}",
+                ]
+            },
+        )
         return sorted(found, key=lambda container: container.name)
 
     def start(self) -> None:
@@ -188,8 +204,10 @@ class ComposeCluster:
 
     async def tool(self, *arguments: str) -> tuple[int, str]:
         [tools] = await to_thread(self._containers, "tools")
-        status, output = await to_thread(tools.exec_run, [
-            "magnetar", *arguments, "--metadata-credentials=/secrets/metadata.login"])
+        status, output = await to_thread(
+            tools.exec_run,
+            ["magnetar", *arguments, "--metadata-credentials=/secrets/metadata.login"],
+        )
         return status, output.decode()
 
     def remove(self) -> None:
@@ -206,7 +224,8 @@ class ComposeCluster:
 async def clusters(layout: Layout, folder: Path) -> AsyncIterator[list[ComposeCluster]]:
     require(
         (layout.sites, layout.zookeepers) == (1, len(ZOOKEEPERS)),
-        "the compose file has one site with three ZooKeepers; use FORM=processes")
+        "the compose file has one site with three ZooKeepers; use FORM=processes",
+    )
     with closing(docker.from_env(timeout=int(LIMIT_S))) as engine:
         cluster = ComposeCluster(engine, folder / "site-1", layout)
         try:

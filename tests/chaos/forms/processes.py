@@ -56,7 +56,8 @@ def _enter_namespaces() -> None:
     if ctypes.CDLL(None, use_errno=True).unshare(flags):
         raise SystemExit(
             f"cannot create namespaces ({os.strerror(ctypes.get_errno())}): run as root, allow"
-            " user namespaces, or use FORM=loopback")
+            " user namespaces, or use FORM=loopback"
+        )
     if user:
         Path("/proc/self/setgroups").write_text("deny")
         Path("/proc/self/uid_map").write_text(f"0 {user} 1")
@@ -77,7 +78,7 @@ class IsolatedNode(LocalNode):
         _shell(f"""
             ip netns add {host}
             ip link add name {host} up master switch type veth peer name eth0 netns {host}
-            {' '.join(self._wrapper)} sh -ec '
+            {" ".join(self._wrapper)} sh -ec '
                 ip address add {host}/16 dev eth0; ip link set eth0 up; ip link set lo up'""")
         if role is Role.BOOKIE:
             _shell(f'mount -t tmpfs -o size={DISK_BYTES} tmpfs "$1"', self.data)

@@ -37,7 +37,8 @@ def _text(x: float, y: float, text: str, anchor: str = "end", colour: str = "#2b
 def _box(x: float, y: float, width: float, height: float, colour: str, hint: str = "") -> str:
     return (
         f'<rect x="{x:.1f}" y="{y:.1f}" width="{width:.1f}" height="{height}" fill="{colour}">'
-        f"<title>{escape(hint)}</title></rect>")
+        f"<title>{escape(hint)}</title></rect>"
+    )
 
 
 class _Chart:
@@ -59,7 +60,11 @@ class _Chart:
         return buckets
 
     def _panel(
-        self, top: int, title: str, ticks: Sequence[str], scale: Callable[[float], float],
+        self,
+        top: int,
+        title: str,
+        ticks: Sequence[str],
+        scale: Callable[[float], float],
         series: dict[str, list[float | None]],
     ) -> Iterator[str]:
         """`scale` maps a value to its share of the panel's height."""
@@ -72,7 +77,9 @@ class _Chart:
             points = " ".join(
                 f"{self._x(self._result.start_s + (bucket + 0.5) * self._step_s):.1f},"
                 f"{top + PANEL * (1 - min(1, max(0, scale(value)))):.1f}"
-                for bucket, value in enumerate(values) if value is not None)
+                for bucket, value in enumerate(values)
+                if value is not None
+            )
             yield f'<polyline points="{points}" fill="none" stroke="{colour}" stroke-width="1.2"/>'
             yield _text(RIGHT - 90 * index, top - 10, name, colour=colour)
 
@@ -87,9 +94,14 @@ class _Chart:
 
     def throughput(self) -> Iterator[str]:
         series = {
-            str(kind): [len(bucket) / self._step_s for bucket in self._buckets(
-                (event.at_s, 1) for event in self._result.events if event.kind is kind)]
-            for kind in (Kind.RECEIVED, Kind.CONFIRMED)}
+            str(kind): [
+                len(bucket) / self._step_s
+                for bucket in self._buckets(
+                    (event.at_s, 1) for event in self._result.events if event.kind is kind
+                )
+            ]
+            for kind in (Kind.RECEIVED, Kind.CONFIRMED)
+        }
         tick = 10 * max(1, ceil(max(map(max, series.values())) / 40))
         ticks = [f"{index * tick:,}" for index in range(5)]
         return self._panel(GAP, "Messages a second", ticks, lambda rate: rate / tick / 4, series)
@@ -98,10 +110,15 @@ class _Chart:
         buckets = self._buckets(latencies(self._result.events))
         series = {
             name: [statistic(bucket) if bucket else None for bucket in buckets]
-            for name, statistic in (("maximum", max), ("median", median))}
+            for name, statistic in (("maximum", max), ("median", median))
+        }
         return self._panel(
-            2 * GAP + PANEL, "Publish latency, by time of sending", _LATENCY_TICKS,
-            lambda wait_s: log10(wait_s * 1000) / (len(_LATENCY_TICKS) - 1), series)
+            2 * GAP + PANEL,
+            "Publish latency, by time of sending",
+            _LATENCY_TICKS,
+            lambda wait_s: log10(wait_s * 1000) / (len(_LATENCY_TICKS) - 1),
+            series,
+        )
 
     def faults(self) -> Iterator[str]:
         tops = {kind: self._faults_top + ROW * row for row, kind in enumerate(self._kinds)}
@@ -124,8 +141,16 @@ class _Chart:
 def chart(result: Result) -> str:
     parts = _Chart(result)
     height = parts.bottom + 30
-    return "\n".join([
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}"'
-        ' font-family="sans-serif" font-size="12">', _box(0, 0, WIDTH, height, "#fff"),
-        *parts.scenarios(), *parts.throughput(), *parts.latency(), *parts.faults(),
-        *parts.time_axis(), "</svg>"])
+    return "\n".join(
+        [
+            f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}"'
+            ' font-family="sans-serif" font-size="12">',
+            _box(0, 0, WIDTH, height, "#fff"),
+            *parts.scenarios(),
+            *parts.throughput(),
+            *parts.latency(),
+            *parts.faults(),
+            *parts.time_axis(),
+            "</svg>",
+        ]
+    )

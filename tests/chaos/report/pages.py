@@ -35,13 +35,16 @@ def _totals(result: Result) -> str:
         f"{sum(one.outcome == 'passed' for one in result.played)} scenarios with"
         f" {len(result.faults)} faults in {result.seconds} s; {counts[Kind.CONFIRMED]:,} messages"
         f" confirmed, in {result.available_share:.0%} of the seconds; {counts[Kind.REFUSED]:,}"
-        " refused by a quota.")
+        " refused by a quota."
+    )
 
 
 def _violations(result: Result) -> list[str]:
     return [
-        f"{check.name}: {violation}" for check in result.checks
-        for violation in check.violations[:SHOWN_VIOLATIONS]]
+        f"{check.name}: {violation}"
+        for check in result.checks
+        for violation in check.violations[:SHOWN_VIOLATIONS]
+    ]
 
 
 def summary(result: Result) -> str:
@@ -55,30 +58,62 @@ def _table(head: list[str], rows: Iterable[Iterable[str]]) -> str:
 def _scenario_row(played: Played, start_s: float, waits: list[tuple[float, float]]) -> list[str]:
     minutes, seconds = divmod(int(played.start_s - start_s), 60)
     longest_s = max(
-        (wait_s for sent_s, wait_s in waits if played.start_s <= sent_s < played.end_s), default=0)
+        (wait_s for sent_s, wait_s in waits if played.start_s <= sent_s < played.end_s), default=0
+    )
     faults = "; ".join(
         f"*{fault.kind}* {', '.join(node.name for node in fault.nodes)}"
-        f" ({fault.proof or 'no proof'})" for fault in played.faults)
+        f" ({fault.proof or 'no proof'})"
+        for fault in played.faults
+    )
     return [
-        f"{minutes}:{seconds:02}", played.site, f"{played.scenario.key}: {played.scenario.title}",
-        faults, f"{longest_s:.2f} s", played.outcome]
+        f"{minutes}:{seconds:02}",
+        played.site,
+        f"{played.scenario.key}: {played.scenario.title}",
+        faults,
+        f"{longest_s:.2f} s",
+        played.outcome,
+    ]
 
 
 def write_report(result: Result, command: str, folder: Path) -> Path:
     """Write report.md with chart.svg, and report.html. Returns the last."""
     waits, violations = latencies(result.events), _violations(result)
-    markdown = "\n\n".join([
-        f"# Chaos run: {_verdict(result)}", f"`{command}`", _totals(result),
-        *(["\n".join(["```", *violations, "```"])] if violations else []), _IMAGE,
-        "## Checkers",
-        _table(["checker", "what must hold", "violations"], (
-            [one.name, one.claim, f"**{len(one.violations)}**" if one.violations else "0"]
-            for one in result.checks)),
-        "## Scenarios",
-        _table(
-            ["start", "site", "scenario", "faults (proof of effect)", "slowest publish", "outcome"],
-            (_scenario_row(played, result.start_s, waits) for played in result.played)),
-    ]) + "\n"
+    markdown = (
+        "\n\n".join(
+            [
+                f"# Chaos run: {_verdict(result)}",
+                f"`{command}`",
+                _totals(result),
+                *(["\n".join(["```", *violations, "```"])] if violations else []),
+                _IMAGE,
+                "## Checkers",
+                _table(
+                    ["checker", "what must hold", "violations"],
+                    (
+                        [
+                            one.name,
+                            one.claim,
+                            f"**{len(one.violations)}**" if one.violations else "0",
+                        ]
+                        for one in result.checks
+                    ),
+                ),
+                "## Scenarios",
+                _table(
+                    [
+                        "start",
+                        "site",
+                        "scenario",
+                        "faults (proof of effect)",
+                        "slowest publish",
+                        "outcome",
+                    ],
+                    (_scenario_row(played, result.start_s, waits) for played in result.played),
+                ),
+            ]
+        )
+        + "\n"
+    )
     picture = chart(result)
     (folder / "chart.svg").write_text(picture)
     (folder / "report.md").write_text(markdown, "utf-8")

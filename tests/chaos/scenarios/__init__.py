@@ -59,7 +59,8 @@ LIBRARY: Final = (
     Scenario("23", operations.decommission, Feature.HOOKS),
     Scenario("24", crashes.starve_bookie),
     Scenario(
-        "22-long", sites.lose_site_for_long, Feature.HOOKS, Layout(sites=2), sites.LONG_OUTAGE_S),
+        "22-long", sites.lose_site_for_long, Feature.HOOKS, Layout(sites=2), sites.LONG_OUTAGE_S
+    ),
     Scenario("2+6", links.isolate_paused_owner, Feature.FIREWALL),
     Scenario("3+15", disks.damage_and_kill),
     Scenario("16+20", metadata.restart_during_elections),

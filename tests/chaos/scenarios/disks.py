@@ -120,8 +120,10 @@ async def _flip_bytes(site: Site, bookie: Node) -> None:
     with site.fault("flipped bytes", bookie) as fault:
         async with killed(site, bookie, options=SCRUB_AT_ONCE):
             messages = [
-                (file, found.start()) for file in _logs(bookie)
-                for found in _PAYLOAD.finditer(file.read_bytes())]
+                (file, found.start())
+                for file in _logs(bookie)
+                for found in _PAYLOAD.finditer(file.read_bytes())
+            ]
             for file, offset in site.random.sample(messages, min(FLIPS, len(messages))):
                 _flip(file, offset)
             for files in (_logs(bookie), sorted((bookie.data / "index").glob("*.sst"))):

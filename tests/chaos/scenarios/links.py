@@ -42,8 +42,10 @@ async def flapping(site: Site) -> None:
     """Partitions come and go every 0.5 to 3 seconds."""
     owner, bookie = await site.owner(), await site.busy_bookie()
     sides = [
-        (owner, site.bookies), (owner, [*site.zookeepers, bookie]),
-        (bookie, site.zookeepers + site.brokers)]
+        (owner, site.bookies),
+        (owner, [*site.zookeepers, bookie]),
+        (bookie, site.zookeepers + site.brokers),
+    ]
     for node, others in site.random.sample(2 * sides, 5):
         async with cut(site, node, others, one_way=site.random.random() < 0.5):
             await asyncio.sleep(site.random.uniform(1, 3))

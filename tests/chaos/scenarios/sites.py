@@ -52,8 +52,11 @@ async def lose_site(site: Site, outage_s: float = OUTAGE_S) -> None:
 
 async def _subscribe(client: Client, topic: str) -> Consumer:
     return await client.subscribe(
-        topic, "roaming", consumer_type=ConsumerType.Shared,
-        replicate_subscription_state_enabled=True)
+        topic,
+        "roaming",
+        consumer_type=ConsumerType.Shared,
+        replicate_subscription_state_enabled=True,
+    )
 
 
 async def _acknowledge_even_messages(site: Site, topic: str) -> None:

@@ -139,8 +139,17 @@ def client_errors(evidence: Evidence) -> Iterator[str]:
 
 
 CHECKERS: Final[tuple[Callable[[Evidence], Iterable[str]], ...]] = (
-    lost, unseen, repeated, overwritten, reordered, read_though_refused, damaged, resurrected,
-    early, client_errors)
+    lost,
+    unseen,
+    repeated,
+    overwritten,
+    reordered,
+    read_though_refused,
+    damaged,
+    resurrected,
+    early,
+    client_errors,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,16 +160,22 @@ class Check:
 
 
 def check(
-    events: Sequence[Event], subscriptions: Collection[str],
+    events: Sequence[Event],
+    subscriptions: Collection[str],
     wrong_clocks: Collection[tuple[float, float]] = (),
 ) -> list[Check]:
     """Judge the history of a drained workload."""
     topics = {
         name: Evidence(
-            topic, [event for event in events if event.topic == name], subscriptions, wrong_clocks)
-        for name, topic in TOPICS.items()}
+            topic, [event for event in events if event.topic == name], subscriptions, wrong_clocks
+        )
+        for name, topic in TOPICS.items()
+    }
     return [
         Check(
-            checker.__name__.replace("_", " "), checker.__doc__.splitlines()[0],
-            [f"{name}: {one}" for name, evidence in topics.items() for one in checker(evidence)])
-        for checker in CHECKERS]
+            checker.__name__.replace("_", " "),
+            checker.__doc__.splitlines()[0],
+            [f"{name}: {one}" for name, evidence in topics.items() for one in checker(evidence)],
+        )
+        for checker in CHECKERS
+    ]

@@ -39,7 +39,8 @@ class Program:
 
     async def produce(self, topic: str) -> None:
         producer = await self._client.create_producer(
-            topic, self._name, send_timeout_millis=int(self._patience_s * 1000))
+            topic, self._name, send_timeout_millis=int(self._patience_s * 1000)
+        )
         chance, due_s = random.Random(topic), time.monotonic()
         for number in itertools.count():
             if number % BURST == 0:
@@ -51,8 +52,10 @@ class Program:
             message = f"{self._name} {number}"
             self._record(Kind.SENT, topic, message)
             ticket = producer.send(
-                payload_of(message), partition_key=str(number % KEYS),
-                deliver_after=TOPICS[topic].delay_s or None)
+                payload_of(message),
+                partition_key=str(number % KEYS),
+                deliver_after=TOPICS[topic].delay_s or None,
+            )
             self.tasks.create_task(self._record_receipt(ticket, topic, message))
 
     async def _record_receipt(self, ticket: magnetar.Ticket, topic: str, message: str) -> None:
@@ -69,7 +72,8 @@ class Program:
     async def consume(self, topic: str) -> None:
         for _ in range(CONSUMERS):
             consumer = await self._client.subscribe(
-                topic, self._name, consumer_type=TOPICS[topic].consumer_type)
+                topic, self._name, consumer_type=TOPICS[topic].consumer_type
+            )
             self.tasks.create_task(self._receive(consumer, topic))
 
     async def _receive(self, consumer: magnetar.Consumer, topic: str) -> None:

@@ -46,8 +46,16 @@ class Workload:
 
     def _launch(self, action: str, name: str, tree: Path) -> Child:
         command = [
-            sys.executable, "-m", "tests.chaos.workload.client", action, self._url,
-            str(self.history.path), name, str(self._rate), str(self.patience_s)]
+            sys.executable,
+            "-m",
+            "tests.chaos.workload.client",
+            action,
+            self._url,
+            str(self.history.path),
+            name,
+            str(self._rate),
+            str(self.patience_s),
+        ]
         path = f"{tree}:{ROOT}:{ROOT / 'client'}"
         environment = {"PYTHONPATH": path, "MAGNETAR_TOKEN": self._token}
         title = f"{action}-{name}"
@@ -101,7 +109,8 @@ class Workload:
             while await reader.has_message_available():
                 for found in await reader.read_many(10_000, 60_000):
                     self.history.record(
-                        Kind.STORED, topic, message_in(found.data), place_of(found.message_id))
+                        Kind.STORED, topic, message_in(found.data), place_of(found.message_id)
+                    )
 
     def _kill(self) -> None:
         for child in self._children():

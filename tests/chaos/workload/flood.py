@@ -57,7 +57,8 @@ async def flooding(client: Client) -> AsyncIterator[Flood]:
     flood = Flood()
     async with (
         await client.subscribe(TOPIC, "all") as consumer,
-        await client.create_producer(TOPIC) as producer, asyncio.TaskGroup() as tasks,
+        await client.create_producer(TOPIC) as producer,
+        asyncio.TaskGroup() as tasks,
     ):
         consuming = tasks.create_task(flood.consume(consumer))
         producing = tasks.create_task(flood.produce(producer))

@@ -26,7 +26,8 @@ class PinnedProducer:
         self._stub, self._history, self._topic = stub, history, topic
         self._options = {
             "timeout": 3 * LIMIT_S,
-            "metadata": [("authorization", f"Bearer {token}")] if token else []}
+            "metadata": [("authorization", f"Bearer {token}")] if token else [],
+        }
         self._name = f"pinned-{time.monotonic_ns()}"
         self._sent = 0
 
@@ -44,7 +45,8 @@ class PinnedProducer:
         """Whether the broker confirms one more message."""
         message = f"{self._name} {self._sent}"
         batch = encode_batch(
-            self._name, self._sent, [payload_of(message)], publish_time_ms=int(time.time() * 1000))
+            self._name, self._sent, [payload_of(message)], publish_time_ms=int(time.time() * 1000)
+        )
         self._sent += 1
         self._history.record(Kind.SENT, self._topic, message)
         if self._call.done():

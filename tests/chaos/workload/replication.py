@@ -13,7 +13,10 @@ REPLICATED: Final = [name for name, topic in TOPICS.items() if not topic.refuses
 """The topic with a quota stays local: a peer's backlog would fill the quota at once."""
 
 _MEANING_ELSEWHERE: Final = {
-    Kind.SENT: Kind.SENT, Kind.CONFIRMED: Kind.CONFIRMED, Kind.STORED: Kind.CONFIRMED}
+    Kind.SENT: Kind.SENT,
+    Kind.CONFIRMED: Kind.CONFIRMED,
+    Kind.STORED: Kind.CONFIRMED,
+}
 
 
 def owed(events_of_peer: Iterable[Event]) -> Iterator[Event]:

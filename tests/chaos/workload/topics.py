@@ -30,6 +30,8 @@ TOPICS: Final = {
     "keyed": Topic(ConsumerType.KeyShared, {**_RETAINED, "max_ledger_entries": 100}),
     "delayed": Topic(ConsumerType.Shared, _RETAINED, delay_s=1.0),
     "trimmed": Topic(ConsumerType.Shared, {"max_ledger_entries": 10}),
-    "bounded": Topic(ConsumerType.Shared, {
-        **_RETAINED, "backlog_quota_bytes": 600, "backlog_quota_policy": "producer_reject"}),
+    "bounded": Topic(
+        ConsumerType.Shared,
+        {**_RETAINED, "backlog_quota_bytes": 600, "backlog_quota_policy": "producer_reject"},
+    ),
 }

@@ -40,7 +40,9 @@ from magnetar.scheduled_id import ScheduledId
 from magnetar.wire import admin_pb2 as pb
 
 KINDS = [
-    kind for module in (values, topic_values, schedule_values) for kind in vars(module).values()
+    kind
+    for module in (values, topic_values, schedule_values)
+    for kind in vars(module).values()
     if dataclasses.is_dataclass(kind) and kind not in (MessageId, ScheduledId)
 ]
 MESSAGES = {"TopicPage": pb.ListTopicsReply, "SchedulePage": pb.ListScheduledReply}
@@ -57,14 +59,35 @@ def test_a_value_and_its_message_have_the_same_fields(kind: Any) -> None:
 
 
 STATS = TopicStats(
-    "t", "b1", 3, 4, True, Traffic(1, 2, 0.5, 1.5), Traffic(), -1, 5, 6, 7, 8,
-    (LedgerStats(1, -1, 0, True, 0),), (ProducerStats("p", 1, "shared", 2, -1),),
+    "t",
+    "b1",
+    3,
+    4,
+    True,
+    Traffic(1, 2, 0.5, 1.5),
+    Traffic(),
+    -1,
+    5,
+    6,
+    7,
+    8,
+    (LedgerStats(1, -1, 0, True, 0),),
+    (ProducerStats("p", 1, "shared", 2, -1),),
     1,
-    (SubscriptionStats(
-        "s", ConsumerType.KeyShared, consumers=(ConsumerStats("c", 1, 2, 3, 4, False),),
-        members=(SubscriptionStats("m", ConsumerType.Broadcast),),
-    ),),
-    (Blocked("bookies", "none"),), 5, 6, 7, 8, 9,
+    (
+        SubscriptionStats(
+            "s",
+            ConsumerType.KeyShared,
+            consumers=(ConsumerStats("c", 1, 2, 3, 4, False),),
+            members=(SubscriptionStats("m", ConsumerType.Broadcast),),
+        ),
+    ),
+    (Blocked("bookies", "none"),),
+    5,
+    6,
+    7,
+    8,
+    9,
     QuotaStats(1, -1, 0, -1, "producer_hold", "s", "", 0),
     (TopicStats("t-partition-0"), TopicStats("t-partition-1")),
 )
@@ -76,8 +99,10 @@ PAGE = SchedulePage((ScheduledMessage(ScheduledId(0, 1, 2, 3), 9, "p", 1, 2, 3, 
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        (STATS, pb.TopicStats), (MESSAGE, pb.StoredMessage),
-        (LATE, pb.StoredMessage), (PAGE, pb.ListScheduledReply),
+        (STATS, pb.TopicStats),
+        (MESSAGE, pb.StoredMessage),
+        (LATE, pb.StoredMessage),
+        (PAGE, pb.ListScheduledReply),
         (NamespaceInfo("a/b", {"x": -1, "y": True, "z": "w"}), pb.NamespaceInfo),
         (EffectivePolicy("x", False, "topic", "m"), pb.EffectivePolicy),
         (EffectivePolicy("x", 0, "topic", "m"), pb.EffectivePolicy),
@@ -129,7 +154,8 @@ def test_ids_survive() -> None:
 
 GOLDEN = Path(__file__).parents[1] / "golden"
 KEPT = {
-    "admin_topic_stats": (STATS, pb.TopicStats), "admin_stored_message": (LATE, pb.StoredMessage),
+    "admin_topic_stats": (STATS, pb.TopicStats),
+    "admin_stored_message": (LATE, pb.StoredMessage),
     "admin_scheduled": (PAGE, pb.ListScheduledReply),
 }
 

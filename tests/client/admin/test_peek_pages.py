@@ -33,7 +33,9 @@ def test_more_are_listed_than_one_call_returns(url):
 
     assert listed(url, "-n", "2100") == (ids, "")
     assert listed(url) == (
-        ids[:100], f"there are more: raise -n, or continue with --after {ids[99]}\n")
+        ids[:100],
+        f"there are more: raise -n, or continue with --after {ids[99]}\n",
+    )
 
 
 @pytest.mark.parametrize("partitions", [0, 3])
@@ -52,7 +54,8 @@ def test_pages_have_every_message_once(url, monkeypatch, partitions, answer_byte
 
 def test_a_broker_that_ignores_the_start_repeats_nothing(url, monkeypatch):
     monkeypatch.setattr(
-        local_subscriptions, "peek", lambda *given: stored_messages.peek(*given[:3]))
+        local_subscriptions, "peek", lambda *given: stored_messages.peek(*given[:3])
+    )
     monkeypatch.setattr("magnetar.cli.messaging.peeking.PAGE_MESSAGES", 3)
     ids = filled(url, 5)
 

@@ -107,7 +107,7 @@ async def test_oauth2_shares_a_token_and_renews_it_before_it_expires() -> None:
     clock = SkippingClock()
     async with IdentityProvider() as provider:
         made = AuthenticationOauth2(provider.parameters(), clock=clock)
-        first, = set(await asyncio.gather(*(made.header() for _ in range(20))))
+        (first,) = set(await asyncio.gather(*(made.header() for _ in range(20))))
         assert len(provider.issued) == 1
 
         clock.skip(2_000)
@@ -122,12 +122,15 @@ async def test_oauth2_shares_a_token_and_renews_it_before_it_expires() -> None:
             await made.header()
 
 
-@pytest.mark.parametrize("parameters, says", [
-    ("issuer_url=x", "must be a JSON object"),
-    (json.dumps(CLIENT), "needs issuer_url"),
-    (json.dumps({**CLIENT, "issuer_url": "http://login.invalid"}), "must be an https:// URL"),
-    (json.dumps({"private_key": json.dumps(CLIENT)}), "must be a file name"),
-])
+@pytest.mark.parametrize(
+    "parameters, says",
+    [
+        ("issuer_url=x", "must be a JSON object"),
+        (json.dumps(CLIENT), "needs issuer_url"),
+        (json.dumps({**CLIENT, "issuer_url": "http://login.invalid"}), "must be an https:// URL"),
+        (json.dumps({"private_key": json.dumps(CLIENT)}), "must be a file name"),
+    ],
+)
 def test_bad_oauth2_parameters_are_refused_at_once(parameters: str, says: str) -> None:
     with pytest.raises(InvalidArgument, match=says) as refused:
         AuthenticationOauth2(parameters)
@@ -147,10 +150,13 @@ async def test_oauth2_verifies_the_provider(
         assert await made.header() == f"Bearer {provider.issued[0]}"
 
 
-@pytest.mark.parametrize("method, listed", [
-    ("client_secret_basic", ["client_secret_basic", "client_secret_post"]),
-    ("client_secret_post", []),
-])
+@pytest.mark.parametrize(
+    "method, listed",
+    [
+        ("client_secret_basic", ["client_secret_basic", "client_secret_post"]),
+        ("client_secret_post", []),
+    ],
+)
 async def test_oauth2_finds_the_method_of_its_registration(method: str, listed: list[str]) -> None:
     clock = SkippingClock()
     async with IdentityProvider(method) as provider:

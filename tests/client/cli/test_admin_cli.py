@@ -30,9 +30,7 @@ class Shell:
 
     def run(self, line: str, *more: str) -> Result:
         command, verb, *rest = line.split()
-        return CliRunner().invoke(
-            app, ["admin", command, verb, *rest, *more, "--url", self._url]
-        )
+        return CliRunner().invoke(app, ["admin", command, verb, *rest, *more, "--url", self._url])
 
     def text(self, line: str, *more: str) -> str:
         done = self.run(line, *more)
@@ -58,8 +56,10 @@ def publish(url: str, topic: str, *contents: bytes, **options: Any) -> list[Mess
         return [producer.send(content, **options) for content in contents]
 
 
-@pytest.mark.parametrize("line", [
-    "tenants list", "policies effective", "topics get orders", "subscriptions peek orders s"])
+@pytest.mark.parametrize(
+    "line",
+    ["tenants list", "policies effective", "topics get orders", "subscriptions peek orders s"],
+)
 def test_yaml_and_json_have_the_same_values(shell: Shell, url: str, line: str) -> None:
     publish(url, "orders", b"before")
     shell.text("subscriptions create orders s")
@@ -99,17 +99,25 @@ def test_tenants_namespaces_and_policies(shell: Shell) -> None:
     shell.text("namespaces create shop/orders --policy retention_minutes=60")
 
     assert (made["name"], made["admin_roles"], made["properties"]) == (
-        "shop", ["ops"], {"team": "a"})
+        "shop",
+        ["ops"],
+        {"team": "a"},
+    )
     assert shell.text("tenants list").split() == ["public", "shop"]
     assert shell.text("namespaces list shop") == "shop/orders\n"
     assert shell.json("namespaces get shop/orders")["policies"] == {"retention_minutes": 60}
     assert shell.json("policies set ack_quorum=1 deduplication=false --topic shop/orders/x") == {
-        "ack_quorum": 1, "deduplication": False}
-    assert shell.json("policies set ack_quorum= --topic shop/orders/x") == {
-        "deduplication": False}
+        "ack_quorum": 1,
+        "deduplication": False,
+    }
+    assert shell.json("policies set ack_quorum= --topic shop/orders/x") == {"deduplication": False}
     assert shell.json("policies get --namespace shop/orders") == {"retention_minutes": 60}
     assert shell.text("policies get --namespace shop/orders").split() == [
-        "POLICY", "VALUE", "retention_minutes", "60"]
+        "POLICY",
+        "VALUE",
+        "retention_minutes",
+        "60",
+    ]
     shown = shell.text("policies effective --topic shop/orders/x")
     assert "deduplication" in shown and "topic" in shown
     assert isinstance(shell.error("tenants delete shop --yes"), ResourceInUse)
@@ -125,7 +133,8 @@ def test_topics_from_the_first_to_the_last_day(shell: Shell, url: str) -> None:
     publish(url, "orders", b"1", b"2")
 
     assert shell.json("topics list --pattern par*") == [
-        {"topic": "persistent://public/default/parts", "partitions": 2}]
+        {"topic": "persistent://public/default/parts", "partitions": 2}
+    ]
     assert len(shell.json("topics list --limit 1")) == 1
     assert shell.json("topics grow parts 3")["partitions"] == 3
     assert shell.json("topics get orders")["properties"] == {"team": "shop"}
@@ -203,7 +212,9 @@ def test_what_is_scheduled_is_listed_cancelled_and_moved(shell: Shell, url: str)
     assert [one["scheduled_id"] for one in listed] == [str(kept), str(moved)]
     assert shell.text(f"schedule move orders {moved} 30m") == "moved\n"
     assert [one["scheduled_id"] for one in shell.json("schedule list orders")] == [
-        str(moved), str(kept)]
+        str(moved),
+        str(kept),
+    ]
     assert shell.json("topics stats orders")["scheduled_messages"] == 2
     assert "2 messages, the next at" in shell.text("topics stats orders")
     assert shell.text(f"schedule cancel orders {kept} --yes") == "cancelled\n"
@@ -217,7 +228,8 @@ def test_space_is_explained(shell: Shell, url: str) -> None:
     shell.text("subscriptions create orders s --at earliest")
 
     assert "subscription 's' has consumed all before message 0" in shell.text(
-        "topics why-space orders")
+        "topics why-space orders"
+    )
     assert shell.json("topics why-space orders")["ledgers"][0]["held_by"]
 
 
@@ -227,12 +239,22 @@ def test_processes_are_listed(shell: Shell) -> None:
     assert shell.run("bookies list").exit_code == 0
 
 
-@pytest.mark.parametrize("line", [
-    "tenants delete t", "namespaces delete t/n", "topics delete x", "topics terminate x",
-    "topics truncate x", "subscriptions delete x s", "subscriptions skip x s 1",
-    "subscriptions clear-backlog x s", "subscriptions expire x s 1h",
-    "subscriptions seek x s earliest", "schedule cancel x scheduled:1:2:-1:0",
-])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "tenants delete t",
+        "namespaces delete t/n",
+        "topics delete x",
+        "topics terminate x",
+        "topics truncate x",
+        "subscriptions delete x s",
+        "subscriptions skip x s 1",
+        "subscriptions clear-backlog x s",
+        "subscriptions expire x s 1h",
+        "subscriptions seek x s earliest",
+        "schedule cancel x scheduled:1:2:-1:0",
+    ],
+)
 def test_what_destroys_asks_for_yes(line: str) -> None:
     error = Shell("magnetar://127.0.0.1:1").error(line)
 
@@ -260,9 +282,20 @@ def test_a_person_confirms_by_the_name(
 
 def test_an_error_is_one_line_and_exit_status_1() -> None:
     done = subprocess.run(
-        [sys.executable, "-m", "magnetar", "admin", "topics", "get", "a b", "--url",
-         "magnetar://127.0.0.1:1"],
-        capture_output=True, text=True, timeout=60,
+        [
+            sys.executable,
+            "-m",
+            "magnetar",
+            "admin",
+            "topics",
+            "get",
+            "a b",
+            "--url",
+            "magnetar://127.0.0.1:1",
+        ],
+        capture_output=True,
+        text=True,
+        timeout=60,
         env={"MAGNETAR_ADMIN_TOPICS_GET_JSON": "1"},
     )
 
@@ -284,8 +317,17 @@ def test_other_commands_do_not_load_these() -> None:
 
 def test_every_command_has_help() -> None:
     runner = CliRunner()
-    for noun in ("tenants", "namespaces", "policies", "topics", "subscriptions", "messages",
-                 "schedule", "brokers", "bookies"):
+    for noun in (
+        "tenants",
+        "namespaces",
+        "policies",
+        "topics",
+        "subscriptions",
+        "messages",
+        "schedule",
+        "brokers",
+        "bookies",
+    ):
         done = runner.invoke(app, ["admin", noun, "--help"])
         assert done.exit_code == 0 and "Commands:" in done.stdout, noun
 
@@ -312,7 +354,8 @@ def test_a_topic_that_is_not_there_yet_is_told(shell: Shell, url: str, verb: str
 
     assert done.exit_code == 0
     assert "there is no topic persistent://public/default/ordres yet; there is orders" in (
-        done.stderr)
+        done.stderr
+    )
     assert "there is" not in shell.run(f"policies {verb} --topic orders").stderr
 
 
@@ -322,11 +365,17 @@ def test_a_size_beside_no_time_at_all_is_told(shell: Shell) -> None:
     assert "retention_bytes keeps nothing while retention_minutes is 0" in done.stderr
 
 
-@pytest.mark.parametrize(("text", "meant"), [
-    ("earliest", InitialPosition.Earliest), ("Latest", InitialPosition.Latest),
-    ("1:2:-1:3", MessageId(-1, 1, 2, 3)), ("1:2", MessageId(-1, 1, 2, -1)),
-    ("1700000000000", 1_700_000_000_000), ("2026-01-31T09:30+00:00", 1_769_851_800_000),
-])
+@pytest.mark.parametrize(
+    ("text", "meant"),
+    [
+        ("earliest", InitialPosition.Earliest),
+        ("Latest", InitialPosition.Latest),
+        ("1:2:-1:3", MessageId(-1, 1, 2, 3)),
+        ("1:2", MessageId(-1, 1, 2, -1)),
+        ("1700000000000", 1_700_000_000_000),
+        ("2026-01-31T09:30+00:00", 1_769_851_800_000),
+    ],
+)
 def test_places_are_read(text: str, meant: Any) -> None:
     assert places.where(text) == meant
 
@@ -345,7 +394,12 @@ def test_what_is_no_place_is_refused_in_words(text: str) -> None:
 
 def test_numbers_are_shown_as_people_read_them() -> None:
     assert [size(number) for number in (-1, 0, 1023, 1536, 5 << 40)] == [
-        "", "0 B", "1023 B", "1.5 KiB", "5.0 TiB"]
+        "",
+        "0 B",
+        "1023 B",
+        "1.5 KiB",
+        "5.0 TiB",
+    ]
     assert (when(0), when(1_769_851_800_000)) == ("", "2026-01-31 09:30:00.000 UTC")
     assert when(1 << 62) == f"{1 << 62} ms"
 

@@ -32,12 +32,13 @@ def test_a_file_gives_options_by_their_names_on_the_command_line(tmp_path: Path)
     assert "not a metadata URL: 'nowhere://x'" in done.stderr
 
 
-def test_the_address_of_a_service_in_kubernetes_is_no_port(
-    monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_address_of_a_service_in_kubernetes_is_no_port(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {
-        "PORT": "tcp://10.0.0.1:6650", "SERVICE_HOST": "10.0.0.1", "SERVICE_PORT": "6650",
-        "SERVICE_PORT_CLIENTS": "6650", "PORT_6650_TCP": "tcp://10.0.0.1:6650",
+        "PORT": "tcp://10.0.0.1:6650",
+        "SERVICE_HOST": "10.0.0.1",
+        "SERVICE_PORT": "6650",
+        "SERVICE_PORT_CLIENTS": "6650",
+        "PORT_6650_TCP": "tcp://10.0.0.1:6650",
         "PORT_6650_TCP_ADDR": "10.0.0.1",
     }.items():
         monkeypatch.setenv(f"MAGNETAR_BROKER_{name}", value)
@@ -77,7 +78,7 @@ def test_an_unreachable_server_is_one_clear_line_and_what_to_do() -> None:
 
 
 def test_a_broker_that_answered_is_not_said_to_be_missing(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def refused() -> None:
         raise to_exception(pb.Error(code=pb.UNAVAILABLE, message="the broker is stopping"))

@@ -49,7 +49,8 @@ def server(tmp_path: Path) -> Iterator[Standalone]:
         (tmp_path / role).write_text(token_of(role))
     one = Standalone(tmp_path / "data")
     one.start(
-        "--access-control", "enforce", "--token-key", str(tmp_path / "key"), "--superuser", "root")
+        "--access-control", "enforce", "--token-key", str(tmp_path / "key"), "--superuser", "root"
+    )
     try:
         with Client(one.url, authentication=AuthenticationToken(token_of("root"))) as client:
             client.admin.tenants.create("shop")
@@ -78,11 +79,19 @@ def test_tab_completes_names(name: str, server: Standalone, tmp_path: Path) -> N
     command, preparation = SHELLS[name]
     terminal, device = os.openpty()
     shell = subprocess.Popen(
-        command, stdin=device, stdout=device, stderr=device, cwd=tmp_path, start_new_session=True,
+        command,
+        stdin=device,
+        stdout=device,
+        stderr=device,
+        cwd=tmp_path,
+        start_new_session=True,
         env={
-            "HOME": str(tmp_path), "TERM": "xterm", "PS1": "ready>",
+            "HOME": str(tmp_path),
+            "TERM": "xterm",
+            "PS1": "ready>",
             "PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin",
-        })
+        },
+    )
     os.close(device)
     try:
         enter(terminal, f'{preparation}; eval "$(_MAGNETAR_COMPLETE=source_{name} magnetar)"')

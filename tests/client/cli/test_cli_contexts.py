@@ -50,16 +50,19 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         yield path
 
 
-@pytest.mark.parametrize("line, variables, used", [
-    ("probe", {}, f"{PROD} a.b.c"),
-    ("--context test probe", {"SERVICE_URL": OTHER}, f"{TEST} ann sesame"),
-    ("probe", {"CONTEXT": "test", "PASSWORD": "new"}, f"{TEST} ann new"),
-    ("--username bob probe", {}, f"{PROD} bob"),
-    ("--context test probe", {"USERNAME": "bob"}, f"{TEST} bob"),
-    (f"probe --url {OTHER}", {"CONTEXT": "test"}, OTHER),
-    ("probe", {"SERVICE_URL": OTHER}, OTHER),
-    (f"--context prod probe --url {OTHER}", {}, f"{OTHER} a.b.c"),
-])
+@pytest.mark.parametrize(
+    "line, variables, used",
+    [
+        ("probe", {}, f"{PROD} a.b.c"),
+        ("--context test probe", {"SERVICE_URL": OTHER}, f"{TEST} ann sesame"),
+        ("probe", {"CONTEXT": "test", "PASSWORD": "new"}, f"{TEST} ann new"),
+        ("--username bob probe", {}, f"{PROD} bob"),
+        ("--context test probe", {"USERNAME": "bob"}, f"{TEST} bob"),
+        (f"probe --url {OTHER}", {"CONTEXT": "test"}, OTHER),
+        ("probe", {"SERVICE_URL": OTHER}, OTHER),
+        (f"--context prod probe --url {OTHER}", {}, f"{OTHER} a.b.c"),
+    ],
+)
 def test_credentials_stay_with_their_url(line: str, variables: dict[str, Any], used: str) -> None:
     assert run(line, **variables) == used
 
@@ -68,8 +71,10 @@ def test_typed_files_are_saved_by_their_absolute_paths(tmp_path: Path) -> None:
     for name in ("ca.pem", "token"):
         Path(name).touch()
 
-    run(f"--token-file token context add prod --replace --url {OTHER} --tls-trust-certs ca.pem",
-        USERNAME="not-typed")
+    run(
+        f"--token-file token context add prod --replace --url {OTHER} --tls-trust-certs ca.pem",
+        USERNAME="not-typed",
+    )
 
     assert run("probe") == f"{OTHER} {tmp_path}/token {tmp_path}/ca.pem"
 
@@ -78,8 +83,12 @@ def test_secrets_are_private_and_never_listed(file: Path) -> None:
     assert file.stat().st_mode & 0o777 == 0o600
     assert json.loads(run("context list --json")) == [
         {"name": "prod", "current": True, "url": PROD, "options": {"token": "(hidden)"}},
-        {"name": "test", "current": False, "url": TEST,
-         "options": {"username": "ann", "password": "(hidden)"}},
+        {
+            "name": "test",
+            "current": False,
+            "url": TEST,
+            "options": {"username": "ann", "password": "(hidden)"},
+        },
     ]
     assert "MAGNETAR_SERVICE_URL is set" in run("context list", SERVICE_URL=OTHER)
 

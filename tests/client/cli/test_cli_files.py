@@ -27,17 +27,20 @@ def produce(url, tmp_path):
     return run
 
 
-@pytest.mark.parametrize(("content", "options", "messages", "warning"), [
-    (DOCUMENT, [], [b"{", b'  "id": 1', b"}"], "--whole-file"),
-    (DOCUMENT, ["--whole-file"], [DOCUMENT], ""),
-    (b"\xff\xfe\x00\n\n", ["--whole-file"], [b"\xff\xfe\x00\n\n"], ""),
-    (b"gr\xfcn\n", ["--whole-file", "--encoding", "cp1252"], ["grün\n".encode()], ""),
-    (b"a\n\r\n \n", [], [b"a", b"", b" "], "2 messages from blank lines"),
-    (b"a\n\r\n \n b\n", ["--skip-blank-lines"], [b"a", b" b"], ""),
-    (b"a\rb\rc\r", [], [b"a\rb\rc"], "a CR alone does not end a line"),
-    (b"a\r\nb\r\n", ["--raw"], [b"a\r", b"b\r"], ""),
-    (b'{"id": 1}\r\n{"id": 2}\r\n', [], [b'{"id": 1}', b'{"id": 2}'], ""),
-])
+@pytest.mark.parametrize(
+    ("content", "options", "messages", "warning"),
+    [
+        (DOCUMENT, [], [b"{", b'  "id": 1', b"}"], "--whole-file"),
+        (DOCUMENT, ["--whole-file"], [DOCUMENT], ""),
+        (b"\xff\xfe\x00\n\n", ["--whole-file"], [b"\xff\xfe\x00\n\n"], ""),
+        (b"gr\xfcn\n", ["--whole-file", "--encoding", "cp1252"], ["grün\n".encode()], ""),
+        (b"a\n\r\n \n", [], [b"a", b"", b" "], "2 messages from blank lines"),
+        (b"a\n\r\n \n b\n", ["--skip-blank-lines"], [b"a", b" b"], ""),
+        (b"a\rb\rc\r", [], [b"a\rb\rc"], "a CR alone does not end a line"),
+        (b"a\r\nb\r\n", ["--raw"], [b"a\r", b"b\r"], ""),
+        (b'{"id": 1}\r\n{"id": 2}\r\n', [], [b'{"id": 1}', b'{"id": 2}'], ""),
+    ],
+)
 def test_a_file_becomes_the_messages_that_were_meant_or_a_warning(
     produce, content, options, messages, warning
 ):

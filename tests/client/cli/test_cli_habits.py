@@ -24,8 +24,12 @@ def shell(url: str, line: str, given: bytes = b"") -> subprocess.CompletedProces
     """A line of bash, in which `magnetar` is the command under test."""
     command = f'set -o pipefail; magnetar() {{ "{sys.executable}" -m magnetar "$@"; }}; {line}'
     return subprocess.run(
-        ["bash", "-c", command], input=given, capture_output=True, timeout=LIMIT_S,
-        env={"MAGNETAR_SERVICE_URL": url, "PATH": "/usr/bin:/bin"})
+        ["bash", "-c", command],
+        input=given,
+        capture_output=True,
+        timeout=LIMIT_S,
+        env={"MAGNETAR_SERVICE_URL": url, "PATH": "/usr/bin:/bin"},
+    )
 
 
 def publish(url: str, topic: str, count: int) -> None:
@@ -119,7 +123,8 @@ def test_who_waits_for_a_server_is_told_at_once_for_which_and_why() -> None:
     url = f"magnetar://127.0.0.1:{port}"
     process = subprocess.Popen(
         [sys.executable, "-m", "magnetar", "produce", "t", "-m", "x", "--url", url],
-        stderr=subprocess.PIPE)
+        stderr=subprocess.PIPE,
+    )
     with process:
         assert process.stderr is not None
         told = process.stderr.readline()
@@ -133,11 +138,19 @@ def test_who_waits_for_a_server_is_told_at_once_for_which_and_why() -> None:
 # Words.
 
 
-@pytest.mark.parametrize(("typed", "meant"), [
-    ("key_shared", "key-shared"), ("KeyShared", "key-shared"), ("Shared", "shared"),
-    ("KEY-SHARED", "key-shared"), ("LZ4", "lz4"), ("n", "n"), ("N", "N"),
-    ("ExclusiveWithFencing", "exclusive-with-fencing"),
-])
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("key_shared", "key-shared"),
+        ("KeyShared", "key-shared"),
+        ("Shared", "shared"),
+        ("KEY-SHARED", "key-shared"),
+        ("LZ4", "lz4"),
+        ("n", "n"),
+        ("N", "N"),
+        ("ExclusiveWithFencing", "exclusive-with-fencing"),
+    ],
+)
 def test_words_are_taken_in_any_spelling(typed: str, meant: str) -> None:
     assert spelt_here(typed) == meant
 
@@ -147,13 +160,20 @@ def test_a_noun_is_found_by_its_singular() -> None:
         assert meant in of_same_noun(typed)
 
 
-@pytest.mark.parametrize("line", [
-    "consume t -s s -n 1 --type key_shared", "consume t -s s -n 1 --type Shared",
-    "consume t -s s -n 1 --Hold_Failed_Keys --tag *", "pull t -s s --type KeyShared",
-    "produce t -m x --compression ZSTD --access-mode wait_for_exclusive",
-    "admin topic list", "admin Subscription list t", "admin topics why_space t",
-    "admin subscriptions create t new --at Earliest",
-])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "consume t -s s -n 1 --type key_shared",
+        "consume t -s s -n 1 --type Shared",
+        "consume t -s s -n 1 --Hold_Failed_Keys --tag *",
+        "pull t -s s --type KeyShared",
+        "produce t -m x --compression ZSTD --access-mode wait_for_exclusive",
+        "admin topic list",
+        "admin Subscription list t",
+        "admin topics why_space t",
+        "admin subscriptions create t new --at Earliest",
+    ],
+)
 def test_commands_options_and_choices_are_found(url: str, line: str) -> None:
     publish(url, "t", 1)
 
@@ -162,10 +182,15 @@ def test_commands_options_and_choices_are_found(url: str, line: str) -> None:
     assert done.exit_code == 0, (done.output, done.exception)
 
 
-@pytest.mark.parametrize(("line", "hint"), [
-    ("topics list", "Did you mean 'admin topics'?"), ("Policies get", "'admin policies'"),
-    ("produce t hello there", "magnetar produce t -m 'hello there'"), ("prodce t", "'produce'"),
-])
+@pytest.mark.parametrize(
+    ("line", "hint"),
+    [
+        ("topics list", "Did you mean 'admin topics'?"),
+        ("Policies get", "'admin policies'"),
+        ("produce t hello there", "magnetar produce t -m 'hello there'"),
+        ("prodce t", "'produce'"),
+    ],
+)
 def test_a_line_that_is_nearly_right_is_corrected(line: str, hint: str) -> None:
     done = CliRunner().invoke(app, line.split())
 
@@ -175,8 +200,7 @@ def test_a_line_that_is_nearly_right_is_corrected(line: str, hint: str) -> None:
 
 def test_a_delivery_time_that_is_past_is_told(url: str) -> None:
     for when, told in (("2001-01-31", "2001-01-31 is past"), ("1h", "1 message is durable")):
-        done = CliRunner().invoke(
-            app, ["produce", "t", "-m", "x", "--deliver", when, "--url", url])
+        done = CliRunner().invoke(app, ["produce", "t", "-m", "x", "--deliver", when, "--url", url])
 
         assert done.exit_code == 0
         assert done.stderr.splitlines()[0].removeprefix("--deliver: ").startswith(told)

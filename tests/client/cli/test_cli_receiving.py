@@ -68,17 +68,33 @@ def publish(url: str, topic: str, *contents: bytes, **options: Any) -> list[Mess
 
 def test_json_has_all_that_a_message_carries(shell: Shell, url: str) -> None:
     text, binary = publish(
-        url, "orders", "größe".encode(), b"\xff\x00", properties={"a": "1"}, partition_key="pk",
-        ordering_key="ok", event_timestamp=99, tag="t")
+        url,
+        "orders",
+        "größe".encode(),
+        b"\xff\x00",
+        properties={"a": "1"},
+        partition_key="pk",
+        ordering_key="ok",
+        event_timestamp=99,
+        tag="t",
+    )
 
     first, second = shell.json("consume", "orders", "-s", "s", "-n", "2")
 
     assert first.pop("publish_timestamp") > 0
     assert first == {
-        "message_id": str(text), "data": "größe",
-        "topic_name": "persistent://public/default/orders", "properties": {"a": "1"},
-        "partition_key": "pk", "ordering_key": "ok", "tag": "t", "producer_name": "p",
-        "sequence_id": 0, "event_timestamp": 99, "redelivery_count": 0, "scheduled_id": None,
+        "message_id": str(text),
+        "data": "größe",
+        "topic_name": "persistent://public/default/orders",
+        "properties": {"a": "1"},
+        "partition_key": "pk",
+        "ordering_key": "ok",
+        "tag": "t",
+        "producer_name": "p",
+        "sequence_id": 0,
+        "event_timestamp": 99,
+        "redelivery_count": 0,
+        "scheduled_id": None,
     }
     assert (second["message_id"], second["data_base64"]) == (str(binary), "/wA=")
     assert "data" not in second
@@ -97,16 +113,20 @@ def test_json_is_the_same_of_a_message_that_is_read_and_pulled(shell: Shell, url
 
 
 @pytest.mark.parametrize("command", [("pull",), ("consume", "--shared")])
-@pytest.mark.parametrize(("option", "first"), [
-    ("--hold-failed-keys", "other"), ("--no-hold-failed-keys", "later")])
+@pytest.mark.parametrize(
+    ("option", "first"), [("--hold-failed-keys", "other"), ("--no-hold-failed-keys", "later")]
+)
 def test_a_failed_key_is_held_if_wanted(
     shell: Shell, url: str, command: tuple[str, ...], option: str, first: str
 ) -> None:
     publish(url, "orders", b"failed", b"later", partition_key="k")
     publish(url, "orders", b"other", partition_key="j")
-    with Client(url) as client, client.create_puller(
-        "orders", "s", initial_position=InitialPosition.Earliest, hold_failed_keys=True
-    ) as puller:
+    with (
+        Client(url) as client,
+        client.create_puller(
+            "orders", "s", initial_position=InitialPosition.Earliest, hold_failed_keys=True
+        ) as puller,
+    ):
         puller.negative_acknowledge(puller.pull(1, PATIENCE_MS), delay=3_600)
 
     assert shell.lines(*command, "orders", "-s", "s", "-n", "1", option) == [first]
@@ -129,7 +149,8 @@ def test_reading_begins_anywhere(shell: Shell, url: str) -> None:
         stored_ms = [client.admin.messages.get("orders", one).append_timestamp for one in ids]
 
     from_second = [
-        text for text, time_ms in zip("123", stored_ms, strict=True) if time_ms >= stored_ms[1]]
+        text for text, time_ms in zip("123", stored_ms, strict=True) if time_ms >= stored_ms[1]
+    ]
     assert shell.lines("read", "orders", "--at", str(ids[1])) == ["2", "3"]
     assert shell.lines("read", "orders", "--at", str(stored_ms[1])) == from_second
     assert shell.lines("read", "orders", "--at", "1h") == ["1", "2", "3"]
@@ -143,8 +164,10 @@ def test_all_partitions_are_read_or_one(shell: Shell, url: str) -> None:
     ids = [publish(url, "shop", text, partition_key=f"k{text!r}")[0] for text in texts]
     chosen = ids[4].partition
     after = [
-        text.decode() for text, one in zip(texts, ids, strict=True)
-        if one.partition == chosen and one >= ids[4]]
+        text.decode()
+        for text, one in zip(texts, ids, strict=True)
+        if one.partition == chosen and one >= ids[4]
+    ]
 
     assert sorted(shell.lines("read", "shop")) == [text.decode() for text in texts]
     assert shell.lines("read", f"shop-partition-{chosen}", "--at", str(ids[4])) == after
@@ -169,7 +192,8 @@ def test_what_comes_is_followed(shell: Shell, url: str) -> None:
     publish(url, "orders", b"there")
     with subprocess.Popen(
         [sys.executable, "-m", "magnetar", "read", "orders", "--follow", "-n", "2", "--url", url],
-        stdout=subprocess.PIPE, text=True,
+        stdout=subprocess.PIPE,
+        text=True,
     ) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "there\n"
@@ -272,7 +296,8 @@ def test_a_request_prints_its_reply(shell: Shell, url: str) -> None:
 
 def test_a_request_that_nobody_answers_in_time_is_an_error(shell: Shell) -> None:
     assert isinstance(
-        shell.error("request", "prices", "apples", "--timeout-ms", "1"), OperationTimeout)
+        shell.error("request", "prices", "apples", "--timeout-ms", "1"), OperationTimeout
+    )
 
 
 def test_messages_in_yaml_are_one_document_each(shell: Shell) -> None:

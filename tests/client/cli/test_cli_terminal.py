@@ -28,9 +28,11 @@ def hostile(url):
         client.admin.topics.create("t")
         client.admin.subscriptions.create("t", "redrive")
         producer = client.create_producer("t", HOSTILE)
-        producer.send(HOSTILE.encode(), {
-            HOSTILE: HOSTILE, "dead_letter.topic": "t", "dead_letter.reason": HOSTILE,
-        }, partition_key=HOSTILE)
+        producer.send(
+            HOSTILE.encode(),
+            {HOSTILE: HOSTILE, "dead_letter.topic": "t", "dead_letter.reason": HOSTILE},
+            partition_key=HOSTILE,
+        )
         yield url
 
 
@@ -51,8 +53,10 @@ def on_terminal(monkeypatch, work):
     return shown.decode().removesuffix("END")
 
 
-@pytest.mark.parametrize("command", [
-    "admin topics stats t", "admin subscriptions peek t redrive", "dlq list t", "dlq peek t"])
+@pytest.mark.parametrize(
+    "command",
+    ["admin topics stats t", "admin subscriptions peek t redrive", "dlq list t", "dlq peek t"],
+)
 def test_names_properties_and_reasons_stay_on_their_line(hostile, command):
     done = CliRunner().invoke(app, [*command.split(), "--url", hostile], color=True)
 

@@ -35,9 +35,16 @@ async def refused(here: Place, *arguments: str) -> str:
 async def ran(here: Place, *arguments: str, given: str = "") -> tuple[int | None, str, str]:
     """Exit status, stdout and stderr."""
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "magnetar", *arguments, "--url", here.broker.url,
-        stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE)
+        sys.executable,
+        "-m",
+        "magnetar",
+        *arguments,
+        "--url",
+        here.broker.url,
+        stdin=asyncio.subprocess.PIPE,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.PIPE,
+    )
     out, errors = await process.communicate(given.encode())
     return process.returncode, out.decode(), errors.decode()
 
@@ -48,8 +55,9 @@ async def test_lines_go_through_a_partitioned_topic_and_a_named_run_is_stored_on
     await here.create("many", 4)
     lines = [str(number) for number in range(1_000)]
     for _ in range(2):
-        await magnetar(here, "produce", "many", "-f", "-", "--name", "run",
-                       given="\n".join(lines) + "\n")
+        await magnetar(
+            here, "produce", "many", "-f", "-", "--name", "run", given="\n".join(lines) + "\n"
+        )
 
     printed = await magnetar(here, "consume", "many", "-s", "s", "--wait-ms", "500")
 
@@ -68,9 +76,20 @@ async def test_a_key_keeps_the_lines_together(here: Place) -> None:
 
 async def test_what_is_said_of_lines_goes_with_them(here: Place) -> None:
     await here.create("said", 2)
-    await magnetar(here, "produce", "said", "-f", "-", "--ordering-key", "driver-7",
-                   "--event-time", "2026-01-31T09:30+00:00", "--compression", "zstd",
-                   given="long line " * 100 + "\nshort\n")
+    await magnetar(
+        here,
+        "produce",
+        "said",
+        "-f",
+        "-",
+        "--ordering-key",
+        "driver-7",
+        "--event-time",
+        "2026-01-31T09:30+00:00",
+        "--compression",
+        "zstd",
+        given="long line " * 100 + "\nshort\n",
+    )
 
     reader = await here.client.create_reader("said")
     messages = [await reader.read_next(PATIENCE_MS) for _ in range(2)]
@@ -102,7 +121,8 @@ async def test_several_topics_and_patterns_are_consumed(here: Place) -> None:
         await magnetar(here, "produce", topic, "-m", f"of {topic}")
 
     matching = await magnetar(
-        here, "consume", "--pattern", "public/default/orders-.*", "-s", "p", "-n", "2")
+        here, "consume", "--pattern", "public/default/orders-.*", "-s", "p", "-n", "2"
+    )
     listed = await magnetar(here, "consume", "orders-eu", "zebras", "-s", "l", "-n", "2")
 
     assert sorted(matching) == ["of orders-eu", "of orders-us"]

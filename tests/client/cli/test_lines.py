@@ -83,7 +83,7 @@ def test_lines_of_a_pipe_come_as_soon_as_they_are_there(monkeypatch: pytest.Monk
 
         def readinto(self, buffer: bytearray) -> int:  # type: ignore[override]
             typed = given.pop(0)
-            buffer[:len(typed)] = typed
+            buffer[: len(typed)] = typed
             return len(typed)
 
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BufferedReader(Typing())))

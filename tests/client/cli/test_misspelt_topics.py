@@ -22,10 +22,16 @@ def orders(url: str) -> str:
     return url
 
 
-@pytest.mark.parametrize("line", [
-    "admin topics stats ordres", "admin subscriptions list Orders", "read oders",
-    "admin topics delete order --yes", "dlq list orderss",
-])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "admin topics stats ordres",
+        "admin subscriptions list Orders",
+        "read oders",
+        "admin topics delete order --yes",
+        "dlq list orderss",
+    ],
+)
 def test_an_error_names_the_topic_that_was_meant(orders: str, line: str) -> None:
     done = CliRunner().invoke(app, [*line.split(), "--url", orders])
 
@@ -40,13 +46,22 @@ def test_an_error_names_no_topic_that_is_called_otherwise(orders: str, topic: st
     assert str(done.exception).endswith(f"{topic} does not exist")
 
 
-@pytest.mark.parametrize(("terminal", "topic", "told"), [
-    (True, "ordres", "ordres is a new topic; there is orders\n"), (True, "events-2", ""),
-    (True, "orders", ""), (False, "ordres", ""),
-])
+@pytest.mark.parametrize(
+    ("terminal", "topic", "told"),
+    [
+        (True, "ordres", "ordres is a new topic; there is orders\n"),
+        (True, "events-2", ""),
+        (True, "orders", ""),
+        (False, "ordres", ""),
+    ],
+)
 def test_a_person_is_told_of_a_topic_made_by_mistake(
-    orders: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str],
-    terminal: bool, topic: str, told: str,
+    orders: str,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    terminal: bool,
+    topic: str,
+    told: str,
 ) -> None:
     monkeypatch.setattr(sys.stderr, "isatty", lambda: terminal)
     began_ms = now_ms()
@@ -58,7 +73,7 @@ def test_a_person_is_told_of_a_topic_made_by_mistake(
 
 
 def test_a_person_is_told_how_to_write_a_pattern(
-    orders: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str],
+    orders: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     began_ms = now_ms()
@@ -67,5 +82,5 @@ def test_a_person_is_told_how_to_write_a_pattern(
         tell_of_new(client, ["ord*"], began_ms, may_be_patterns=True)
 
     assert capsys.readouterr().err == (
-        "ord* is a new topic; for all topics that match, write --pattern"
-        " 'public/default/ord.*'\n")
+        "ord* is a new topic; for all topics that match, write --pattern 'public/default/ord.*'\n"
+    )

@@ -16,15 +16,19 @@ def install(site: Path, distribution: str, module: str, source: str) -> None:
     about = site / f"{distribution.replace('-', '_')}-0.1.0.dist-info"
     about.mkdir()
     (about / "METADATA").write_text(
-        f"Metadata-Version: 2.1\nName: {distribution}\nVersion: 0.1.0\n")
+        f"Metadata-Version: 2.1\nName: {distribution}\nVersion: 0.1.0\n"
+    )
     (about / "entry_points.txt").write_text(f"[magnetar.commands]\nx = {module}:register\n")
 
 
 def magnetar(site: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     path = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(site)]))
     return subprocess.run(
-        [sys.executable, "-m", "magnetar", *arguments], capture_output=True, text=True,
-        timeout=LIMIT_S, env={**os.environ, "PYTHONPATH": path},
+        [sys.executable, "-m", "magnetar", *arguments],
+        capture_output=True,
+        text=True,
+        timeout=LIMIT_S,
+        env={**os.environ, "PYTHONPATH": path},
     )
 
 

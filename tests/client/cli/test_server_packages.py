@@ -22,7 +22,11 @@ def run(
     """Python in that folder, with what is in `path` before all else that it could import."""
     found = filter(None, [str(path or ""), os.environ.get("PYTHONPATH")])
     return subprocess.run(
-        [sys.executable, *arguments], cwd=folder, capture_output=True, text=True, timeout=LIMIT_S,
+        [sys.executable, *arguments],
+        cwd=folder,
+        capture_output=True,
+        text=True,
+        timeout=LIMIT_S,
         env={**os.environ, "PYTHONPATH": os.pathsep.join(found)},
     )
 
@@ -58,7 +62,8 @@ def test_a_server_passes_over_what_a_plug_in_imported_under_such_a_name(tmp_path
     (tmp_path / "tenants.py").touch()
     (tmp_path / "ledger").mkdir()
     code = (
-        "import ledger, tenants; from magnetar.cli.server_packages import load_server_packages; load_server_packages();"
+        "import ledger, tenants; from magnetar.cli.server_packages import load_server_packages;"
+        " load_server_packages();"
         "import ledger.wire, tenants.policies; print(ledger.__path__[0])"
     )
 
@@ -69,7 +74,8 @@ def test_a_server_passes_over_what_a_plug_in_imported_under_such_a_name(tmp_path
 
 def test_what_a_server_starts_finds_the_rooms_too(strangers: Path) -> None:
     code = (
-        "import subprocess, sys; from magnetar.cli.server_packages import load_server_packages; load_server_packages();"
+        "import subprocess, sys; from magnetar.cli.server_packages import load_server_packages;"
+        " load_server_packages();"
         "subprocess.run([sys.executable, '-P', '-c', 'import bookie; print(bookie.__path__[0])'])"
     )
 
@@ -82,7 +88,9 @@ def test_missing_libraries_of_servers_are_named_with_what_installs_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     wanted = [
-        "typer>=0.20", 'typer<9,>=0.20; extra == "server"', 'not.there<2,>=1; extra == "server"',
+        "typer>=0.20",
+        'typer<9,>=0.20; extra == "server"',
+        'not.there<2,>=1; extra == "server"',
         'neither-there; extra == "dev"',
     ]
     monkeypatch.setattr(rooms, "requires", lambda _name: wanted)
@@ -110,7 +118,11 @@ def test_the_package_is_found_above_a_clone(tmp_path: Path) -> None:
 
     done = subprocess.run(
         [sys.executable, "-c", "import magnetar; print(magnetar.Client.__name__)"],
-        cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=LIMIT_S,
+        cwd=tmp_path,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=LIMIT_S,
     )
 
     assert done.stdout == "Client\n", done.stderr

@@ -18,12 +18,15 @@ async def test_a_producer_that_was_not_awaited(client: Client, sent: tuple[Any, 
         client.create_producer("t").send(*sent)
 
 
-@pytest.mark.parametrize(("opened", "used", "named"), [
-    (lambda client: client.subscribe("t", "s"), "receive", "subscribe"),
-    (lambda client: client.create_reader("t"), "read_next", "create_reader"),
-    (lambda client: client.create_puller("t", "s"), "pull", "create_puller"),
-    (lambda client: client.create_producer("t"), "send_many", "create_producer"),
-])
+@pytest.mark.parametrize(
+    ("opened", "used", "named"),
+    [
+        (lambda client: client.subscribe("t", "s"), "receive", "subscribe"),
+        (lambda client: client.create_reader("t"), "read_next", "create_reader"),
+        (lambda client: client.create_puller("t", "s"), "pull", "create_puller"),
+        (lambda client: client.create_producer("t"), "send_many", "create_producer"),
+    ],
+)
 async def test_other_parts_that_were_not_awaited(
     client: Client, opened: Callable[[Client], Any], used: str, named: str
 ) -> None:

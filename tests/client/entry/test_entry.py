@@ -34,8 +34,12 @@ from magnetar.errors import InvalidArgument, InvalidFrame
 
 GOLDEN = Path(__file__).parents[1] / "golden"
 FULL = Columns(
-    sequence_ids=[3, 5, 9], event_times_ms=[0, 7, 0], deliver_at_ms=[0, 0, 11],
-    partition_keys=["k", None, ""], ordering_keys=[None, "o", None], tags=["red", None, None],
+    sequence_ids=[3, 5, 9],
+    event_times_ms=[0, 7, 0],
+    deliver_at_ms=[0, 0, 11],
+    partition_keys=["k", None, ""],
+    ordering_keys=[None, "o", None],
+    tags=["red", None, None],
     properties=[{"a": "1", "b": ""}, None, {"ü": "☃"}],
 )
 PAYLOADS = [b"first", b"", b"third" * 20]
@@ -50,7 +54,10 @@ GOLDEN_ENTRIES: dict[str, Callable[[], bytes]] = {
     "lengths": lambda: encode_batch("p", 10, [b"a", b"bcd"], publish_time_ms=1),
     "full": full,
     "expiring": lambda: encode_batch(
-        "p", 4, [b"a", b"b"], publish_time_ms=1,
+        "p",
+        4,
+        [b"a", b"b"],
+        publish_time_ms=1,
         columns=Columns(expires_after_ms=[0, 500], tags=["t", None], provenance=[None, "1:2:3"]),
     ),
     "derived": lambda: select(EntryView(full()), [0, 2]),
@@ -123,9 +130,9 @@ def test_what_was_compressed_stays_so_when_gathered(codec: Codec) -> None:
     assert [gathered.checksum(n) for n in (0, 1)] == [view.checksum(n) for n in (2, 0)]
 
 
-@pytest.mark.parametrize("origin", [
-    Provenance("a:b", 0, 0), Provenance("", 2**63 - 1, 1, SchedulePlace(1, 0, 3)),
-])
+@pytest.mark.parametrize(
+    "origin", [Provenance("a:b", 0, 0), Provenance("", 2**63 - 1, 1, SchedulePlace(1, 0, 3))]
+)
 def test_provenance_is_read_back(origin: Provenance) -> None:
     assert parse_provenance(encode_provenance(origin)) == origin
 
@@ -140,7 +147,9 @@ def test_sizes_of_messages_count_all_their_parts() -> None:
     view = EntryView(full())
 
     assert [view.message_bytes(index) for index in range(3)] == [
-        len(b"firstkred") + len(b"ab1") + 2 + 4 * 4, 1, 100 + len("ü☃".encode()) + 2 + 2 * 4,
+        len(b"firstkred") + len(b"ab1") + 2 + 4 * 4,
+        1,
+        100 + len("ü☃".encode()) + 2 + 2 * 4,
     ]
 
 
@@ -194,8 +203,7 @@ def test_a_selection_keeps_messages_whole() -> None:
 
 def test_a_derived_entry_is_checked_message_by_message() -> None:
     columns = Columns(checksums=[1, 2])
-    forged = encode_batch(
-        "p", 0, [b"a", b"b"], publish_time_ms=1, columns=columns, derived=True)
+    forged = encode_batch("p", 0, [b"a", b"b"], publish_time_ms=1, columns=columns, derived=True)
 
     with pytest.raises(InvalidFrame):
         EntryView(forged).payloads()
@@ -238,7 +246,7 @@ def test_any_change_is_invalid_or_harmless(data: st.DataObject) -> None:
         at = data.draw(st.integers(0, len(entry) - 1))
         entry[at] = data.draw(st.integers(0, 255))
     cut = data.draw(st.integers(0, 10))
-    damaged = bytes(entry[:len(entry) - cut] if cut < 5 else entry)
+    damaged = bytes(entry[: len(entry) - cut] if cut < 5 else entry)
     if data.draw(st.booleans()):
         damaged = resealed(damaged)
     with contextlib.suppress(InvalidFrame):

@@ -52,8 +52,14 @@ async def test_the_acknowledgement_timeout_starts_with_the_handler(partitions):
             await producer.send_many([b"slow", b"second", b"third"], partition_key="k")
 
         @client.on(
-            "t", "s", consumer_type=ConsumerType.KeyShared, concurrency=4,
-            initial_position=EARLIEST, unacked_messages_timeout_ms=20, interceptors=[Timeouts()])
+            "t",
+            "s",
+            consumer_type=ConsumerType.KeyShared,
+            concurrency=4,
+            initial_position=EARLIEST,
+            unacked_messages_timeout_ms=20,
+            interceptors=[Timeouts()],
+        )
         async def handle(message):
             started.add(message.data)
             await go_on.wait()
@@ -74,8 +80,13 @@ async def test_each_call_has_the_context_of_its_own_message(partitions):
         await publish(here.client, [f"{key}{number}" for number in range(5) for key in "abcd"])
 
         @here.client.on(
-            "t", "s", consumer_type=ConsumerType.KeyShared, concurrency=8,
-            initial_position=EARLIEST, interceptors=[tracing])
+            "t",
+            "s",
+            consumer_type=ConsumerType.KeyShared,
+            concurrency=8,
+            initial_position=EARLIEST,
+            interceptors=[tracing],
+        )
         async def handle(message):
             await asyncio.sleep(0)
             seen.add((message.data, TRACE.get()))
@@ -118,7 +129,8 @@ def test_an_exit_in_a_handler_of_a_blocking_client_fails_its_message(url, kind, 
     with sync.Client(url) as client:
         client.create_producer("t").send(b"one")
         client.on("t", "s", initial_position=EARLIEST, negative_ack_redelivery_delay_ms=1)(
-            handle_in_loop if asynchronous else handle)
+            handle_in_loop if asynchronous else handle
+        )
         client.start_listeners()
 
         assert again.wait(30)
@@ -139,8 +151,10 @@ async def test_handlers_can_stop_their_listener_and_are_acknowledged(call, concu
     async with place() as here:
         await publish(here.client, ["a", "b", "c"])
         async with Client(here.broker.url) as client:
+
             @client.on(
-                "t", "s", initial_position=EARLIEST, concurrency=concurrency, stop_timeout_s=HOUR_S)
+                "t", "s", initial_position=EARLIEST, concurrency=concurrency, stop_timeout_s=HOUR_S
+            )
             async def handle(message):
                 seen.add(message.data)
                 await seen.reached(concurrency)
@@ -182,12 +196,15 @@ async def test_a_new_subscription_warns_how_many_messages_it_skips(partitions, c
     assert warning.startswith("t (late): the new subscription skips the topic's 3 stored")
 
 
-@pytest.mark.parametrize(("answer", "problem"), [
-    (bytes(6 << 20), "MessageTooLarge"), ("text", "not str"), (Reply(b"", {"n": 1}), "Invalid"),
-], ids=["large", "text", "property"])
+@pytest.mark.parametrize(
+    ("answer", "problem"),
+    [(bytes(6 << 20), "MessageTooLarge"), ("text", "not str"), (Reply(b"", {"n": 1}), "Invalid")],
+    ids=["large", "text", "property"],
+)
 async def test_a_reply_that_cannot_be_sent_fails_the_request_after_one_run(answer, problem):
     calls = []
     async with place() as here:
+
         @here.client.reply("t", "s")
         async def handle(request):
             calls.append(request.data)
@@ -201,13 +218,15 @@ async def test_a_reply_that_cannot_be_sent_fails_the_request_after_one_run(answe
         assert (calls, await backlog(here.client)) == ([b"x"], 0)
 
 
-@pytest.mark.parametrize(("passed_s", "skew_s", "handled"), [
-    (2 * HOUR_S, 0, [b"first", b"fresh"]),
-    (0, 2 * HOUR_S, [b"first", b"waiting", b"fresh"]),
-], ids=["expired", "only the replier's clock is ahead"])
+@pytest.mark.parametrize(
+    ("passed_s", "skew_s", "handled"),
+    [(2 * HOUR_S, 0, [b"first", b"fresh"]), (0, 2 * HOUR_S, [b"first", b"waiting", b"fresh"])],
+    ids=["expired", "only the replier's clock is ahead"],
+)
 async def test_a_prefetched_request_is_not_begun_after_its_timeout(passed_s, skew_s, handled):
     clock, seen, go_on = TestClock(), Seen(), asyncio.Event()
     async with place() as here, Client(here.broker.url, clock=clock) as server:
+
         @server.reply("t", "s")
         async def handle(request):
             seen.add(request.data)
@@ -220,8 +239,9 @@ async def test_a_prefetched_request_is_not_begun_after_its_timeout(passed_s, ske
         here.broker.node.clock.wall_offset_ms += passed_s * 1000
         clock.wall_offset_ms += (passed_s + skew_s) * 1000
         go_on.set()
-        subscription = (await here.broker.node.topic("persistent://public/default/t")
-                        ).subscription_named("s")
+        subscription = (
+            await here.broker.node.topic("persistent://public/default/t")
+        ).subscription_named("s")
         await until(lambda: not subscription.backlog_messages)
         await here.client.request("t", b"fresh", 30)
 

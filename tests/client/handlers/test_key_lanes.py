@@ -37,8 +37,7 @@ def test_each_once_and_of_a_key_one_at_a_time_in_order(keys: Any, chance: Any) -
             lanes.handled(running.pop(chance.randrange(len(running))))
 
     for key in "abc":
-        assert [one for one in begun if one[0] == key] == [
-            one for one in messages if one[0] == key]
+        assert [one for one in begun if one[0] == key] == [one for one in messages if one[0] == key]
     assert sorted(number for _, number in begun) == list(range(len(messages)))
 
 

@@ -58,12 +58,11 @@ async def settled(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.001)
 
 
-async def test_each_message_is_handled_once_and_a_restart_goes_on(
-    cluster: MemoryCluster
-) -> None:
+async def test_each_message_is_handled_once_and_a_restart_goes_on(cluster: MemoryCluster) -> None:
     seen = Seen()
     for part in (names("a", 10), names("b", 10)):
         async with Client(cluster.url) as client:
+
             @client.on("t", "s", initial_position=EARLIEST)
             async def handle(message: Message) -> None:
                 seen.add(message.data.decode())
@@ -112,7 +111,8 @@ async def test_a_failure_gives_the_message_back_with_its_reason(
 
     assert seen == [("a0", 0), ("a1", 0), ("a2", 0), ("a1", 1), ("a1", 2)]
     assert [
-        (asked.delay_ms, asked.reason) for asked in subscription(cluster).negatives
+        (asked.delay_ms, asked.reason)
+        for asked in subscription(cluster).negatives
         if not asked.uncounted
     ] == [(7000, "ValueError: no stock"), (8000, "ValueError: no stock")]
 
@@ -121,8 +121,12 @@ async def test_what_always_fails_is_given_up(client: Client, cluster: MemoryClus
     seen = Seen()
 
     @client.on(
-        "t", "s", initial_position=EARLIEST, redelivery_backoff=[0],
-        dead_letter_policy=DeadLetterPolicy(3, "t-dead"))
+        "t",
+        "s",
+        initial_position=EARLIEST,
+        redelivery_backoff=[0],
+        dead_letter_policy=DeadLetterPolicy(3, "t-dead"),
+    )
     async def handle(message: Message) -> None:
         seen.add(message.data)
         if message.data == b"a1":
@@ -190,8 +194,13 @@ async def test_a_key_whose_message_failed_waits_for_it(
     seen = Seen()
 
     @client.on(
-        "t", "s", initial_position=EARLIEST, consumer_type=ConsumerType.KeyShared, concurrency=8,
-        redelivery_backoff=[60])
+        "t",
+        "s",
+        initial_position=EARLIEST,
+        consumer_type=ConsumerType.KeyShared,
+        concurrency=8,
+        redelivery_backoff=[60],
+    )
     async def handle(message: Message) -> None:
         await asyncio.sleep(0)
         if message.data == b"a2" and not message.redelivery_count:
@@ -215,8 +224,9 @@ async def test_a_stop_lets_handlers_finish_and_gives_the_rest_back(
 ) -> None:
     seen, go = Seen(), asyncio.Event()
 
-    @client.on("t", "s", initial_position=EARLIEST, concurrency=2, consumer_type=(
-        ConsumerType.KeyShared))
+    @client.on(
+        "t", "s", initial_position=EARLIEST, concurrency=2, consumer_type=(ConsumerType.KeyShared)
+    )
     async def handle(message: Message) -> None:
         seen.add(message.data.decode())
         await go.wait()
@@ -243,8 +253,13 @@ async def test_a_handler_that_takes_too_long_is_cancelled_and_its_message_comes_
     seen, cancelled = Seen(), Seen()
 
     @client.on(
-        "t", "s", initial_position=EARLIEST, concurrency=2, stop_timeout_s=0,
-        negative_ack_redelivery_delay_ms=0)
+        "t",
+        "s",
+        initial_position=EARLIEST,
+        concurrency=2,
+        stop_timeout_s=0,
+        negative_ack_redelivery_delay_ms=0,
+    )
     async def handle(message: Message) -> None:
         seen.add(message.data.decode())
         try:
@@ -264,7 +279,11 @@ async def test_a_handler_that_takes_too_long_is_cancelled_and_its_message_comes_
     consumer = await client.subscribe("t", "s", consumer_type=ConsumerType.Shared)
     again = [await consumer.receive(5000) for _ in range(4)]
     assert sorted((message.data, message.redelivery_count) for message in again) == [
-        (b"a1", 0), (b"a2", 0), (b"a3", 0), (b"a4", 0)]
+        (b"a1", 0),
+        (b"a2", 0),
+        (b"a3", 0),
+        (b"a4", 0),
+    ]
 
 
 async def test_a_handler_that_ignores_its_cancellation_is_left_behind(
@@ -350,9 +369,7 @@ async def test_run_returns_when_stopped_and_can_run_again(client: Client) -> Non
     assert seen == ["a0", "a1"]
 
 
-async def test_run_returns_at_the_end_of_the_topic(
-    client: Client, cluster: MemoryCluster
-) -> None:
+async def test_run_returns_at_the_end_of_the_topic(client: Client, cluster: MemoryCluster) -> None:
     seen = Seen()
 
     @client.on("t", "s", initial_position=EARLIEST, concurrency=3)
@@ -375,8 +392,13 @@ async def test_what_fails_at_the_end_of_the_topic_is_handled_again(
     seen, go = Seen(), asyncio.Event()
 
     @client.on(
-        "t", "s", initial_position=EARLIEST, consumer_type=ConsumerType.Exclusive, concurrency=3,
-        redelivery_backoff=[delay_s])
+        "t",
+        "s",
+        initial_position=EARLIEST,
+        consumer_type=ConsumerType.Exclusive,
+        concurrency=3,
+        redelivery_backoff=[delay_s],
+    )
     async def handle(message: Message) -> None:
         seen.add((message.data.decode(), message.redelivery_count))
         if not message.redelivery_count:
@@ -455,9 +477,7 @@ async def test_what_is_started_twice_is_subscribed_once(
     assert len(subscription(cluster).sessions) == 1
 
 
-async def test_none_is_started_when_one_cannot_be(
-    client: Client, cluster: MemoryCluster
-) -> None:
+async def test_none_is_started_when_one_cannot_be(client: Client, cluster: MemoryCluster) -> None:
     async def handle(message: Message) -> None:
         raise AssertionError
 

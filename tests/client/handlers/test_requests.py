@@ -50,7 +50,8 @@ async def test_a_client_without_credentials_replies_into_any_tenant(client: Clie
     elsewhere = "persistent://other/tenant/replies"
     requests, replies = [await client.subscribe(topic, "s") for topic in ("prices", elsewhere)]
     await (await client.create_producer("prices")).send(
-        b"apples", properties={"reply_to": elsewhere, "correlation_id": "1"})
+        b"apples", properties={"reply_to": elsewhere, "correlation_id": "1"}
+    )
 
     await client.reply_to(await requests.receive(30_000), b"2.49")
 
@@ -68,15 +69,18 @@ async def test_many_are_under_way_at_once_and_each_gets_its_own(
         return b"%d" % (2 * number)
 
     await server.start_listeners()
-    replies = await asyncio.gather(*(
-        client.request("double", b"%d" % number) for number in range(500)))
+    replies = await asyncio.gather(
+        *(client.request("double", b"%d" % number) for number in range(500))
+    )
 
     assert [int(reply.data) for reply in replies] == [2 * number for number in range(500)]
     assert client.late_replies == 0
     assert len([name for name in cluster.topics if "replies-" in name]) == 1
     assert all(
         name.startswith("non-persistent://public/default/")
-        for name in cluster.topics if "replies-" in name)
+        for name in cluster.topics
+        if "replies-" in name
+    )
 
 
 async def test_nothing_is_a_reply_too(client: Client, server: Client) -> None:
@@ -132,9 +136,7 @@ async def test_no_reply_in_time_and_one_that_is_late(client: Client, server: Cli
     assert client.late_replies == 1
 
 
-async def test_a_request_without_anybody_who_answers_leaves_nothing_behind(
-    client: Client
-) -> None:
+async def test_a_request_without_anybody_who_answers_leaves_nothing_behind(client: Client) -> None:
     requests = client._all_requests()
     inbox = await requests._inbox(TopicName.parse("nobody"))
     for _ in range(3):
@@ -152,6 +154,7 @@ async def test_a_request_without_anybody_who_answers_leaves_nothing_behind(
 async def test_several_share_the_requests(client: Client, cluster: MemoryCluster) -> None:
     async with Client(cluster.url) as one, Client(cluster.url) as other:
         for name, server in ((b"one", one), (b"other", other)):
+
             @server.reply("work")
             async def work(request: Message, name: bytes = name) -> bytes:
                 return name
@@ -304,7 +307,10 @@ async def test_producers_that_were_not_used_for_longest_are_closed(client: Clien
     await cache.close()
 
     assert [(one.topic[-1], one.closed) for one in made] == [
-        ("a", False), ("b", True), ("c", False)]
+        ("a", False),
+        ("b", True),
+        ("c", False),
+    ]
     await made[0].close()
     tickets = await asyncio.gather(*(cache.send("a", b"y", {}) for _ in range(3)))
     assert len(made) == 4 and len(cache) == 2

@@ -100,7 +100,8 @@ async def test_another_thread_leaves_the_signal_alone():
 
 
 def test_a_forked_child_can_still_be_terminated():
-    assert run("""
+    assert run(
+        """
 import asyncio, os, signal
 from magnetar.handlers.sigterm import sigterm_event
 with sigterm_event(asyncio.new_event_loop()):
@@ -108,4 +109,6 @@ with sigterm_event(asyncio.new_event_loop()):
         signal.raise_signal(signal.SIGTERM)
         os._exit(0)
     print(os.waitstatus_to_exitcode(os.wait()[1]))
-""", "") == ["-15"]
+""",
+        "",
+    ) == ["-15"]

@@ -19,7 +19,8 @@ PARTS = 250
 async def strict() -> AsyncIterator[MemoryCluster]:
     cluster = MemoryCluster()
     broker = MemoryBroker(
-        cluster, (*SERVER_OPTIONS, ("grpc.max_concurrent_streams", STREAMS_A_CONNECTION)))
+        cluster, (*SERVER_OPTIONS, ("grpc.max_concurrent_streams", STREAMS_A_CONNECTION))
+    )
     await broker.start()
     cluster.brokers.append(broker)
     cluster.owner = broker.address
@@ -30,7 +31,8 @@ async def strict() -> AsyncIterator[MemoryCluster]:
 async def test_one_client_takes_as_many_connections_as_it_needs(strict: MemoryCluster) -> None:
     async with Client(strict.url, operation_timeout_seconds=20) as client:
         producers = await asyncio.gather(
-            *(client.create_producer(f"t{number % 5}") for number in range(PARTS)))
+            *(client.create_producer(f"t{number % 5}") for number in range(PARTS))
+        )
         await asyncio.gather(*(producer.send(b"x") for producer in producers))
         assert await client.partitions_of("t1") == 0
 

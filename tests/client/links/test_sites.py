@@ -103,8 +103,11 @@ async def test_an_id_of_one_site_acknowledges_nothing_at_the_other(both, pulls):
         consumer = await subscribe("t", "s", **EARLIEST)
 
         async def receive():
-            return (await consumer.pull(1, wait_millis=9_000))[0] if pulls else (
-                await consumer.receive(9_000))
+            return (
+                (await consumer.pull(1, wait_millis=9_000))[0]
+                if pulls
+                else (await consumer.receive(9_000))
+            )
 
         old = await receive()
         await east.node.abort()

@@ -23,18 +23,39 @@ pytestmark = needs("openssl")
 @pytest.fixture
 def certificate(tmp_path: Path) -> Path:
     subprocess.run(
-        ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1",
-         "-nodes", "-days", "2", "-subj", "/CN=localhost", "-addext",
-         "subjectAltName=DNS:localhost", "-keyout", "key.pem", "-out", "cert.pem"],
-        cwd=tmp_path, check=True, capture_output=True)
+        [
+            "openssl",
+            "req",
+            "-x509",
+            "-newkey",
+            "ec",
+            "-pkeyopt",
+            "ec_paramgen_curve:prime256v1",
+            "-nodes",
+            "-days",
+            "2",
+            "-subj",
+            "/CN=localhost",
+            "-addext",
+            "subjectAltName=DNS:localhost",
+            "-keyout",
+            "key.pem",
+            "-out",
+            "cert.pem",
+        ],
+        cwd=tmp_path,
+        check=True,
+        capture_output=True,
+    )
     return tmp_path / "cert.pem"
 
 
 @pytest.fixture
 async def cluster(certificate: Path) -> AsyncIterator[MemoryCluster]:
     """Its one broker takes encrypted links only."""
-    credentials = grpc.ssl_server_credentials([
-        ((certificate.parent / "key.pem").read_bytes(), certificate.read_bytes())])
+    credentials = grpc.ssl_server_credentials(
+        [((certificate.parent / "key.pem").read_bytes(), certificate.read_bytes())]
+    )
     cluster = MemoryCluster()
     broker = MemoryBroker(cluster)
     await broker.start(credentials)
@@ -73,8 +94,17 @@ async def test_a_broker_without_encryption_is_named_at_once() -> None:
         with pytest.raises(NotSupported, match="begin its URL with magnetar://"):
             await client.create_producer("t")
     command = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "magnetar", "produce", "t", "-m", "x", "--url", url,
-        stderr=asyncio.subprocess.PIPE)
+        sys.executable,
+        "-m",
+        "magnetar",
+        "produce",
+        "t",
+        "-m",
+        "x",
+        "--url",
+        url,
+        stderr=asyncio.subprocess.PIPE,
+    )
     _, told = await command.communicate()
     await cluster.stop()
 
@@ -99,8 +129,18 @@ async def test_the_command_line_names_an_authority(
     der.write_bytes(ssl.PEM_cert_to_DER_cert(certificate.read_text()))
     for file in (certificate, der):
         command = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "magnetar", "--tls-trust-certs", str(file),
-            "produce", "t", "-m", file.suffix, "--url", _url(cluster))
+            sys.executable,
+            "-m",
+            "magnetar",
+            "--tls-trust-certs",
+            str(file),
+            "produce",
+            "t",
+            "-m",
+            file.suffix,
+            "--url",
+            _url(cluster),
+        )
 
         assert await asyncio.wait_for(command.wait(), 60) == 0
 
@@ -108,8 +148,10 @@ async def test_the_command_line_names_an_authority(
 
 
 async def test_a_file_without_certificates_is_refused(certificate: Path) -> None:
-    for file, says in ((certificate.parent / "key.pem", "has no certificate"),
-                       (certificate.parent / "none.pem", "No such file")):
+    for file, says in (
+        (certificate.parent / "key.pem", "has no certificate"),
+        (certificate.parent / "none.pem", "No such file"),
+    ):
         async with Client("magnetar+tls://h", tls_trust_certs_file_path=str(file)) as client:
             with pytest.raises(InvalidArgument, match=says):
                 await client.create_producer("t")

@@ -47,10 +47,14 @@ class WatchedBroker:
             self.open_streams -= 1
 
     def tell(self, **partitions: int) -> None:
-        self.answers[-1].put_nowait(pb.WatchTopicsReply(topics=[
-            pb.WatchedTopic(name=TopicName.parse(name).full, partitions=count)
-            for name, count in partitions.items()
-        ]))
+        self.answers[-1].put_nowait(
+            pb.WatchTopicsReply(
+                topics=[
+                    pb.WatchedTopic(name=TopicName.parse(name).full, partitions=count)
+                    for name, count in partitions.items()
+                ]
+            )
+        )
 
 
 @asynccontextmanager
@@ -60,13 +64,17 @@ async def watched(supported: bool = True) -> AsyncIterator[tuple[WatchedBroker, 
     if supported:
         methods["WatchTopics"] = grpc.unary_stream_rpc_method_handler(broker.watch)
     server = grpc.aio.server(options=SERVER_OPTIONS)
-    server.add_generic_rpc_handlers((
-        grpc.method_handlers_generic_handler("magnetar.v1.Broker", methods),))
+    server.add_generic_rpc_handlers(
+        (grpc.method_handlers_generic_handler("magnetar.v1.Broker", methods),)
+    )
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     connections = Connections(
-        ServiceUrl.parse(f"magnetar://127.0.0.1:{port}"), ConnectionSettings(), SystemClock(),
-        Random(1))
+        ServiceUrl.parse(f"magnetar://127.0.0.1:{port}"),
+        ConnectionSettings(),
+        SystemClock(),
+        Random(1),
+    )
     watches = TopicWatches(connections)
     try:
         yield broker, watches
@@ -132,13 +140,15 @@ async def test_an_error_that_may_pass_is_tried_again_another_is_told() -> None:
         failed: list[MagnetarError] = []
         watches.by_pattern("public/default", "x", lambda _: None, failed.append)
         await until(lambda: len(broker.requests) == 1)
-        broker.answers[-1].put_nowait(pb.WatchTopicsReply(
-            error=pb.Error(code=pb.UNAVAILABLE, message="leaving")))
+        broker.answers[-1].put_nowait(
+            pb.WatchTopicsReply(error=pb.Error(code=pb.UNAVAILABLE, message="leaving"))
+        )
         await until(lambda: len(broker.requests) == 2)
         assert not failed
 
         broker.answers[-1].put_nowait(
-            pb.WatchTopicsReply(error=to_error(InvalidArgument("no such pattern"))))
+            pb.WatchTopicsReply(error=to_error(InvalidArgument("no such pattern")))
+        )
 
         await until(lambda: len(failed) == 1)
         assert isinstance(failed[0], InvalidArgument)

@@ -39,7 +39,8 @@ async def test_a_client_at_an_admin_port_is_told_and_costs_a_line(
                 await client.create_producer("t")
     assert [record.getMessage() for record in caplog.records] == [
         "127.0.0.1 does not use HTTP/1 on this HTTP port; clients must connect to a broker's"
-        " client port, by default 6650"]
+        " client port, by default 6650"
+    ]
     assert "Traceback" not in caplog.text
 
 
@@ -47,9 +48,17 @@ async def test_a_command_at_an_admin_port_does_not_ask_whether_anybody_is_there(
     admin_port: Address,
 ) -> None:
     command = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "magnetar", "produce", "t", "-m", "x", "--url",
+        sys.executable,
+        "-m",
+        "magnetar",
+        "produce",
+        "t",
+        "-m",
+        "x",
+        "--url",
         f"magnetar://{admin_port}",
-        stderr=asyncio.subprocess.PIPE)
+        stderr=asyncio.subprocess.PIPE,
+    )
     _, told = await command.communicate()
 
     assert command.returncode == 1

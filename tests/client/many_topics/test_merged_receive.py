@@ -38,8 +38,8 @@ class ScriptedLink:
         view = SimpleNamespace(message_bytes=lambda _index: size)
         self.messages += [
             SimpleNamespace(
-                topic=self.topic, index=0,
-                entry=SimpleNamespace(last_chance=False, view=view))
+                topic=self.topic, index=0, entry=SimpleNamespace(last_chance=False, view=view)
+            )
             for _ in range(count)
         ]
         if self.on_ready is not None:
@@ -107,9 +107,7 @@ async def test_a_turn_is_a_few_messages() -> None:
 
     topics = await merged.topics(3 * TURN_MESSAGES + 1)
 
-    assert topics == [
-        *["a"] * TURN_MESSAGES, *["b"] * TURN_MESSAGES, "c", *["a"] * TURN_MESSAGES
-    ]
+    assert topics == [*["a"] * TURN_MESSAGES, *["b"] * TURN_MESSAGES, "c", *["a"] * TURN_MESSAGES]
 
 
 async def test_many_at_once_are_taken_in_turns_too() -> None:
@@ -120,7 +118,9 @@ async def test_many_at_once_are_taken_in_turns_too() -> None:
     found = await merged.queue.receive_many(100, 1_000, None)
 
     assert [one.topic for one in found] == [  # type: ignore[attr-defined]
-        *["a"] * TURN_MESSAGES, *["b"] * 10, *["a"] * (90 - TURN_MESSAGES)
+        *["a"] * TURN_MESSAGES,
+        *["b"] * 10,
+        *["a"] * (90 - TURN_MESSAGES),
     ]
 
 

@@ -56,8 +56,7 @@ async def end_sessions(here: Place, topic: str) -> None:
 
 async def test_a_list_of_topics_plain_and_partitioned(here: Place) -> None:
     await here.create("many", 3)
-    consumer = await here.client.subscribe(
-        ["one", "many", "one"], "s", initial_position=EARLIEST)
+    consumer = await here.client.subscribe(["one", "many", "one"], "s", initial_position=EARLIEST)
     assert isinstance(consumer, MultiTopicConsumer)
     await publish(here, "one", b"1", b"2")
     await publish(here, "many", *(b"m%d" % number for number in range(300)))
@@ -65,7 +64,8 @@ async def test_a_list_of_topics_plain_and_partitioned(here: Place) -> None:
     messages = await received(consumer, 302)
 
     assert {one.topic_name for one in messages} == {
-        full("one"), *(full(f"many-partition-{number}") for number in range(3))
+        full("one"),
+        *(full(f"many-partition-{number}") for number in range(3)),
     }
     assert [one.data for one in messages if one.topic_name == full("one")] == [b"1", b"2"]
     assert consumer.topic == f"{full('one')}, {full('many')}"
@@ -98,9 +98,12 @@ async def test_a_pattern_takes_what_is_there_and_what_comes(here: Place) -> None
     await here.create("orders-us", 2)
     await publish(here, "zebras", b"no")
     consumer = await here.client.subscribe(
-        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST)
+        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST
+    )
     assert consumer.topics == [
-        full("orders-eu"), full("orders-us-partition-0"), full("orders-us-partition-1")
+        full("orders-eu"),
+        full("orders-us-partition-0"),
+        full("orders-us-partition-1"),
     ]
     assert data(await received(consumer, 1)) == [b"old"]
 
@@ -126,7 +129,8 @@ async def test_a_topic_that_is_deleted_is_let_go_without_an_error(here: Place) -
     await publish(here, "orders-eu", b"eu")
     await here.create("orders-us", 2)
     consumer = await here.client.subscribe(
-        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST)
+        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST
+    )
     message = await consumer.receive(PATIENCE_MS)
 
     await here.catalog.close_partitions(TopicName.parse("orders-us"))
@@ -143,7 +147,8 @@ async def test_a_topic_that_is_deleted_and_made_again_is_consumed_from_its_first
 ) -> None:
     await publish(here, "orders-eu", b"old")
     consumer = await here.client.subscribe(
-        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST)
+        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST
+    )
     assert data(await received(consumer, 1)) == [b"old"]
 
     for number in range(3):
@@ -157,7 +162,8 @@ async def test_a_topic_that_is_deleted_and_made_again_is_consumed_from_its_first
 
 
 @pytest.mark.parametrize(
-    ("asked", "told"), [("is_connected", True), ("is_active", False), ("consumer_name", "c")])
+    ("asked", "told"), [("is_connected", True), ("is_active", False), ("consumer_name", "c")]
+)
 async def test_it_tells_of_itself_while_topics_come(
     here: Place, monkeypatch: pytest.MonkeyPatch, asked: str, told: object
 ) -> None:
@@ -181,7 +187,8 @@ async def test_it_tells_of_itself_while_topics_come(
 async def test_a_topic_is_not_made_again_by_those_who_follow_it(here: Place) -> None:
     await publish(here, "orders-eu", b"eu")
     consumer = await here.client.subscribe(
-        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST)
+        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST
+    )
     await received(consumer, 1)
     (link,) = consumer._members.links.values()  # type: ignore[attr-defined]
 
@@ -197,7 +204,8 @@ async def test_a_message_of_a_topic_that_is_gone_is_settled_by_that(here: Place)
     await here.create("orders-us", 1)
     await publish(here, "orders-us", b"us")
     consumer = await here.client.subscribe(
-        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST)
+        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST
+    )
     message = await consumer.receive(PATIENCE_MS)
     await here.catalog.close_partitions(TopicName.parse("orders-us"))
     await until(lambda: consumer.topics == [])
@@ -212,11 +220,10 @@ async def test_a_message_of_a_topic_that_is_gone_is_settled_by_that(here: Place)
         await consumer.receive(1)
 
 
-async def test_one_topic_in_trouble_is_told_once_and_does_not_keep_the_others(
-    here: Place,
-) -> None:
+async def test_one_topic_in_trouble_is_told_once_and_does_not_keep_the_others(here: Place) -> None:
     consumer = await here.client.subscribe(
-        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST)
+        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST
+    )
     async with Client(here.broker.url) as other:
         await other.create_producer("orders-a")
         async with consumer._members._opening:  # so that the other client is first
@@ -248,9 +255,7 @@ async def test_a_member_that_ends_is_told_and_the_others_go_on(here: Place) -> N
     assert consumer.topics == [full("b")]
 
 
-async def test_what_a_member_that_ended_gave_is_not_said_to_be_acknowledged(
-    here: Place,
-) -> None:
+async def test_what_a_member_that_ended_gave_is_not_said_to_be_acknowledged(here: Place) -> None:
     consumer = await here.client.subscribe(["a", "b"], "s", initial_position=EARLIEST)
     await publish(here, "a", b"a")
     (message,) = await received(consumer, 1)
@@ -294,7 +299,8 @@ async def test_a_topic_that_opens_meanwhile_is_paused_and_resumed_with_the_other
     here: Place, first: str
 ) -> None:
     consumer = await here.client.subscribe(
-        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST)
+        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST
+    )
     if first == "resume":
         consumer.pause()
     bookies = [here.world.ground.bookies[name] for name in ("k1", "k2", "k3")]
@@ -363,8 +369,11 @@ async def test_many_topics_wait_for_nothing_of_each_other(here: Place) -> None:
         await publish(here, name, name.encode())
 
     consumer = await here.client.subscribe(
-        subscription_name="s", pattern=ORDERS, initial_position=EARLIEST,
-        consumer_type=ConsumerType.Shared)
+        subscription_name="s",
+        pattern=ORDERS,
+        initial_position=EARLIEST,
+        consumer_type=ConsumerType.Shared,
+    )
 
     assert sorted(data(await received(consumer, 60))) == sorted(name.encode() for name in names)
 
@@ -374,12 +383,13 @@ async def test_following_goes_on_at_another_broker(here: Place) -> None:
         urls = f"{here.broker.url},{second.address}"
         async with Client(urls) as client:
             consumer = await client.subscribe(
-                subscription_name="s", pattern=ORDERS, initial_position=EARLIEST)
+                subscription_name="s", pattern=ORDERS, initial_position=EARLIEST
+            )
             brokers = (here.broker, second)
-            await until(lambda: sum(
-                one.node.broker.topic_watches.watchers for one in brokers) == 1)
+            await until(lambda: sum(one.node.broker.topic_watches.watchers for one in brokers) == 1)
             watched, other = sorted(
-                brokers, key=lambda one: -one.node.broker.topic_watches.watchers)
+                brokers, key=lambda one: -one.node.broker.topic_watches.watchers
+            )
             # It sends its watchers away, and goes on serving topics.
             watched.node.broker.topic_watches.stop()
             await until(lambda: other.node.broker.topic_watches.watchers == 1)
@@ -394,10 +404,15 @@ async def test_following_goes_on_at_another_broker(here: Place) -> None:
 async def test_what_cannot_be_subscribed_to_is_refused(here: Place) -> None:
     subscribe = here.client.subscribe
     for topic, pattern, error in (
-        (None, None, InvalidArgument), ("a", ORDERS, InvalidArgument), ([], None, InvalidArgument),
-        (7, None, InvalidArgument), (["a b"], None, InvalidTopicName),
-        (None, "(", InvalidArgument), (None, "persistent://public/orders-.*", InvalidArgument),
-        (None, "non-persistent://a/b/c", InvalidArgument), (None, "a/.*/c", InvalidTopicName),
+        (None, None, InvalidArgument),
+        ("a", ORDERS, InvalidArgument),
+        ([], None, InvalidArgument),
+        (7, None, InvalidArgument),
+        (["a b"], None, InvalidTopicName),
+        (None, "(", InvalidArgument),
+        (None, "persistent://public/orders-.*", InvalidArgument),
+        (None, "non-persistent://a/b/c", InvalidArgument),
+        (None, "a/.*/c", InvalidTopicName),
         (None, "public/none/x", TopicNotFound),
         (re.compile("a", re.VERBOSE), None, InvalidArgument),
         (re.compile(b"a"), None, InvalidArgument),
@@ -417,22 +432,25 @@ async def test_what_cannot_be_subscribed_to_is_refused(here: Place) -> None:
 
 async def test_a_list_opens_wholly_or_not_at_all(here: Place) -> None:
     await NamespaceRepository(here.world.ground.session).create(
-        NamespaceRecord("public", "strict", {"auto_create_topics": False}))
+        NamespaceRecord("public", "strict", {"auto_create_topics": False})
+    )
 
     with pytest.raises(TopicNotFound, match="public/strict/x"):
         await here.client.subscribe(["a", "public/strict/x", "b"], "s")
 
     topics = here.broker.node.broker.registry.all()
-    await until(lambda: not any(
-        one.consumers for topic in topics for one in topic.subscriptions()))
+    await until(lambda: not any(one.consumers for topic in topics for one in topic.subscriptions()))
 
 
 async def test_closing_while_a_topic_opens_leaves_no_task(here: Place) -> None:
     before = len(asyncio.all_tasks())
     for _ in range(5):
         consumer = await here.client.subscribe(subscription_name="s", pattern=ORDERS)
-        creating = asyncio.create_task(here.catalog.create_topic(
-            TopicName.parse(f"orders-{len(here.broker.node.broker.registry)}")))
+        creating = asyncio.create_task(
+            here.catalog.create_topic(
+                TopicName.parse(f"orders-{len(here.broker.node.broker.registry)}")
+            )
+        )
         await settle(20)
         await consumer.close()
         await asyncio.gather(creating, return_exceptions=True)

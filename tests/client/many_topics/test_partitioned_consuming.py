@@ -109,8 +109,12 @@ async def test_ids_of_partitions_that_are_not_there_are_refused(here: Place) -> 
 
 async def test_negative_acknowledgements_come_again(here: Place) -> None:
     consumer = await here.client.subscribe(
-        "orders", "s", initial_position=EARLIEST, consumer_type=ConsumerType.Shared,
-        negative_ack_redelivery_delay_ms=1)
+        "orders",
+        "s",
+        initial_position=EARLIEST,
+        consumer_type=ConsumerType.Shared,
+        negative_ack_redelivery_delay_ms=1,
+    )
     await publish(here, 40)
     messages = await received(consumer, 40)
 
@@ -185,8 +189,9 @@ async def test_new_partitions_are_consumed_from_their_first_message(here: Place)
 
 async def test_members_share_the_partitions(here: Place) -> None:
     shared = [
-        await here.client.subscribe("orders", "s", consumer_type=ConsumerType.Shared,
-                                    initial_position=EARLIEST)
+        await here.client.subscribe(
+            "orders", "s", consumer_type=ConsumerType.Shared, initial_position=EARLIEST
+        )
         for _ in range(2)
     ]
     await publish(here, 2_000)
@@ -216,18 +221,21 @@ async def test_an_exclusive_subscription_has_one_consumer_and_leaves_nothing_ope
         await here.client.subscribe("orders", "s")
 
     topics = here.broker.node.broker.registry.all()
-    await until(lambda: sum(
-        len(one.consumers) for topic in topics for one in topic.subscriptions()) == 1)
+    await until(
+        lambda: sum(len(one.consumers) for topic in topics for one in topic.subscriptions()) == 1
+    )
     assert here.broker.node.broker.topic_watches.watchers == 0
 
 
 async def test_members_with_another_filter_are_refused(here: Place) -> None:
     await here.client.subscribe(
-        "orders", "s", consumer_type=ConsumerType.Shared, filter="price > 100")
+        "orders", "s", consumer_type=ConsumerType.Shared, filter="price > 100"
+    )
 
     with pytest.raises(ConsumerBusy, match="price > 100"):
         await here.client.subscribe(
-            "orders", "s", consumer_type=ConsumerType.Shared, filter="price > 200")
+            "orders", "s", consumer_type=ConsumerType.Shared, filter="price > 200"
+        )
     with pytest.raises(InvalidArgument, match="filter"):
         await here.client.subscribe("orders", "other", filter="price >")
 
@@ -238,11 +246,19 @@ async def test_one_budget_is_fetched_ahead(here: Place, size: int | None) -> Non
         await producer.send_many([b"x" * 10] * 4_000)
         await producer.flush()
     consumer = await here.client.subscribe(
-        "orders", "s", initial_position=EARLIEST, consumer_type=ConsumerType.Shared,
-        receiver_queue_size=size)
+        "orders",
+        "s",
+        initial_position=EARLIEST,
+        consumer_type=ConsumerType.Shared,
+        receiver_queue_size=size,
+    )
     alone = await here.client.subscribe(
-        partition(0), "alone", initial_position=EARLIEST, consumer_type=ConsumerType.Shared,
-        receiver_queue_size=size)
+        partition(0),
+        "alone",
+        initial_position=EARLIEST,
+        consumer_type=ConsumerType.Shared,
+        receiver_queue_size=size,
+    )
     await until(lambda: alone._queue.count > 0)  # type: ignore[attr-defined]
     await settle(1_000)
 
@@ -255,8 +271,11 @@ async def test_one_budget_is_fetched_ahead(here: Place, size: int | None) -> Non
 
 async def test_a_batch_is_collected_over_partitions(here: Place) -> None:
     consumer = await here.client.subscribe(
-        "orders", "s", initial_position=EARLIEST,
-        batch_receive_policy=BatchReceivePolicy(50, 0, PATIENCE_MS))
+        "orders",
+        "s",
+        initial_position=EARLIEST,
+        batch_receive_policy=BatchReceivePolicy(50, 0, PATIENCE_MS),
+    )
     collecting = asyncio.create_task(consumer.batch_receive())
     await publish(here, 49)
     await settle()
@@ -274,7 +293,8 @@ async def test_a_batch_is_collected_over_partitions(here: Place) -> None:
 
 async def test_pausing_holds_for_all_and_for_what_comes_later(here: Place) -> None:
     consumer = await here.client.subscribe(
-        "orders", "s", initial_position=EARLIEST, receiver_queue_size=4)
+        "orders", "s", initial_position=EARLIEST, receiver_queue_size=4
+    )
     consumer.pause()
     await here.catalog.grow_topic(ORDERS, 5)
     await until(lambda: len(consumer.topics) == 5)
@@ -344,10 +364,15 @@ async def test_failover_spreads_the_partitions_and_hands_them_over(here: Place) 
     told: list[tuple[str, bool]] = []
     members = {
         name: await here.client.subscribe(
-            "orders", "s", consumer_type=ConsumerType.Failover, initial_position=EARLIEST,
+            "orders",
+            "s",
+            consumer_type=ConsumerType.Failover,
+            initial_position=EARLIEST,
             consumer_name=name,
             on_active_changed=lambda consumer, active: told.append(
-                (consumer.consumer_name, active)))
+                (consumer.consumer_name, active)
+            ),
+        )
         for name in ("a", "b")
     }
 
@@ -405,9 +430,7 @@ async def test_a_reader_goes_on_after_one_message_of_each_partition(here: Place)
 
     reader = await here.client.create_reader("orders", list(begun.values()))
 
-    expected = [
-        one for one in ids if one.partition not in begun or one > begun[one.partition]
-    ]
+    expected = [one for one in ids if one.partition not in begun or one > begun[one.partition]]
     found = []
     while len(found) < len(expected):
         found += await reader.read_many(1_000, PATIENCE_MS)

@@ -14,8 +14,12 @@ JOBS = [b"%d" % number for number in range(30)]
 
 async def workers(client: Client, queue_size: int = 1) -> Consumer:
     return await client.subscribe(
-        "jobs", "s", consumer_type=ConsumerType.Shared, receiver_queue_size=queue_size,
-        initial_position=InitialPosition.Earliest)
+        "jobs",
+        "s",
+        consumer_type=ConsumerType.Shared,
+        receiver_queue_size=queue_size,
+        initial_position=InitialPosition.Earliest,
+    )
 
 
 async def publish(made: Place) -> None:

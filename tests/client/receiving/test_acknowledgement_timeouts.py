@@ -78,8 +78,12 @@ async def test_a_forgotten_message_comes_again(client: Client, cluster: MemoryCl
     async with await client.create_producer("t") as producer:
         await producer.send_many([b"%d" % number for number in range(10)])
     consumer = await client.subscribe(
-        "t", "s", initial_position=EARLIEST, unacked_messages_timeout_ms=80,
-        redelivery_backoff=[0.01])
+        "t",
+        "s",
+        initial_position=EARLIEST,
+        unacked_messages_timeout_ms=80,
+        redelivery_backoff=[0.01],
+    )
     messages = await consumer.receive_many(9, 5000) + [await consumer.receive(5000)]
     await consumer.acknowledge_many(messages[:6])
     consumer.negative_acknowledge(messages[6], 60)

@@ -36,8 +36,7 @@ class Changes(list[tuple[str, bool]]):
 async def publish(client: Client, count: int, keys: int = 0) -> None:
     async with await client.create_producer("t", batching_enabled=not keys) as producer:
         for number in range(count):
-            producer.send(
-                b"%d" % number, partition_key=f"key-{number % keys}" if keys else None)
+            producer.send(b"%d" % number, partition_key=f"key-{number % keys}" if keys else None)
 
 
 async def drain(consumer: Consumer, wait_ms: int = 50) -> list[int]:
@@ -55,8 +54,13 @@ async def subscribe(
     client: Client, kind: ConsumerType, name: str = "", hold_failed_keys: bool | None = None
 ) -> Consumer:
     return await client.subscribe(
-        "t", "s", consumer_type=kind, consumer_name=name, initial_position=EARLIEST,
-        hold_failed_keys=hold_failed_keys)
+        "t",
+        "s",
+        consumer_type=kind,
+        consumer_name=name,
+        initial_position=EARLIEST,
+        hold_failed_keys=hold_failed_keys,
+    )
 
 
 async def test_a_failover_consumer_knows_whether_it_is_served(client: Client) -> None:
@@ -64,8 +68,13 @@ async def test_a_failover_consumer_knows_whether_it_is_served(client: Client) ->
     await publish(client, 10)
     first, second = [
         await client.subscribe(
-            "t", "s", consumer_type=ConsumerType.Failover, consumer_name=name,
-            initial_position=EARLIEST, on_active_changed=changes)
+            "t",
+            "s",
+            consumer_type=ConsumerType.Failover,
+            consumer_name=name,
+            initial_position=EARLIEST,
+            on_active_changed=changes,
+        )
         for name in ("first", "second")
     ]
     await changes.reached(1)
@@ -88,8 +97,13 @@ async def test_a_consumer_that_is_no_longer_served_hands_nothing_out(
     await publish(client, 10)
     first, second = [
         await client.subscribe(
-            "t", "s", consumer_type=ConsumerType.Failover, consumer_name=name,
-            initial_position=EARLIEST, on_active_changed=changes)
+            "t",
+            "s",
+            consumer_type=ConsumerType.Failover,
+            consumer_name=name,
+            initial_position=EARLIEST,
+            on_active_changed=changes,
+        )
         for name in ("first", "second")
     ]
     await first.acknowledge(await first.receive(5000))
@@ -111,8 +125,7 @@ async def test_a_lost_link_ends_being_active_and_a_failing_callback_is_passed_ov
         changes(consumer, active)
         raise RuntimeError("of the user")
 
-    await client.subscribe(
-        "t", "s", consumer_type=ConsumerType.Failover, on_active_changed=tell)
+    await client.subscribe("t", "s", consumer_type=ConsumerType.Failover, on_active_changed=tell)
     await changes.reached(1)
     cluster.drop_links()
     await changes.reached(3)

@@ -44,7 +44,8 @@ async def test_a_message_has_what_its_producer_gave(client: Client) -> None:
     consumer = await client.subscribe("t", "s", initial_position=EARLIEST)
     async with await client.create_producer("t", "p") as producer:
         sent = await producer.send(
-            b"data", {"a": "b"}, partition_key="k", ordering_key="o", event_timestamp=5)
+            b"data", {"a": "b"}, partition_key="k", ordering_key="o", event_timestamp=5
+        )
 
     message = await consumer.receive(5000)
 
@@ -104,8 +105,12 @@ async def test_many_are_acknowledged_in_any_order_up_to_what_is_none(
     ) as consumer:
         messages = [await consumer.receive(5000) for _ in range(40)]
         assert len({message.entry for message in messages}) > 3
-        mixed: list[Any] = [*messages[9::-1], *messages[20:30:2], messages[39].message_id,
-                            *messages[21:30:2]]
+        mixed: list[Any] = [
+            *messages[9::-1],
+            *messages[20:30:2],
+            messages[39].message_id,
+            *messages[21:30:2],
+        ]
         await consumer.acknowledge_many(mixed)
         with pytest.raises(InvalidArgument):
             consumer.acknowledge_many([messages[10], messages[11], None, messages[12]])  # type: ignore[list-item]
@@ -281,8 +286,12 @@ async def test_what_is_not_there(client: Client) -> None:
 
 
 NO_MESSAGES = [
-    MessageId.earliest, MessageId.latest, MessageId(-1, 7, -1, 0), MessageId(-1, 1 << 64, 0, 0),
-    MessageId(-1, 7, 0, 1 << 30), "7:0",
+    MessageId.earliest,
+    MessageId.latest,
+    MessageId(-1, 7, -1, 0),
+    MessageId(-1, 1 << 64, 0, 0),
+    MessageId(-1, 7, 0, 1 << 30),
+    "7:0",
 ]
 
 
@@ -297,7 +306,9 @@ async def test_what_is_no_messages_id_is_refused_and_disturbs_nothing(
     claim = consumer.acknowledge(message)
 
     for settle in (
-        consumer.acknowledge, consumer.acknowledge_cumulative, consumer.negative_acknowledge,
+        consumer.acknowledge,
+        consumer.acknowledge_cumulative,
+        consumer.negative_acknowledge,
     ):
         with pytest.raises(InvalidArgument):
             settle(no_message)
@@ -387,9 +398,7 @@ async def test_a_reader_from_a_message(client: Client) -> None:
     assert (await reader.read_next(5000)).data == b"000007"
 
 
-async def test_a_reader_from_the_end_misses_nothing(
-    client: Client, cluster: MemoryCluster
-) -> None:
+async def test_a_reader_from_the_end_misses_nothing(client: Client, cluster: MemoryCluster) -> None:
     await publish(client, numbered(3))
     reader = await client.create_reader("t", MessageId.latest)
     assert not await reader.has_message_available()
@@ -401,7 +410,8 @@ async def test_a_reader_from_the_end_misses_nothing(
 
 async def test_a_damaged_entry_costs_no_permits(client: Client) -> None:
     consumer = await client.subscribe(
-        "damaged", "s", initial_position=EARLIEST, receiver_queue_size=1)
+        "damaged", "s", initial_position=EARLIEST, receiver_queue_size=1
+    )
     async with await client.create_producer("damaged", batching_enabled=False) as producer:
         for _ in range(3):
             await producer.send(b"x")

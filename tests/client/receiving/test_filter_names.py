@@ -13,23 +13,35 @@ from magnetar.cli.messaging.filters import (
 )
 
 
-@pytest.mark.parametrize(("text", "doubtful"), [
-    ("Tag = 'a' AND price > 1", ["Tag"]), ("publishTime > 0 OR SEQUENCE_ID = 1", [
-        "publishTime", "SEQUENCE_ID"]),
-    ("tags IN ('a')", ["tags"]), ("JMSPriority > 4", ["JMSPriority"]),
-    ("TAGS = 'a' AND KEYS = 'b'", []), ("tag = 'Tag' AND \"Tag\" = 'x'", []),
-    ("price > 100 AND region IN ('eu', 'us') AND keyboard = 'de'", []), ("", []),
-])
+@pytest.mark.parametrize(
+    ("text", "doubtful"),
+    [
+        ("Tag = 'a' AND price > 1", ["Tag"]),
+        ("publishTime > 0 OR SEQUENCE_ID = 1", ["publishTime", "SEQUENCE_ID"]),
+        ("tags IN ('a')", ["tags"]),
+        ("JMSPriority > 4", ["JMSPriority"]),
+        ("TAGS = 'a' AND KEYS = 'b'", []),
+        ("tag = 'Tag' AND \"Tag\" = 'x'", []),
+        ("price > 100 AND region IN ('eu', 'us') AND keyboard = 'de'", []),
+        ("", []),
+    ],
+)
 def test_names_are_doubtful_that_nearly_mean_what_a_message_has(
     text: str, doubtful: list[str]
 ) -> None:
     assert doubtful_names(text) == doubtful
 
 
-@pytest.mark.parametrize(("text", "doubtful"), [
-    ('region = "eu"', ["eu"]), ('region IN ("eu", "us")', ["eu", "us"]),
-    ('"two words" = 1 AND "key" = \'a\'', []), ("name = 'the \"eu\"'", []), ("a = 'x'", []),
-])
+@pytest.mark.parametrize(
+    ("text", "doubtful"),
+    [
+        ('region = "eu"', ["eu"]),
+        ('region IN ("eu", "us")', ["eu", "us"]),
+        ('"two words" = 1 AND "key" = \'a\'', []),
+        ("name = 'the \"eu\"'", []),
+        ("a = 'x'", []),
+    ],
+)
 def test_text_in_double_quotes_is_doubtful_where_a_name_needs_none(
     text: str, doubtful: list[str]
 ) -> None:
@@ -45,7 +57,8 @@ def test_warnings_say_how_text_and_several_tags_are_written(
 
     assert capsys.readouterr().err.splitlines() == [
         "--filter: \"eu\" is the property eu; text is written 'eu'",
-        "--tags: a comma is part of a tag; for any of several write 'order || refund'"]
+        "--tags: a comma is part of a tag; for any of several write 'order || refund'",
+    ]
 
 
 def test_a_warning_says_what_there_is_and_changes_nothing(

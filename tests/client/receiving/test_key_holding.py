@@ -26,8 +26,12 @@ async def publish(client: Client, count: int, batching: bool) -> None:
 
 async def subscribe(client: Client, name: str = "s", **options: Any) -> Consumer:
     return await client.subscribe(
-        "t", name, initial_position=EARLIEST, redelivery_backoff=[60],
-        **{"consumer_type": ConsumerType.KeyShared, **options})
+        "t",
+        name,
+        initial_position=EARLIEST,
+        redelivery_backoff=[60],
+        **{"consumer_type": ConsumerType.KeyShared, **options},
+    )
 
 
 async def drain(consumer: Consumer) -> list[str]:
@@ -119,9 +123,15 @@ async def test_what_was_under_way_when_it_failed_comes_behind_it(
     consumer = await subscribe(client)
     failed = await consumer.receive(5000)
     # The broker sends these before it hears of the failure.
-    cluster.topic("t").append(encode_batch(
-        "p", 0, [b"b0", b"a1", b"a2"], publish_time_ms=1,
-        columns=Columns(ordering_keys=["b", "a", "a"])))
+    cluster.topic("t").append(
+        encode_batch(
+            "p",
+            0,
+            [b"b0", b"a1", b"a2"],
+            publish_time_ms=1,
+            columns=Columns(ordering_keys=["b", "a", "a"]),
+        )
+    )
     consumer.negative_acknowledge(failed)
 
     others = await drain(consumer)
@@ -135,7 +145,8 @@ async def test_by_choice_without_or_with_another_type(client: Client) -> None:
     await publish(client, 30, True)
     passing = await subscribe(client, hold_failed_keys=False)
     holding = await subscribe(
-        client, "other", consumer_type=ConsumerType.Exclusive, hold_failed_keys=True)
+        client, "other", consumer_type=ConsumerType.Exclusive, hold_failed_keys=True
+    )
 
     passing.negative_acknowledge(await passing.receive(5000))
     holding.negative_acknowledge(await holding.receive(5000))

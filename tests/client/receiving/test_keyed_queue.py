@@ -30,15 +30,19 @@ class KeyedQueueMachine(RuleBasedStateMachine):
         count = len(self.keys[entry])
         skip = sum(1 << index for index in range(count) if index not in indexes)
         body = encode_prefix(Prefix(1, 1, 0)) + encode_batch(
-            "p", 0, [b"%d:%d" % (entry, index) for index in range(count)], publish_time_ms=1,
-            columns=Columns(ordering_keys=self.keys[entry]))
+            "p",
+            0,
+            [b"%d:%d" % (entry, index) for index in range(count)],
+            publish_time_ms=1,
+            columns=Columns(ordering_keys=self.keys[entry]),
+        )
         self.queue.add(Delivered(7, entry, body, skip.to_bytes((count + 7) // 8, "little")))
         self.waiting += [(entry, index) for index in indexes]
 
     def took(self, messages: list[Message]) -> None:
         places = [(message.entry.entry_id, message.index) for message in messages]
-        assert places == self.waiting[:len(places)]
-        del self.waiting[:len(places)]
+        assert places == self.waiting[: len(places)]
+        del self.waiting[: len(places)]
         self.in_hand += places
 
     @rule(keys=st.lists(st.sampled_from(KEYS), min_size=1, max_size=9))
@@ -76,7 +80,8 @@ class KeyedQueueMachine(RuleBasedStateMachine):
         key = message.ordering_key
         found = self.queue.withdraw_behind(message)
         behind = [
-            (entry, index) for entry, index in self.waiting
+            (entry, index)
+            for entry, index in self.waiting
             if key is not None and self.keys[entry][index] == key and (entry, index) > place
         ]
         assert Counter(places_of(found)) == Counter(behind)
@@ -100,18 +105,24 @@ class KeyedQueueMachine(RuleBasedStateMachine):
         assert self.queue.count == len(self.waiting)
         listed = [
             (entry.entry_id, index)
-            for places in self.queue._of_key.values() for entry, index in places]
+            for places in self.queue._of_key.values()
+            for entry, index in places
+        ]
         assert sorted(listed) == sorted(
-            (entry, index) for entry, index in self.waiting if self.keys[entry][index])
+            (entry, index) for entry, index in self.waiting if self.keys[entry][index]
+        )
         for key, places in self.queue._of_key.items():
             assert [(entry.entry_id, index) for entry, index in places] == [
-                (entry, index) for entry, index in self.waiting if self.keys[entry][index] == key]
+                (entry, index) for entry, index in self.waiting if self.keys[entry][index] == key
+            ]
 
 
 def places_of(found: dict[tuple[int, int], int]) -> list[tuple[int, int]]:
     return [
-        (entry, index) for (_, entry), bits in found.items()
-        for index in range(bits.bit_length()) if bits >> index & 1
+        (entry, index)
+        for (_, entry), bits in found.items()
+        for index in range(bits.bit_length())
+        if bits >> index & 1
     ]
 
 

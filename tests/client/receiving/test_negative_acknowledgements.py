@@ -60,21 +60,30 @@ async def test_it_comes_again_after_the_default_delay_and_counts(
     assert numbers(again) == [1, 3]
     assert [message.redelivery_count for message in again] == [1, 1]
     assert {(asked.delay_ms, asked.reason) for asked in subscription(cluster).negatives} == {
-        (1000, "no stock"), (1000, "")}
+        (1000, "no stock"),
+        (1000, ""),
+    }
 
 
-@pytest.mark.parametrize("backoff, delays", [
-    ([1, 5, timedelta(seconds=30)], [1000, 5000, 30_000, 30_000]),
-    (RedeliveryBackoff(0.5, 3), [500, 1000, 2000, 3000]),
-    (None, [70, 70, 70, 70]),
-])
+@pytest.mark.parametrize(
+    "backoff, delays",
+    [
+        ([1, 5, timedelta(seconds=30)], [1000, 5000, 30_000, 30_000]),
+        (RedeliveryBackoff(0.5, 3), [500, 1000, 2000, 3000]),
+        (None, [70, 70, 70, 70]),
+    ],
+)
 async def test_the_delay_grows_with_the_failures(
     client: Client, cluster: MemoryCluster, backoff: object, delays: list[int]
 ) -> None:
     await publish(client, 1)
     consumer = await client.subscribe(
-        "t", "s", initial_position=EARLIEST, redelivery_backoff=backoff,
-        negative_ack_redelivery_delay_ms=70)
+        "t",
+        "s",
+        initial_position=EARLIEST,
+        redelivery_backoff=backoff,
+        negative_ack_redelivery_delay_ms=70,
+    )
     for _ in delays:
         [message] = await receive(consumer, 1)
         consumer.negative_acknowledge(message)
@@ -88,8 +97,7 @@ async def test_a_delay_given_with_the_message_counts_more(
     client: Client, cluster: MemoryCluster
 ) -> None:
     await publish(client, 2)
-    consumer = await client.subscribe(
-        "t", "s", initial_position=EARLIEST, redelivery_backoff=[9])
+    consumer = await client.subscribe("t", "s", initial_position=EARLIEST, redelivery_backoff=[9])
     messages = await receive(consumer, 2)
 
     consumer.negative_acknowledge(messages[0], 0)
@@ -145,9 +153,9 @@ async def test_a_failure_without_a_link_keeps_its_delay(
     subscription(cluster).release()
 
     assert numbers(await receive(consumer, 1)) == [1]
-    assert [
-        (asked.delay_ms, asked.reason) for asked in subscription(cluster).negatives
-    ] == [(60_000, "no link")]
+    assert [(asked.delay_ms, asked.reason) for asked in subscription(cluster).negatives] == [
+        (60_000, "no link")
+    ]
 
 
 async def test_everything_unacknowledged_comes_again(client: Client) -> None:
@@ -163,9 +171,7 @@ async def test_everything_unacknowledged_comes_again(client: Client) -> None:
     assert [message.redelivery_count for message in again] == [1, 1, 1, 0, 0]
 
 
-async def test_a_late_acknowledgement_still_counts(
-    client: Client, cluster: MemoryCluster
-) -> None:
+async def test_a_late_acknowledgement_still_counts(client: Client, cluster: MemoryCluster) -> None:
     await publish(client, 1)
     consumer = await client.subscribe("t", "s", initial_position=EARLIEST)
     [message] = await receive(consumer, 1)
@@ -186,7 +192,8 @@ async def test_many_reasons_all_arrive(client: Client, cluster: MemoryCluster) -
 
     assert sorted(numbers(await receive(consumer, 2500))) == list(range(2500))
     assert {asked.reason for asked in subscription(cluster).negatives} == {
-        f"reason {number}" for number in range(2500)}
+        f"reason {number}" for number in range(2500)
+    }
 
 
 async def test_what_cannot_be(client: Client) -> None:
@@ -223,7 +230,7 @@ def test_a_steady_backoff_needs_no_count() -> None:
 
 
 def test_what_is_given_back_without_a_link_is_kept_up_to_a_bound_and_told_beyond(
-    caplog: pytest.LogCaptureFixture
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     terms, negatives = Terms(60_000, "no stock"), NegativeAcknowledger("orders")
     for entry in range(KEPT_ENTRIES):
@@ -255,6 +262,11 @@ def test_what_the_broker_left_here_is_still_given_back_and_the_rest_kept() -> No
     request = pb.ConsumeRequest()
     negatives.fill(request, 1)
     assert [(one.entry_id, one.batch_indexes) for one in request.negative[0].positions] == [
-        (0, b"\x02"), (1, b"\x04")]
+        (0, b"\x02"),
+        (1, b"\x04"),
+    ]
     assert [list(negatives.take_kept((1, entry), 0b111)) for entry in range(3)] == [
-        [(terms, 0b100)], [(terms, 0b011)], [(terms, 0b1)]]
+        [(terms, 0b100)],
+        [(terms, 0b011)],
+        [(terms, 0b1)],
+    ]

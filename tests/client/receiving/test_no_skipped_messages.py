@@ -58,6 +58,7 @@ async def test_a_blocking_client_runs_a_coroutine_function_behind_a_plain_decora
         ran = threading.Event()
         with magnetar.sync.Client(url) as client:
             with pytest.raises(InvalidArgument, match="generator"):
+
                 @client.on(TOPIC, "other")
                 def lazy(message):
                     yield message
@@ -122,8 +123,13 @@ async def test_stops_that_cancel_a_handler_make_no_dead_letter():
         counts = asyncio.Queue()
 
         @here.client.on(
-            TOPIC, "s", initial_position=EARLIEST, stop_timeout_s=0,
-            dead_letter_policy=DeadLetterPolicy(2), negative_ack_redelivery_delay_ms=0)
+            TOPIC,
+            "s",
+            initial_position=EARLIEST,
+            stop_timeout_s=0,
+            dead_letter_policy=DeadLetterPolicy(2),
+            negative_ack_redelivery_delay_ms=0,
+        )
         async def handle(message):
             counts.put_nowait(message.redelivery_count)
             await asyncio.Event().wait()
@@ -139,6 +145,7 @@ async def test_a_blocking_handler_does_not_wait_for_the_thread_of_a_cancelled_ca
     def work(url):
         first, second, end = (threading.Event() for _ in range(3))
         with magnetar.sync.Client(url) as client:
+
             @client.on(TOPIC, "s", initial_position=EARLIEST, stop_timeout_s=0)
             def handle(_message):
                 if first.is_set():
@@ -218,7 +225,8 @@ async def test_a_late_cumulative_acknowledgement_of_a_puller_does_not_undo_a_see
     async with site(0) as here:
         await here.send(20)
         puller = await here.client.create_puller(
-            TOPIC, "s", consumer_type=ConsumerType.Exclusive, initial_position=EARLIEST)
+            TOPIC, "s", consumer_type=ConsumerType.Exclusive, initial_position=EARLIEST
+        )
         last = (await pull(puller, 20))[-1]
         await here.admin.subscriptions.seek(TOPIC, "s", EARLIEST)
         await puller.acknowledge_cumulative(last)
@@ -237,8 +245,11 @@ async def test_a_message_of_another_topic_cannot_be_settled(partitions):
         puller = await here.client.create_puller(TOPIC, "p")
 
         for settle in (
-            consumer.acknowledge, consumer.acknowledge_cumulative, consumer.negative_acknowledge,
-            lambda one: consumer.acknowledge_many([one]), lambda one: consumer.give_back([one]),
+            consumer.acknowledge,
+            consumer.acknowledge_cumulative,
+            consumer.negative_acknowledge,
+            lambda one: consumer.acknowledge_many([one]),
+            lambda one: consumer.give_back([one]),
         ):
             with pytest.raises(InvalidArgument, match="is from persistent://public/default/other"):
                 settle(message)
@@ -253,8 +264,11 @@ async def test_late_acknowledgements_do_not_take_messages_out_of_a_replay(pulls)
         acknowledge = consumer.acknowledge if pulls else consumer.acknowledge_many
 
         async def receive():
-            return await pull(consumer, 20) if pulls else [
-                await consumer.receive(WAIT_MS) for _ in range(20)]
+            return (
+                await pull(consumer, 20)
+                if pulls
+                else [await consumer.receive(WAIT_MS) for _ in range(20)]
+            )
 
         await here.send(20)
         before = await receive()

@@ -20,9 +20,16 @@ from magnetar.receiving.receive_queue import ReceiveQueue
 from magnetar.wire.frames import Delivered
 
 BATCH = encode_batch(
-    "p", 10, [b"%d" % n for n in range(6)], publish_time_ms=1,
-    columns=Columns(properties=[{"n": str(n)} for n in range(6)], tags=list("abcdef"),
-                    event_times_ms=list(range(6)), ordering_keys=[f"k{n}" for n in range(6)]),
+    "p",
+    10,
+    [b"%d" % n for n in range(6)],
+    publish_time_ms=1,
+    columns=Columns(
+        properties=[{"n": str(n)} for n in range(6)],
+        tags=list("abcdef"),
+        event_times_ms=list(range(6)),
+        ordering_keys=[f"k{n}" for n in range(6)],
+    ),
 )
 PREFIX = encode_prefix(Prefix(1, 1, 0))
 
@@ -36,8 +43,17 @@ def test_everything_is_found_under_the_index_it_had() -> None:
 
     assert view.indexes == [2, 3, 5]
     for index in view.indexes:
-        for read in ("payload", "properties", "tag", "event_time_ms", "key", "sequence_id",
-                     "checksum", "partition_key", "deliver_at_ms"):
+        for read in (
+            "payload",
+            "properties",
+            "tag",
+            "event_time_ms",
+            "key",
+            "sequence_id",
+            "checksum",
+            "partition_key",
+            "deliver_at_ms",
+        ):
             assert getattr(view, read)(index) == getattr(whole, read)(index), read
 
 

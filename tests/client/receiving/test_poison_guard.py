@@ -18,8 +18,9 @@ VIEW = EntryView(encode_batch("p", 0, [b"x"], publish_time_ms=1))
 
 
 def message(number: int, *, suspect: bool = True, last_chance: bool = False) -> Message:
-    return Message(ReceivedEntry(
-        "t", -1, 1, number, VIEW, range(1), 0, 0, int(suspect), last_chance), 0)
+    return Message(
+        ReceivedEntry("t", -1, 1, number, VIEW, range(1), 0, 0, int(suspect), last_chance), 0
+    )
 
 
 class Queue:

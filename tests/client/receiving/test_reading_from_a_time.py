@@ -17,8 +17,7 @@ def _read_all(reader: Reader) -> list[bytes]:
 def _after_all(client: Client, topic: str) -> int:
     """A time at which every message of the topic is old."""
     messages = client.admin.messages
-    since = 1 + max(
-        messages.get(topic, last).append_timestamp for last in messages.last_ids(topic))
+    since = 1 + max(messages.get(topic, last).append_timestamp for last in messages.last_ids(topic))
     while time.time_ns() // 1_000_000 < since:
         time.sleep(0.001)
     return since

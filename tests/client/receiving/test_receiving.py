@@ -36,8 +36,8 @@ async def test_as_many_as_fit_into_so_many_bytes(client: Client) -> None:
 
 async def test_a_batch_waits_until_it_is_complete(client: Client) -> None:
     consumer = await client.subscribe(
-        "t", "s", initial_position=EARLIEST,
-        batch_receive_policy=BatchReceivePolicy(30, 0, 0))
+        "t", "s", initial_position=EARLIEST, batch_receive_policy=BatchReceivePolicy(30, 0, 0)
+    )
     waiting = asyncio.create_task(consumer.batch_receive())
     await publish(client, [b"%d" % number for number in range(20)])
     await consumer.last_message_id()
@@ -64,8 +64,7 @@ async def test_a_batch_is_complete_with_so_many_bytes(client: Client) -> None:
 
 async def test_a_batch_is_no_larger_than_the_receive_queue(client: Client) -> None:
     await publish(client, [b"x"] * 100)
-    consumer = await client.subscribe(
-        "t", "s", initial_position=EARLIEST, receiver_queue_size=20)
+    consumer = await client.subscribe("t", "s", initial_position=EARLIEST, receiver_queue_size=20)
 
     found = await consumer.batch_receive(BatchReceivePolicy(1000, 0, 0))
 
@@ -90,8 +89,7 @@ async def test_a_batch_has_a_limit() -> None:
 
 
 async def test_a_paused_consumer_is_sent_no_more(client: Client, cluster: MemoryCluster) -> None:
-    consumer = await client.subscribe(
-        "t", "s", initial_position=EARLIEST, receiver_queue_size=10)
+    consumer = await client.subscribe("t", "s", initial_position=EARLIEST, receiver_queue_size=10)
     await publish(client, [b"%d" % number for number in range(8)], False)
     first = await consumer.receive(5000)
     consumer.pause()

@@ -8,22 +8,37 @@ from magnetar.links.service_url import ServiceUrl
 from magnetar.runtime.network import Address, announced, bare_host
 
 
-@pytest.mark.parametrize(("text", "address"), [
-    ("broker1:6650", Address("broker1", 6650)),
-    (" broker1:6650 ", Address("broker1", 6650)),
-    ("[::1]:6650", Address("::1", 6650)),
-    ("::1:6650", Address("::1", 6650)),  # as release 0.1.0 stored it
-    ("[fe80::1%eth0]:6650", Address("fe80::1%eth0", 6650)),
-])
+@pytest.mark.parametrize(
+    ("text", "address"),
+    [
+        ("broker1:6650", Address("broker1", 6650)),
+        (" broker1:6650 ", Address("broker1", 6650)),
+        ("[::1]:6650", Address("::1", 6650)),
+        ("::1:6650", Address("::1", 6650)),  # as release 0.1.0 stored it
+        ("[fe80::1%eth0]:6650", Address("fe80::1%eth0", 6650)),
+    ],
+)
 def test_an_address_is_read_in_every_form(text: str, address: Address) -> None:
     assert Address.parse(text) == address
     assert Address.parse(str(address)) == address
 
 
-@pytest.mark.parametrize("text", [
-    "broker1", "broker1:", ":6650", "broker1:65536", "a b:1", "[::1]", "::1", "[broker1]:1",
-    "[::1:6650", "http://broker1:6650", "",
-])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "broker1",
+        "broker1:",
+        ":6650",
+        "broker1:65536",
+        "a b:1",
+        "[::1]",
+        "::1",
+        "[broker1]:1",
+        "[::1:6650",
+        "http://broker1:6650",
+        "",
+    ],
+)
 def test_anything_else_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="host:port"):
         Address.parse(text)
@@ -37,8 +52,7 @@ def test_who_leaves_the_brackets_out_is_told() -> None:
 def test_the_port_may_be_left_out_where_there_is_a_default() -> None:
     assert Address.parse("[::1]", 6650) == Address("::1", 6650)
     assert Address.parse("broker1", 6650) == Address("broker1", 6650)
-    assert ServiceUrl.parse("Magnetar://[::1],b:1, c/").addresses == (
-        "[::1]:6650", "b:1", "c:6650")
+    assert ServiceUrl.parse("Magnetar://[::1],b:1, c/").addresses == ("[::1]:6650", "b:1", "c:6650")
 
 
 def test_a_host_is_given_to_sockets_without_brackets() -> None:

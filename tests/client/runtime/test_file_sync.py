@@ -16,6 +16,7 @@ from metadata.embedded.store import Batch
 
 def fail_full_syncs(monkeypatch, number):
     """Return the descriptors that get a plain fsync."""
+
     def fail(_descriptor, _command):
         raise OSError(number, os.strerror(number))
 

@@ -30,10 +30,12 @@ async def test_all_interfaces_are_those_of_both_families() -> None:
     admin = await open_admin_port(runner, Address("::", 0))
     for host in ("127.0.0.1", "::1"):
         link = await TcpNetwork().connect(
-            Address(host, listener.address.port), peer.on_frame, peer.on_closed, 5)
+            Address(host, listener.address.port), peer.on_frame, peer.on_closed, 5
+        )
         link.close()
         async with (
-            aiohttp.ClientSession() as http, http.get(f"http://{Address(host, admin.port)}") as got,
+            aiohttp.ClientSession() as http,
+            http.get(f"http://{Address(host, admin.port)}") as got,
         ):
             assert got.status == 404
     await listener.close()
@@ -55,4 +57,5 @@ async def test_a_taken_port_is_named_with_its_option_and_how_to_find_who_has_it(
 def test_why_grpc_could_not_listen_is_found_out(taken: Address) -> None:
     assert "the port is taken; --port" in str(cannot_listen(taken, "--port"))
     assert "no interface of this machine has that address; --host" in str(
-        cannot_listen(Address("192.0.2.77", 0), "--port"))
+        cannot_listen(Address("192.0.2.77", 0), "--port")
+    )

@@ -34,7 +34,8 @@ def authority(tmp_path: Path) -> Authority:
 @asynccontextmanager
 async def echo_server(tls: TlsSettings | None) -> AsyncIterator[Address]:
     listener = await TcpNetwork(tls=tls and Tls(tls)).listen(
-        Address("127.0.0.1", 0), lambda link: (lambda frame: link.send(bytes(frame)), lambda: None))
+        Address("127.0.0.1", 0), lambda link: (lambda frame: link.send(bytes(frame)), lambda: None)
+    )
     try:
         yield listener.address
     finally:
@@ -45,7 +46,8 @@ async def exchange(address: Address, tls: TlsSettings | None) -> str:
     """How a frame travelled: `encrypted`, `plain` or `refused`."""
     events: asyncio.Queue[bytes | None] = asyncio.Queue()
     link = await TcpNetwork(tls=tls and Tls(tls)).connect(
-        address, lambda frame: events.put_nowait(bytes(frame)), lambda: events.put_nowait(None), 30)
+        address, lambda frame: events.put_nowait(bytes(frame)), lambda: events.put_nowait(None), 30
+    )
     link.send(FRAME)
     if await events.get() != FRAME:
         return "refused"
@@ -55,10 +57,16 @@ async def exchange(address: Address, tls: TlsSettings | None) -> str:
     return "encrypted" if encrypted else "plain"
 
 
-@pytest.mark.parametrize("client, server, outcome", [
-    (REQUIRED, REQUIRED, "encrypted"), (PERMISSIVE, PERMISSIVE, "encrypted"),
-    (None, PERMISSIVE, "plain"), (PERMISSIVE, None, "plain"), (None, REQUIRED, "refused"),
-])
+@pytest.mark.parametrize(
+    "client, server, outcome",
+    [
+        (REQUIRED, REQUIRED, "encrypted"),
+        (PERMISSIVE, PERMISSIVE, "encrypted"),
+        (None, PERMISSIVE, "plain"),
+        (PERMISSIVE, None, "plain"),
+        (None, REQUIRED, "refused"),
+    ],
+)
 async def test_modes(
     authority: Authority, client: TlsMode | None, server: TlsMode | None, outcome: str
 ) -> None:
@@ -115,9 +123,13 @@ def test_unusable_files_stop_the_start_with_advice(authority: Authority, tmp_pat
     good, other = authority.issue("s"), Authority(tmp_path / "other")
     locked = tmp_path / "locked.key"
     key = serialization.load_pem_private_key(Path(good.key).read_bytes(), None)
-    locked.write_bytes(key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8,
-        serialization.BestAvailableEncryption(b"password")))
+    locked.write_bytes(
+        key.private_bytes(
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.BestAvailableEncryption(b"password"),
+        )
+    )
     for files, advice in (
         (replace(good, certificate=str(tmp_path / "none")), "No such file"),
         (replace(good, certificate=good.key), "has no certificate"),
@@ -133,13 +145,16 @@ def test_unusable_files_stop_the_start_with_advice(authority: Authority, tmp_pat
             Tls(files, "localhost", calls_peers=True)
 
 
-@pytest.mark.parametrize("saved", [
-    lambda pem: codecs.BOM_UTF8 + pem.replace(b"\n", b"\r\n"),
-    lambda pem: "Bag Attributes: Zürich\n".encode() + pem.rstrip(),
-    lambda pem: pem.replace(b"\n", b"\r"),
-    lambda pem: f"Zürich\r\n{pem.decode()}".encode("utf-16"),
-    lambda pem: pem.decode().encode("utf-16-be"),
-])
+@pytest.mark.parametrize(
+    "saved",
+    [
+        lambda pem: codecs.BOM_UTF8 + pem.replace(b"\n", b"\r\n"),
+        lambda pem: "Bag Attributes: Zürich\n".encode() + pem.rstrip(),
+        lambda pem: pem.replace(b"\n", b"\r"),
+        lambda pem: f"Zürich\r\n{pem.decode()}".encode("utf-16"),
+        lambda pem: pem.decode().encode("utf-16-be"),
+    ],
+)
 async def test_files_as_people_save_them(
     authority: Authority, saved: Callable[[bytes], bytes]
 ) -> None:
@@ -157,10 +172,13 @@ async def test_an_intermediate_authority_will_do(authority: Authority, tmp_path:
         assert await exchange(address, files) == "encrypted"
 
 
-@pytest.mark.parametrize("name, key", [
-    ("P-521", ec.generate_private_key(ec.SECP521R1())),
-    ("Ed25519", ed25519.Ed25519PrivateKey.generate()),
-])
+@pytest.mark.parametrize(
+    "name, key",
+    [
+        ("P-521", ec.generate_private_key(ec.SECP521R1())),
+        ("Ed25519", ed25519.Ed25519PrivateKey.generate()),
+    ],
+)
 def test_keys_that_grpc_cannot_use_are_refused_at_start_and_renewal(
     authority: Authority, caplog: pytest.LogCaptureFixture, name: str, key: object
 ) -> None:

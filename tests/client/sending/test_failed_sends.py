@@ -34,7 +34,8 @@ async def test_messages_queued_in_a_fenced_producer_are_reported_once(
     async with place() as here:
         await here.create("t", partitions)
         await here.client.admin.policies.set(
-            {"backlog_quota_bytes": 100, "backlog_quota_policy": "producer_hold"}, topic="t")
+            {"backlog_quota_bytes": 100, "backlog_quota_policy": "producer_hold"}, topic="t"
+        )
         await here.client.subscribe("t", "s")
         client = Client(here.broker.url)
         producer = await client.create_producer("t", interceptors=interceptors)
@@ -124,12 +125,23 @@ async def test_produce_ends_at_a_refusal_while_its_input_is_still_open(partition
     async with place() as here:
         await here.create("t", partitions)
         await here.client.admin.policies.set(
-            {"backlog_quota_bytes": 100, "backlog_quota_policy": "producer_reject"}, topic="t")
+            {"backlog_quota_bytes": 100, "backlog_quota_policy": "producer_reject"}, topic="t"
+        )
         await here.client.subscribe("t", "s")
         await (await here.client.create_producer("t")).send(bytes(3000), partition_key="k")
         process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "magnetar", "produce", "t", "--key", "k", "--url",
-            here.broker.url, stdin=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE)
+            sys.executable,
+            "-m",
+            "magnetar",
+            "produce",
+            "t",
+            "--key",
+            "k",
+            "--url",
+            here.broker.url,
+            stdin=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE,
+        )
         try:
             process.stdin.write(b"refused\n")
             errors = await asyncio.wait_for(process.stderr.read(), 30)

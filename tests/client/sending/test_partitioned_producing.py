@@ -80,9 +80,9 @@ async def test_the_same_key_goes_to_the_partition_that_its_hash_names(client: Cl
     producer = await partitioned(client)
 
     keys = [f"key-{number % 20}" for number in range(200)]
-    ids = [await ticket for ticket in [
-        producer.send(key.encode(), partition_key=key) for key in keys
-    ]]
+    ids = [
+        await ticket for ticket in [producer.send(key.encode(), partition_key=key) for key in keys]
+    ]
 
     assert [one.partition for one in ids] == [murmur3_32(key) % 8 for key in keys]
     for partition in range(8):
@@ -100,9 +100,7 @@ async def test_the_hash_can_be_that_of_java(client: Client) -> None:
 
 
 @pytest.mark.parametrize("many", [False, True])
-async def test_messages_without_a_key_fill_all_partitions_alike(
-    client: Client, many: bool
-) -> None:
+async def test_messages_without_a_key_fill_all_partitions_alike(client: Client, many: bool) -> None:
     producer = await partitioned(client)
     if many:
         ids = await (await producer.send_many([b"%d" % number for number in range(80_000)]))
@@ -153,7 +151,8 @@ async def test_slow_messages_go_round_one_by_one(client: Client) -> None:
 
 async def test_all_go_to_one_partition_where_that_is_asked_for(client: Client) -> None:
     producer = await partitioned(
-        client, producer_name="p", message_routing_mode=PartitionsRoutingMode.UseSinglePartition)
+        client, producer_name="p", message_routing_mode=PartitionsRoutingMode.UseSinglePartition
+    )
 
     ids = [await producer.send(b"x") for _ in range(20)]
     ids += await (await producer.send_many([b"x"] * 500))
@@ -165,7 +164,8 @@ async def test_all_go_to_one_partition_where_that_is_asked_for(client: Client) -
 
 async def test_a_router_decides_of_everything(client: Client) -> None:
     producer = await partitioned(
-        client, message_router=lambda message, count: len(message.content) % count)
+        client, message_router=lambda message, count: len(message.content) % count
+    )
 
     ids = [await producer.send(b"x" * size, partition_key="k") for size in range(10)]
     ids += await (await producer.send_many([b"y" * size for size in range(20)]))
@@ -181,7 +181,7 @@ async def test_a_named_run_repeated_is_stored_once(client: Client, broker: Serve
     for _ in range(2):
         producer = await partitioned(client, producer_name="run", initial_sequence_id=-1)
         for start in range(0, 3_000, 500):
-            await producer.send_many(messages[start:start + 500])
+            await producer.send_many(messages[start : start + 500])
         await producer.close()
 
     for partition in range(8):
@@ -193,7 +193,8 @@ async def test_sequence_ids_decide_where_there_is_no_key(client: Client) -> None
     for _ in range(2):
         producer = await partitioned(client, producer_name="p", initial_sequence_id=-1)
         ids = [
-            await ticket for ticket in [
+            await ticket
+            for ticket in [
                 producer.send(b"%d" % number, sequence_id=number) for number in range(100)
             ]
         ]
@@ -216,7 +217,8 @@ async def test_new_partitions_are_used_once_they_are_seen(client: Client, broker
     assert before == [murmur3_32(key) % 8 for key in keys]
     assert after == [murmur3_32(key) % 12 for key in keys]
     assert {one.partition for one in await (await producer.send_many([b"x"] * 12_000))} == set(
-        range(12))
+        range(12)
+    )
 
 
 async def test_the_limit_in_bytes_holds_for_all_partitions_together(client: Client) -> None:
@@ -286,9 +288,9 @@ async def test_one_producer_can_have_all_partitions_for_itself(client: Client) -
         await partitioned(client)
 
     waiting = asyncio.create_task(
-        partitioned(client, access_mode=ProducerAccessMode.WaitForExclusive))
-    also = asyncio.create_task(
-        partitioned(client, access_mode=ProducerAccessMode.WaitForExclusive))
+        partitioned(client, access_mode=ProducerAccessMode.WaitForExclusive)
+    )
+    also = asyncio.create_task(partitioned(client, access_mode=ProducerAccessMode.WaitForExclusive))
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.05):
             await asyncio.shield(waiting)
@@ -303,7 +305,8 @@ async def test_a_topic_that_cannot_be_opened_leaves_nothing_open(
     client: Client, broker: Served
 ) -> None:
     held = await client.create_producer(
-        "orders-partition-3", access_mode=ProducerAccessMode.Exclusive)
+        "orders-partition-3", access_mode=ProducerAccessMode.Exclusive
+    )
 
     with pytest.raises(ProducerBusy):
         await partitioned(client)
@@ -321,8 +324,11 @@ async def test_watches_of_many_producers_share_one_stream(client: Client, broker
         await broker.node.broker.catalog.create_topic(TopicName.parse(f"t{number}"), 2)
     producers = [await client.create_producer(f"t{number}") for number in range(5)]
     watches = broker.node.broker.topic_watches
-    await until(lambda: any(
-        len(one.names) == 5 for watch in watches._namespaces.values() for one in watch.watchers))
+    await until(
+        lambda: any(
+            len(one.names) == 5 for watch in watches._namespaces.values() for one in watch.watchers
+        )
+    )
 
     assert watches.watchers == 1
     await broker.node.broker.catalog.grow_topic(TopicName.parse("t4"), 3)
@@ -333,7 +339,8 @@ async def test_watches_of_many_producers_share_one_stream(client: Client, broker
 async def test_a_batch_that_was_encoded_goes_where_its_key_names(client: Client) -> None:
     producer = await partitioned(client, producer_name="copy")
     batch = encode_batch(
-        "copy", 7, [b"a", b"b"], publish_time_ms=1, columns=Columns(partition_keys=["k1", "k1"]))
+        "copy", 7, [b"a", b"b"], publish_time_ms=1, columns=Columns(partition_keys=["k1", "k1"])
+    )
 
     ids = await producer.send_batch(batch)
 

@@ -74,8 +74,9 @@ def test_one_more_goes_out_once_it_has_enough() -> None:
 
 def test_full_batches_go_out_up_to_the_depth_and_frames_have_a_bound() -> None:
     size = 100
-    core = opened(ProducerLimits(
-        batch_bytes=size + OVERHEAD_BYTES, frame_bytes=500, batches_in_flight=5))
+    core = opened(
+        ProducerLimits(batch_bytes=size + OVERHEAD_BYTES, frame_bytes=500, batches_in_flight=5)
+    )
     core.add_many([bytes(size)] * 9)
 
     assert [len(core.next_batches()) for _ in range(4)] == [3, 2, 0, 0]
@@ -86,8 +87,15 @@ def test_batches_of_small_messages_keep_to_the_limit_of_the_topic(many: bool) ->
     core = ProducerCore(StoppedClock(), ProducerLimits(batches_in_flight=1_000))
     core.opened("p" * 200, 1, -1, 1_024)
     options = Options(
-        {"k": "v"}, "partition", "ordering", 1, 2, "tag", 3,
-        sum(map(len, ("k", "v", "partition", "ordering", "tag"))))
+        {"k": "v"},
+        "partition",
+        "ordering",
+        1,
+        2,
+        "tag",
+        3,
+        sum(map(len, ("k", "v", "partition", "ordering", "tag"))),
+    )
     if many:
         core.add_many([b"x"] * 200)
     else:
@@ -168,8 +176,10 @@ def test_no_batch_straddles_what_was_stored_before() -> None:
     core.add(b"later", sequence_id=20)
 
     batches = [EntryView(batch) for _ in range(3) for batch in core.next_batches()]
-    assert [(view.header.first_sequence_id, view.header.last_sequence_id)
-            for view in batches] == [(0, 4), (5, 20)]
+    assert [(view.header.first_sequence_id, view.header.last_sequence_id) for view in batches] == [
+        (0, 4),
+        (5, 20),
+    ]
 
 
 def test_failing_settles_everything_oldest_first() -> None:
@@ -206,7 +216,8 @@ class Broker:
 @given(st.data())
 def test_nothing_is_lost_doubled_or_reordered(data: st.DataObject) -> None:
     limits = ProducerLimits(
-        batch_bytes=200, frame_bytes=500, queue_bytes=2000, batches_in_flight=4, eager_batches=2)
+        batch_bytes=200, frame_bytes=500, queue_bytes=2000, batches_in_flight=4, eager_batches=2
+    )
     core, broker = opened(limits), Broker()
     sent: list[bytes] = []
     settled: list[Batch] = []
@@ -218,9 +229,9 @@ def test_nothing_is_lost_doubled_or_reordered(data: st.DataObject) -> None:
         elif step == "add_many":
             wanted = [b"%d" % (len(sent) + number) for number in range(12)]
             placed = core.add_many(wanted)
-            sent += wanted[:sum(count for _, _, count in placed)]
+            sent += wanted[: sum(count for _, _, count in placed)]
         elif step == "break":
-            for batch in core.next_batches()[:data.draw(st.integers(0, 3))]:
+            for batch in core.next_batches()[: data.draw(st.integers(0, 3))]:
                 broker.take(batch)
             core.disconnected()
             core.opened("p", 1, broker.last, 1000)
@@ -251,8 +262,8 @@ class Slow(ProducerCore):
 @pytest.mark.parametrize("seed", range(20))
 def test_the_short_way_into_the_open_batch_leads_to_the_same_batches(seed: int) -> None:
     limits = ProducerLimits(
-        batch_bytes=400, batch_messages=5, queue_bytes=2_000, batches_in_flight=3,
-        eager_bytes=200)
+        batch_bytes=400, batch_messages=5, queue_bytes=2_000, batches_in_flight=3, eager_bytes=200
+    )
 
     def life(core: ProducerCore) -> list[object]:
         chance, seen = random.Random(seed), list[object]()

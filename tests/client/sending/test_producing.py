@@ -51,13 +51,12 @@ async def test_sends_of_one_turn_of_the_loop_share_a_batch(
     assert len(cluster.topic("t").entries) == 1
 
 
-async def test_options_are_stored_with_the_message(
-    client: Client, cluster: MemoryCluster
-) -> None:
+async def test_options_are_stored_with_the_message(client: Client, cluster: MemoryCluster) -> None:
     async with await client.create_producer("t") as producer:
         producer.send(b"plain")
         producer.send(
-            b"full", {"a": "1"}, partition_key="pk", ordering_key="ok", event_timestamp=99)
+            b"full", {"a": "1"}, partition_key="pk", ordering_key="ok", event_timestamp=99
+        )
         producer.send(b"later", sequence_id=40)
         await producer.flush()
         assert producer.last_sequence_id == 40
@@ -90,9 +89,17 @@ async def test_a_time_to_live_is_stored_with_the_message(
 
 async def test_many_get_the_same_options(client: Client, cluster: MemoryCluster) -> None:
     async with await client.create_producer("t") as producer:
-        await (await producer.send_many(
-            [b"x", b"y"], {"a": "1"}, "tag", 9, partition_key="k", ordering_key="o",
-            event_timestamp=99))
+        await (
+            await producer.send_many(
+                [b"x", b"y"],
+                {"a": "1"},
+                "tag",
+                9,
+                partition_key="k",
+                ordering_key="o",
+                event_timestamp=99,
+            )
+        )
 
     [view] = map(EntryView, cluster.topic("t").entries)
     for index in range(2):
@@ -102,11 +109,20 @@ async def test_many_get_the_same_options(client: Client, cluster: MemoryCluster)
         assert view.expires_after_ms(index) == 9_000
 
 
-@pytest.mark.parametrize("given", [
-    {"deliver_at": 1.7e12}, {"deliver_at": "1"}, {"deliver_at": -1}, {"event_timestamp": 0.5},
-    {"partition_key": 0}, {"ordering_key": b"k"}, {"sequence_id": 0.5}, {"deliver_after": "1"},
-    {"deliver_at": 1, "deliver_after": 1},
-])
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"deliver_at": 1.7e12},
+        {"deliver_at": "1"},
+        {"deliver_at": -1},
+        {"event_timestamp": 0.5},
+        {"partition_key": 0},
+        {"ordering_key": b"k"},
+        {"sequence_id": 0.5},
+        {"deliver_after": "1"},
+        {"deliver_at": 1, "deliver_after": 1},
+    ],
+)
 async def test_a_bad_option_is_refused_and_does_no_harm(
     client: Client, cluster: MemoryCluster, given: dict[str, Any]
 ) -> None:
@@ -133,8 +149,9 @@ async def test_no_loss_no_duplicate_no_reorder(
     topic = cluster.topic("t")
     assert topic.payloads() == payloads
     assert ids == sorted(set(ids))
-    assert [EntryView(topic.entries[found.entry_id]).payload(found.batch_index)
-            for found in ids] == payloads
+    assert [
+        EntryView(topic.entries[found.entry_id]).payload(found.batch_index) for found in ids
+    ] == payloads
 
 
 async def test_links_dropped_all_the_time(client: Client, cluster: MemoryCluster) -> None:
@@ -199,9 +216,7 @@ async def test_a_second_session_goes_on_from_the_last_sequence_id(
     assert cluster.topic("t").payloads() == numbered(5) * 2
 
 
-async def test_a_full_queue_refuses_and_ready_waits(
-    client: Client, cluster: MemoryCluster
-) -> None:
+async def test_a_full_queue_refuses_and_ready_waits(client: Client, cluster: MemoryCluster) -> None:
     cluster.hold_receipts = asyncio.Event()
     producer = await client.create_producer("t", max_pending_bytes=1000)
     with pytest.raises(ProducerQueueFull):
@@ -270,13 +285,12 @@ async def test_a_message_above_the_quota_fails_alone_and_may_be_sent_again(
 
     assert cluster.topic("t").payloads() == [b"0", b"2", b"1", b"3"]
     # The number of what was refused last is free again, that of what others came after is not.
-    assert [EntryView(entry).sequence_id(0) for entry in cluster.topic("t").entries] == [
-        0, 2, 3, 9]
+    assert [EntryView(entry).sequence_id(0) for entry in cluster.topic("t").entries] == [0, 2, 3, 9]
 
 
-@pytest.mark.parametrize(("code", "kind"), [
-    ("TOPIC_TERMINATED", TopicTerminated), ("PRODUCER_FENCED", ProducerFenced),
-])
+@pytest.mark.parametrize(
+    ("code", "kind"), [("TOPIC_TERMINATED", TopicTerminated), ("PRODUCER_FENCED", ProducerFenced)]
+)
 async def test_a_refusal_for_ever_ends_the_producer(
     client: Client, cluster: MemoryCluster, code: str, kind: type[Exception]
 ) -> None:
@@ -294,7 +308,7 @@ async def test_a_refusal_for_ever_ends_the_producer(
 
 
 async def test_closing_without_a_send_timeout_does_not_wait_for_ever(
-    cluster: MemoryCluster
+    cluster: MemoryCluster,
 ) -> None:
     cluster.hold_receipts = asyncio.Event()
     async with Client(cluster.url, operation_timeout_seconds=0.2) as client:
@@ -338,9 +352,7 @@ async def test_flush_does_not_repeat_what_a_ticket_told(
     await producer.flush()
 
 
-async def test_a_message_expires_with_all_behind_it(
-    client: Client, cluster: MemoryCluster
-) -> None:
+async def test_a_message_expires_with_all_behind_it(client: Client, cluster: MemoryCluster) -> None:
     cluster.hold_receipts = asyncio.Event()
     producer = await client.create_producer("t", send_timeout_millis=500)
     tickets = [producer.send(b"a"), producer.send(b"b")]
@@ -361,9 +373,7 @@ async def test_a_closed_producer_says_so(client: Client) -> None:
         producer.send(b"")
 
 
-async def test_a_link_lost_in_the_goodbye_ends_it(
-    client: Client, cluster: MemoryCluster
-) -> None:
+async def test_a_link_lost_in_the_goodbye_ends_it(client: Client, cluster: MemoryCluster) -> None:
     cluster.lose_goodbyes = True
     producer = await client.create_producer("t")
 

@@ -43,13 +43,14 @@ async def test_a_repeated_message_keeps_its_id(first, end, options, reloaded):
         producer = await here.client.create_producer("t", "p", initial_sequence_id=first - 1)
         again = await (await producer.send_many(LINES[first:end], **options))
 
-        assert again[:10 - first] == ids[first:end]
+        assert again[: 10 - first] == ids[first:end]
         if options:
             assert await producer.cancel(again[0]) is ScheduleOutcome.CANCELLED
 
 
-@pytest.mark.parametrize(("repeated", "known"), [
-    ([0, 2, 4], True), ([2, 4], False), ([0, 4], False)])
+@pytest.mark.parametrize(
+    ("repeated", "known"), [([0, 2, 4], True), ([2, 4], False), ([0, 4], False)]
+)
 async def test_part_of_a_batch_with_gaps_never_gets_the_id_of_another_message(repeated, known):
     async def send(numbers):
         async with await here.client.create_producer("t", "p") as producer:
@@ -130,10 +131,18 @@ async def by_sequence_id(producer, lines):
 REPEATABLE = {"initial_sequence_id": -1}
 
 
-@pytest.mark.parametrize(("send", "options"), [
-    (in_turns, REPEATABLE), (by_key, REPEATABLE), (by_sequence_id, {}),
-    (in_turns, {**REPEATABLE, "message_routing_mode": PartitionsRoutingMode.UseSinglePartition}),
-])
+@pytest.mark.parametrize(
+    ("send", "options"),
+    [
+        (in_turns, REPEATABLE),
+        (by_key, REPEATABLE),
+        (by_sequence_id, {}),
+        (
+            in_turns,
+            {**REPEATABLE, "message_routing_mode": PartitionsRoutingMode.UseSinglePartition},
+        ),
+    ],
+)
 async def test_an_import_that_is_repeated_after_growth_stores_each_line_once(send, options):
     async with place() as here:
         name = await here.create("t", 2)
@@ -159,7 +168,8 @@ async def test_growth_during_an_import_does_not_change_its_partitions(caplog):
     assert caplog.text.count("keeps to 2 of 3 partitions") == 1
 
 
-@pytest.mark.parametrize(("found", "partitions"), [
-    ([2, 2, 3], 2), ([3, 2, 3], 3), ([0, 0, 3], 2), ([0, 0, 0], 3)])
+@pytest.mark.parametrize(
+    ("found", "partitions"), [([2, 2, 3], 2), ([3, 2, 3], 3), ([0, 0, 3], 2), ([0, 0, 0], 3)]
+)
 def test_the_first_partitions_of_a_name_are_known_also_from_an_earlier_release(found, partitions):
     assert first_partitions(found) == partitions

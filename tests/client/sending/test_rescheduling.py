@@ -11,11 +11,7 @@ import pytest
 
 from magnetar import Client, InitialPosition, ProducerInterceptor, ScheduledId, ScheduleOutcome
 from magnetar.admin.schedule_values import ScheduledMessage
-from magnetar.errors import (
-    AlreadyClosed,
-    ConnectionFailed,
-    InvalidArgument,
-)
+from magnetar.errors import AlreadyClosed, ConnectionFailed, InvalidArgument
 from magnetar.links.connection import Connections, LinkLost
 from magnetar.sending.intercepted_producer import (
     InterceptedPartitionedProducer,
@@ -87,8 +83,7 @@ async def test_how_much_later_is_counted_by_the_broker() -> None:
 
 async def test_what_was_delivered_stays() -> None:
     async with served() as (_, client):
-        consumer = await client.subscribe(
-            "orders", "s", initial_position=InitialPosition.Earliest)
+        consumer = await client.subscribe("orders", "s", initial_position=InitialPosition.Earliest)
         producer = await client.create_producer("orders")
         sent = await scheduled(producer)
         assert await producer.reschedule(sent, deliver_at=0) is MOVED
@@ -140,11 +135,13 @@ async def test_many_are_delayed_at_once(
         assert set(found) == {*later, *keyed} and len(found) == 18
         assert {found[one].deliver_at_ms for one in found if one in later} == {at_ms}
         assert {(one.partition, found[one].key) for one in found if one in keyed} == {
-            (keyed[0].partition, "k")}
+            (keyed[0].partition, "k")
+        }
 
 
 @pytest.mark.parametrize(
-    ("partitions", "kind"), [(0, InterceptedProducer), (2, InterceptedPartitionedProducer)])
+    ("partitions", "kind"), [(0, InterceptedProducer), (2, InterceptedPartitionedProducer)]
+)
 async def test_interceptors_are_no_obstacle(partitions: int, kind: type[Any]) -> None:
     async with served() as (_, client):
         await client.admin.topics.create("orders", partitions)
@@ -212,9 +209,7 @@ async def test_a_closed_producer_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("lost", ["on the way here", "between brokers"])
-async def test_a_lost_answer_is_asked_for_again(
-    monkeypatch: pytest.MonkeyPatch, lost: str
-) -> None:
+async def test_a_lost_answer_is_asked_for_again(monkeypatch: pytest.MonkeyPatch, lost: str) -> None:
     """Done twice they end the same, so there is a clear answer whatever became of the first."""
     methods: list[str] = []
     call_on = Connections.call_on
@@ -239,7 +234,8 @@ async def test_a_lost_answer_is_asked_for_again(
         assert await producer.cancel(first) is CANCELLED
         assert await producer.reschedule(second, deliver_after=7200) is MOVED
         assert [name.rpartition("/")[2] for name in methods if name.endswith("Scheduled")] == [
-            "CancelScheduled"] * 2 + ["MoveScheduled"] * 2
+            "CancelScheduled"
+        ] * 2 + ["MoveScheduled"] * 2
 
 
 def test_it_blocks_without_a_loop(url: str) -> None:

@@ -18,11 +18,21 @@ from magnetar.sending.ticket import Ticket
 
 # The values that the tests of Pulsar's Java, C++ and Go clients hold equal.
 MURMUR = {
-    "k1": 2110152746, "k2": 1479966664, "key1": 462881061, "key2": 1936800180, "key01": 39696932,
-    "key02": 751761803, "": 0, "hello": 0x248BFA47, "test": 0x3A6BD213,
+    "k1": 2110152746,
+    "k2": 1479966664,
+    "key1": 462881061,
+    "key2": 1936800180,
+    "key01": 39696932,
+    "key02": 751761803,
+    "": 0,
+    "hello": 0x248BFA47,
+    "test": 0x3A6BD213,
 }
 JAVA = {
-    "keykeykeykeykey1": 434058482, "keykeykey2": 42978643, "": 0, "hello": 0x5E918D2,
+    "keykeykeykeykey1": 434058482,
+    "keykeykey2": 42978643,
+    "": 0,
+    "hello": 0x5E918D2,
     "test": 0x364492,
 }
 

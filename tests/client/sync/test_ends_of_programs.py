@@ -49,8 +49,10 @@ except KeyboardInterrupt:
 """
 
 
-@pytest.mark.parametrize(("rest", "says"), [
-    ("", []), (DAEMONS, []), (CLOSED_LAST, ["closed"]), (INTERRUPTED, ["closed"]),
-], ids=["open", "daemon threads", "closed last", "interrupted"])
+@pytest.mark.parametrize(
+    ("rest", "says"),
+    [("", []), (DAEMONS, []), (CLOSED_LAST, ["closed"]), (INTERRUPTED, ["closed"])],
+    ids=["open", "daemon threads", "closed last", "interrupted"],
+)
 def test_it_ends(url: str, rest: str, says: list[str]) -> None:
     assert run(OPEN + rest, url) == says

@@ -145,7 +145,12 @@ def test_a_child_publishes_whose_parent_has_closed_its_clients(url: str) -> None
     run(FORK + CLOSED_BEFORE, url)
 
     assert _published(url) == {
-        "before any client", "parent", "after a client that is closed", "pool 1", "pool 2"}
+        "before any client",
+        "parent",
+        "after a client that is closed",
+        "pool 1",
+        "pool 2",
+    }
 
 
 def test_children_publish_while_their_parent_does(url: str) -> None:
@@ -155,7 +160,8 @@ def test_children_publish_while_their_parent_does(url: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "program", [INHERITED, PRELOADED, ASYNCHRONOUS], ids=["blocking", "unused", "asynchronous"])
+    "program", [INHERITED, PRELOADED, ASYNCHRONOUS], ids=["blocking", "unused", "asynchronous"]
+)
 def test_what_a_child_inherits(url: str, program: str) -> None:
     """It says at once that it cannot be used there, and closing it disturbs nobody."""
     run(FORK + program, url)

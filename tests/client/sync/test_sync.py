@@ -21,6 +21,7 @@ from tests.client.memory_broker import MemoryCluster
 @pytest.fixture
 def cluster() -> Iterator[MemoryCluster]:
     """Served by the SDK's own loop: gRPC wants one loop a process."""
+
     async def start() -> MemoryCluster:
         cluster = MemoryCluster()
         await cluster.start_broker()
@@ -41,8 +42,7 @@ def test_everything_blocks_until_done(cluster: MemoryCluster) -> None:
             assert producer.last_sequence_id == 2
             assert producer.producer_name == "p"
         with client.subscribe(
-            "t", "s", consumer_type=ConsumerType.Shared,
-            initial_position=InitialPosition.Earliest,
+            "t", "s", consumer_type=ConsumerType.Shared, initial_position=InitialPosition.Earliest
         ) as consumer:
             message = consumer.receive(timeout_millis=5000)
             assert (message.message_id, message.properties) == (first, {"a": "b"})
@@ -69,8 +69,12 @@ def test_what_a_consumer_can_do(cluster: MemoryCluster) -> None:
         producer.send_many([b"%d" % number for number in range(6)])
         producer.flush()
         with client.subscribe(
-            "t", "s", consumer_type=ConsumerType.Failover, consumer_name="c",
-            initial_position=InitialPosition.Earliest, on_active_changed=tell,
+            "t",
+            "s",
+            consumer_type=ConsumerType.Failover,
+            consumer_name="c",
+            initial_position=InitialPosition.Earliest,
+            on_active_changed=tell,
             redelivery_backoff=[0],
         ) as consumer:
             assert active.wait(5) and consumer.is_active and consumer.is_connected
@@ -99,6 +103,7 @@ def test_plain_functions_handle_messages_in_threads(cluster: MemoryCluster) -> N
     both, names, seen = threading.Barrier(2, timeout=5), set[str](), list[bytes]()
 
     with Client(cluster.url) as client:
+
         @client.on("t", "s", initial_position=InitialPosition.Earliest, concurrency=2)
         def handle(message: Message) -> None:
             names.add(threading.current_thread().name)
@@ -127,6 +132,7 @@ def test_plain_functions_handle_messages_in_threads(cluster: MemoryCluster) -> N
 def test_handlers_in_the_background(cluster: MemoryCluster) -> None:
     handled = threading.Event()
     with Client(cluster.url) as client:
+
         @client.on("t", "s", initial_position=InitialPosition.Earliest)
         async def handle(message: Message) -> None:
             handled.set()
@@ -139,6 +145,7 @@ def test_handlers_in_the_background(cluster: MemoryCluster) -> None:
 
 def test_requests_and_replies(cluster: MemoryCluster) -> None:
     with Client(cluster.url) as client, Client(cluster.url) as server:
+
         @server.reply("prices")
         def price(request: Message) -> Reply:
             return Reply(request.data.upper(), {"thread": threading.current_thread().name})
@@ -152,9 +159,8 @@ def test_requests_and_replies(cluster: MemoryCluster) -> None:
         with pytest.raises(RequestFailed, match="ValueError: closed"):
             client.request("shop", b"")
 
-        with client.subscribe(
-            "manual", "s", initial_position=InitialPosition.Earliest
-        ) as consumer:
+        with client.subscribe("manual", "s", initial_position=InitialPosition.Earliest) as consumer:
+
             def answer() -> None:
                 client.reply_to(consumer.receive(5000), b"pong", {"by": "hand"})
 
@@ -170,6 +176,7 @@ def test_callbacks_tell_of_success(cluster: MemoryCluster) -> None:
     done = threading.Event()
     told: list[object] = []
     with Client(cluster.url) as client, client.create_producer("t") as producer:
+
         def tell(error: Exception | None, found: object) -> None:
             told.extend((error, found))
             done.set()
@@ -197,7 +204,8 @@ def test_what_send_many_gives_tells_the_ids_when_it_is_asked(cluster: MemoryClus
         with client.create_reader("t") as reader:
             read = [reader.read_next(5000) for _ in ids]
             assert [(one.message_id, one.data) for one in read] == list(
-                zip(ids, [b"one", b"two", b"three"], strict=True))
+                zip(ids, [b"one", b"two", b"three"], strict=True)
+            )
             assert reader.is_connected and not reader.closed
         assert reader.closed
 
@@ -217,8 +225,7 @@ def test_what_send_many_gives_tells_what_went_wrong(cluster: MemoryCluster) -> N
 
 def test_a_batch_that_was_encoded_elsewhere(cluster: MemoryCluster) -> None:
     with Client(cluster.url) as client, client.create_producer("t", "copy") as producer:
-        tickets = producer.send_batch(
-            encode_batch("copy", 7, [b"a", b"b"], publish_time_ms=1))
+        tickets = producer.send_batch(encode_batch("copy", 7, [b"a", b"b"], publish_time_ms=1))
 
         assert len(tickets.result()) == 2 and producer.last_sequence_id == 8
     assert cluster.topic("t").payloads() == [b"a", b"b"]
@@ -260,12 +267,13 @@ def test_produce_and_consume_commands(cluster: MemoryCluster) -> None:
     lines = "".join(f"line {number}\n" for number in range(1500))
 
     first = runner.invoke(
-        app, ["produce", "t", "-f", "-", "--name", "n", "--url", cluster.url], input=lines)
+        app, ["produce", "t", "-f", "-", "--name", "n", "--url", cluster.url], input=lines
+    )
     again = runner.invoke(
-        app, ["produce", "t", "-f", "-", "--name", "n", "--url", cluster.url], input=lines)
+        app, ["produce", "t", "-f", "-", "--name", "n", "--url", cluster.url], input=lines
+    )
     consumed = runner.invoke(app, ["consume", "t", "-s", "s", "-n", "1500", "--url", cluster.url])
-    none = runner.invoke(
-        app, ["consume", "t", "-s", "s", "--wait-ms", "50", "--url", cluster.url])
+    none = runner.invoke(app, ["consume", "t", "-s", "s", "--wait-ms", "50", "--url", cluster.url])
 
     assert first.stderr == again.stderr == "1500 messages are durable\n"
     assert consumed.stdout == lines
@@ -278,8 +286,9 @@ def test_the_consume_command_takes_every_type(cluster: MemoryCluster) -> None:
 
     def consume(*options: str) -> Any:
         return runner.invoke(
-            app, ["consume", "t", "-s", options[1], "--wait-ms", "200", "--url", cluster.url,
-                  *options])
+            app,
+            ["consume", "t", "-s", options[1], "--wait-ms", "200", "--url", cluster.url, *options],
+        )
 
     for kind in ("exclusive", "failover", "shared", "key-shared"):
         done = consume("--type", kind)
@@ -287,8 +296,9 @@ def test_the_consume_command_takes_every_type(cluster: MemoryCluster) -> None:
     for member in ("one", "two"):
         done = consume("--type", "broadcast", "--name", member)
         assert done.stdout == "a\nb\n"
-    dead = consume("--type", "shared", "--shared", "--max-deliveries", "3",
-                   "--dead-letter-topic", "t-dead")
+    dead = consume(
+        "--type", "shared", "--shared", "--max-deliveries", "3", "--dead-letter-topic", "t-dead"
+    )
     assert (dead.exit_code, dead.stdout) == (0, "")
     subscription = cluster.topic("t").subscriptions["shared"]
     assert subscription.max_deliveries == 3
@@ -311,8 +321,7 @@ def test_perf_commands(cluster: MemoryCluster) -> None:
     from magnetar.cli.messaging import load
 
     def run(topic: str, rate: int, seconds: float, publish: bool, consume: bool) -> Any:
-        return THREAD.run(
-            load._run(cluster.url, topic, rate, 64, seconds, publish, consume))
+        return THREAD.run(load._run(cluster.url, topic, rate, 64, seconds, publish, consume))
 
     report = run("perf", 200, 0.3, True, True)
     fast = run("fast", 0, 0.1, True, False)

@@ -36,9 +36,7 @@ def test_all_partitions_of_a_topic(here: Place) -> None:
             producer.flush()
             assert producer.acknowledged_messages == 320
             assert producer.partitions == client.partitions_of("many") == 3
-        with client.subscribe(
-            "many", "s", initial_position=InitialPosition.Earliest
-        ) as consumer:
+        with client.subscribe("many", "s", initial_position=InitialPosition.Earliest) as consumer:
             found = []
             while len(found) < 320:
                 found += consumer.receive_many(100, timeout_millis=PATIENCE_MS)

@@ -22,16 +22,21 @@ from magnetar.wire.frames import (
 
 U64 = st.integers(0, 2**64 - 1)
 DELIVERED = st.builds(
-    Delivered, ledger_id=U64, entry_id=st.integers(-1, 2**63 - 1), entry=st.binary(max_size=300),
-    skip=st.binary(max_size=20), redelivery_count=st.integers(0, 2**32 - 1), epoch=U64,
+    Delivered,
+    ledger_id=U64,
+    entry_id=st.integers(-1, 2**63 - 1),
+    entry=st.binary(max_size=300),
+    skip=st.binary(max_size=20),
+    redelivery_count=st.integers(0, 2**32 - 1),
+    epoch=U64,
     picked=st.binary(max_size=20),
 )
 
 
 def generated(deliveries: list[Delivered]) -> pb.ConsumeReply:
-    return pb.ConsumeReply(deliveries=[
-        pb.Delivery(**delivered._asdict()) for delivered in deliveries
-    ])
+    return pb.ConsumeReply(
+        deliveries=[pb.Delivery(**delivered._asdict()) for delivered in deliveries]
+    )
 
 
 @settings(max_examples=100, deadline=None)
@@ -77,12 +82,24 @@ def test_junk_is_invalid_or_left(junk: bytes) -> None:
                 decode(frame)
 
 
-@pytest.mark.parametrize("kind", [
-    errors.InvalidTopicName, errors.MessageTooLarge, errors.InvalidFrame, errors.NotSupported,
-    errors.NotOwner, errors.ProducerFenced, errors.ConsumerBusy, errors.TopicNotFound,
-    errors.SubscriptionNotFound, errors.NotEnoughBookies, errors.Unauthorized,
-    errors.ConnectionFailed, errors.InvalidArgument,
-])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        errors.InvalidTopicName,
+        errors.MessageTooLarge,
+        errors.InvalidFrame,
+        errors.NotSupported,
+        errors.NotOwner,
+        errors.ProducerFenced,
+        errors.ConsumerBusy,
+        errors.TopicNotFound,
+        errors.SubscriptionNotFound,
+        errors.NotEnoughBookies,
+        errors.Unauthorized,
+        errors.ConnectionFailed,
+        errors.InvalidArgument,
+    ],
+)
 def test_errors_survive_the_wire(kind: type[errors.MagnetarError]) -> None:
     found = to_exception(to_error(kind("why")))
 

@@ -31,7 +31,8 @@ def first_and_spare(world, ledger):
 
 
 @pytest.mark.parametrize(
-    ("quorums", "share"), [((3, 3, 2), ALL), ((3, 2, 2), [0, 2, 3, 5, 6, 8, 9])])
+    ("quorums", "share"), [((3, 3, 2), ALL), ((3, 2, 2), [0, 2, 3, 5, 6, 8, 9])]
+)
 async def test_a_spare_gets_the_share_of_a_lost_bookie(world, parts, quorums, share):
     ledger = await written(world, quorums)
     lost, spare = first_and_spare(world, ledger)

@@ -12,20 +12,16 @@ from tests.lifecycle.steps.publishing import until_due
 from tests.lifecycle.steps.registry import step, subscriptions, topics
 from tests.lifecycle.verdict import LOST, MANUAL, Violation, eventually, listed, require, until
 from tests.lifecycle.workers import Puller
-from tests.lifecycle.world import (
-    NAMESPACE,
-    SUBSCRIPTIONS,
-    World,
-    full,
-    number_of,
-    path,
-)
+from tests.lifecycle.world import NAMESPACE, SUBSCRIPTIONS, World, full, number_of, path
 
 
 def _unused_names(world: World) -> list[tuple[Topic, str]]:
     return [
-        (topic, name) for topic in topics(world) for name in SUBSCRIPTIONS
-        if name not in topic.subscriptions]
+        (topic, name)
+        for topic in topics(world)
+        for name in SUBSCRIPTIONS
+        if name not in topic.subscriptions
+    ]
 
 
 @step(2, _unused_names)
@@ -58,6 +54,7 @@ async def delete_subscription(world: World, subscription: Subscription) -> None:
         await once_unused(lambda: world.admin.subscriptions.delete(*path(subscription)))
     del subscription.topic.subscriptions[subscription.name]
     if world.replicating:
+
         async def has_crossed() -> bool:
             try:
                 names = await world.standby.admin.subscriptions.list(full(subscription.topic))
@@ -72,6 +69,7 @@ async def delete_subscription(world: World, subscription: Subscription) -> None:
 
 async def once_unused(delete: Callable[[], Awaitable[None]]) -> None:
     """The broker may not have noticed yet that a client has left."""
+
     async def attempt() -> None:
         try:
             await delete()
@@ -103,13 +101,15 @@ async def seek_to_end(world: World, subscription: Subscription) -> None:
 async def skip(world: World, subscription: Subscription) -> None:
     count = world.random.randint(1, 3)
     await _remove(
-        world, [subscription], lambda: world.admin.subscriptions.skip(*path(subscription), count))
+        world, [subscription], lambda: world.admin.subscriptions.skip(*path(subscription), count)
+    )
 
 
 @step(0.7, subscriptions)
 async def clear_backlog(world: World, subscription: Subscription) -> None:
     await _remove(
-        world, [subscription], lambda: world.admin.subscriptions.clear_backlog(*path(subscription)))
+        world, [subscription], lambda: world.admin.subscriptions.clear_backlog(*path(subscription))
+    )
 
 
 def _alone(world: World) -> list[Topic]:
@@ -119,7 +119,8 @@ def _alone(world: World) -> list[Topic]:
 @step(0.7, _alone)
 async def truncate(world: World, topic: Topic) -> None:
     await _remove(
-        world, [*topic.subscriptions.values()], lambda: world.admin.topics.truncate(full(topic)))
+        world, [*topic.subscriptions.values()], lambda: world.admin.topics.truncate(full(topic))
+    )
     topic.retained.clear()
 
 
@@ -133,8 +134,11 @@ async def _remove(
     world.note(f"{reported} reported")
     for subscription in affected:
         removed = await missing_at(world, subscription, world.active)
-        require(len(removed) <= reported, LOST,
-                f"{reported} messages were reported, but {subscription} lacks {listed(removed)}")
+        require(
+            len(removed) <= reported,
+            LOST,
+            f"{reported} messages were reported, but {subscription} lacks {listed(removed)}",
+        )
         shown = await filter_at(subscription, world.active)
         subscription.owed = shown.passing(subscription.owed) - removed
 

@@ -10,13 +10,7 @@ from tests.lifecycle.model import BY_PATTERN, Subscription, Topic
 from tests.lifecycle.steps.registry import open_subscriptions, step, subscriptions, topics
 from tests.lifecycle.verdict import LOST, MANUAL, Violation, attempts, listed, require
 from tests.lifecycle.workers import Puller, Worker
-from tests.lifecycle.world import (
-    SHARING_TYPES,
-    SUBSCRIPTIONS,
-    World,
-    full,
-    number_of,
-)
+from tests.lifecycle.world import SHARING_TYPES, SUBSCRIPTIONS, World, full, number_of
 
 MAX_WORKERS = 6
 EXTRA_FAILURES = 3
@@ -25,9 +19,12 @@ EXTRA_FAILURES = 3
 
 def _unattended(world: World, names: tuple[str, ...]) -> list[tuple[Topic, str]]:
     return [
-        (topic, name) for topic in topics(world) for name in names
+        (topic, name)
+        for topic in topics(world)
+        for name in names
         if len(world.workers) < MAX_WORKERS
-        and not (name in topic.subscriptions and world.workers_of(topic.subscriptions[name]))]
+        and not (name in topic.subscriptions and world.workers_of(topic.subscriptions[name]))
+    ]
 
 
 @step(5, lambda world: _unattended(world, SUBSCRIPTIONS))
@@ -45,8 +42,10 @@ async def subscribe_by_pattern(world: World, target: tuple[Topic, str]) -> None:
 
 def _shared(world: World) -> list[Subscription]:
     return [
-        one for one in open_subscriptions(world)
-        if one.options and one.options.type in SHARING_TYPES and len(world.workers) < MAX_WORKERS]
+        one
+        for one in open_subscriptions(world)
+        if one.options and one.options.type in SHARING_TYPES and len(world.workers) < MAX_WORKERS
+    ]
 
 
 @step(6, _shared)
@@ -102,8 +101,11 @@ async def fail(world: World, subscription: Subscription) -> None:
         world.note(f"{victim} always fails")
 
         def is_given_up() -> bool:
-            require(failures[key] <= limit + EXTRA_FAILURES, MANUAL,
-                    f"{victim} has failed {failures[key]} times, with max_deliveries {limit}")
+            require(
+                failures[key] <= limit + EXTRA_FAILURES,
+                MANUAL,
+                f"{victim} has failed {failures[key]} times, with max_deliveries {limit}",
+            )
             return victim not in subscription.owed
 
         await work(world, subscription, is_given_up, victim)
@@ -153,5 +155,7 @@ async def work(world: World, subscription: Subscription, is_done, victim: int = 
     await check_backlog(world, subscription)
     stats = await world.admin.subscriptions.stats(full(subscription.topic), subscription.name)
     raise Violation(
-        LOST, f"{subscription} does not deliver {listed(subscription.owed)}, which are in its"
-        f" backlog: {stats}")
+        LOST,
+        f"{subscription} does not deliver {listed(subscription.owed)}, which are in its"
+        f" backlog: {stats}",
+    )

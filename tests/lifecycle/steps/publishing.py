@@ -48,14 +48,18 @@ async def release_delayed(world: World, topic: Topic) -> None:
 async def release_at(world: World, topic: Topic, site: Site) -> None:
     for one in (await site.admin.schedule.list(full(topic))).messages:
         outcome = await site.admin.schedule.move(full(topic), one.scheduled_id, 1)
-        require(outcome in (ScheduleOutcome.MOVED, ScheduleOutcome.DELIVERED), MANUAL,
-                f"a move answered {outcome}")
+        require(
+            outcome in (ScheduleOutcome.MOVED, ScheduleOutcome.DELIVERED),
+            MANUAL,
+            f"a move answered {outcome}",
+        )
     world.model.confirm(topic, topic.delayed)
     topic.delayed = set()
 
 
 async def until_due(world: World, topic: Topic) -> None:
     """Wait until only the messages for tomorrow are left in the schedule."""
+
     async def are_due() -> bool:
         return await world.admin.schedule.count(full(topic)) == len(topic.delayed)
 
@@ -79,8 +83,10 @@ async def publish_repeated(world: World, topic: Topic) -> None:
     async with await world.active.operator.create_reader(full(topic)) as reader:
         while await reader.has_message_available():
             copies.update(
-                number_of(one) for one in await reader.read_many()
-                if "redriven.from" not in one.properties)
+                number_of(one)
+                for one in await reader.read_many()
+                if "redriven.from" not in one.properties
+            )
     twice = [number for number in topic.imported if copies[number] > 1]
     require(not twice, MANUAL, f"the repeated import has stored twice: {listed(twice)}")
 
@@ -98,7 +104,8 @@ async def publish_without_waiting(world: World, topic: Topic) -> None:
     client = world.client(PRODUCER)
     try:
         producer = await client.create_producer(
-            full(topic), batching_enabled=False, send_timeout_millis=0)
+            full(topic), batching_enabled=False, send_timeout_millis=0
+        )
         tickets = {number: world.send(producer, number) for number in numbers}
         await event(world, topic, lambda: all(ticket.done() for ticket in tickets.values()))
         await world.admin.policies.set({"publish_rate_messages": None}, topic=full(topic))
@@ -112,7 +119,8 @@ async def publish_without_waiting(world: World, topic: Topic) -> None:
     finally:
         await close_ended(client)
     world.model.confirm(
-        topic, (number for number, one in tickets.items() if one.done() and not one.error))
+        topic, (number for number, one in tickets.items() if one.done() and not one.error)
+    )
 
 
 async def _fence(world: World, topic: Topic, are_settled) -> None:

@@ -69,10 +69,13 @@ async def refuse_other_options(world: World, subscription: Subscription) -> None
     """A second version of the application differs in its filter, type or dead-letter policy."""
     pullers = await _occupy(world, subscription)
     options = subscription.options
-    other = world.random.choice((
-        replace(options, filter=Filter.BLUE if options.filter is Filter.RED else Filter.RED),
-        replace(options, max_deliveries=options.max_deliveries + 1),
-        replace(options, type=ConsumerType.Exclusive)))
+    other = world.random.choice(
+        (
+            replace(options, filter=Filter.BLUE if options.filter is Filter.RED else Filter.RED),
+            replace(options, max_deliveries=options.max_deliveries + 1),
+            replace(options, type=ConsumerType.Exclusive),
+        )
+    )
     kind = world.random.choice((Stream, Puller))
     intruder = world.new_worker(kind, subscription.topic, subscription.name, other)
     world.note(f"{intruder} ({other})")
@@ -107,17 +110,34 @@ async def refuse_publishing(world: World, topic: Topic) -> None:
 @step(2, subscriptions)
 async def refuse_mistake(world: World, subscription: Subscription) -> None:
     admin, topic = world.admin, full(subscription.topic)
-    name, error, call = world.random.choice((
-        ("topic exists", ResourceExists, lambda: admin.topics.create(topic, 4)),
-        ("fewer partitions", InvalidArgument, lambda: admin.topics.grow(topic, 1)),
-        ("subscription exists", ResourceExists,
-         lambda: admin.subscriptions.create(*path(subscription))),
-        ("no such subscription", SubscriptionNotFound,
-         lambda: admin.subscriptions.clear_backlog(topic, "misspelt")),
-        ("misspelt policy", InvalidArgument,
-         lambda: admin.policies.set({"message_ttl_ms": 1, "retention_minute": 5}, topic=topic)),
-        ("no such cluster", InvalidArgument,
-         lambda: admin.clusters.failover(NAMESPACE, "north", force=True))))
+    name, error, call = world.random.choice(
+        (
+            ("topic exists", ResourceExists, lambda: admin.topics.create(topic, 4)),
+            ("fewer partitions", InvalidArgument, lambda: admin.topics.grow(topic, 1)),
+            (
+                "subscription exists",
+                ResourceExists,
+                lambda: admin.subscriptions.create(*path(subscription)),
+            ),
+            (
+                "no such subscription",
+                SubscriptionNotFound,
+                lambda: admin.subscriptions.clear_backlog(topic, "misspelt"),
+            ),
+            (
+                "misspelt policy",
+                InvalidArgument,
+                lambda: admin.policies.set(
+                    {"message_ttl_ms": 1, "retention_minute": 5}, topic=topic
+                ),
+            ),
+            (
+                "no such cluster",
+                InvalidArgument,
+                lambda: admin.clusters.failover(NAMESPACE, "north", force=True),
+            ),
+        )
+    )
     world.note(name)
     async with refused(world, subscription.topic, error):
         await call()
@@ -126,7 +146,10 @@ async def refuse_mistake(world: World, subscription: Subscription) -> None:
 @step(1, subscriptions)
 async def refuse_without_permission(world: World, subscription: Subscription) -> None:
     async with world.client(PRODUCER) as client, refused(world, subscription.topic, Unauthorized):
-        await world.random.choice((
-            lambda: client.admin.subscriptions.clear_backlog(*path(subscription)),
-            lambda: client.admin.subscriptions.delete(*path(subscription), force=True),
-            lambda: client.admin.topics.delete(full(subscription.topic), force=True)))()
+        await world.random.choice(
+            (
+                lambda: client.admin.subscriptions.clear_backlog(*path(subscription)),
+                lambda: client.admin.subscriptions.delete(*path(subscription), force=True),
+                lambda: client.admin.topics.delete(full(subscription.topic), force=True),
+            )
+        )()

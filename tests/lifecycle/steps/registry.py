@@ -27,6 +27,7 @@ def step(weight: float, targets: Callable[[World], Sequence[Any]]):
     `targets` must not depend on timing, such as on which messages were consumed, or a seed would
     not repeat its steps.
     """
+
     def register(run):
         assert run.__name__ not in STEPS
         STEPS[run.__name__] = Step(run.__name__, weight, targets, run)

@@ -26,9 +26,14 @@ def unreplicated_standby(world: World) -> list[Site]:
 async def turn_replication_on(world: World, _standby: Site) -> None:
     for topic in topics(world):  # earlier delayed messages would stay at their site
         await release_delayed(world, topic)
-    await world.admin.policies.set({
-        "replication_clusters": "east,west", "replicate_subscriptions": True,
-        "active_cluster": world.active.name}, namespace=NAMESPACE)
+    await world.admin.policies.set(
+        {
+            "replication_clusters": "east,west",
+            "replicate_subscriptions": True,
+            "active_cluster": world.active.name,
+        },
+        namespace=NAMESPACE,
+    )
     world.replicating = True
     await until_settings_agree(world)
 
@@ -37,8 +42,7 @@ async def turn_replication_on(world: World, _standby: Site) -> None:
 async def turn_replication_off(world: World, _standby: Site) -> None:
     for topic in topics(world):
         await release_delayed(world, topic)
-    await world.admin.policies.set(
-        {"replication_clusters": world.active.name}, namespace=NAMESPACE)
+    await world.admin.policies.set({"replication_clusters": world.active.name}, namespace=NAMESPACE)
     world.replicating = False
     world.backups.clear()
 
@@ -133,12 +137,16 @@ async def _change_roles(world: World, active: Site) -> None:
 
 async def until_settings_agree(world: World) -> None:
     """Wait until both sites have the same policies and grants."""
+
     async def agree() -> bool:
         try:
-            east, west = [(
-                await site.admin.policies.get(namespace=NAMESPACE),
-                set(await site.admin.permissions.list(namespace=NAMESPACE)),
-            ) for site in world.sites]
+            east, west = [
+                (
+                    await site.admin.policies.get(namespace=NAMESPACE),
+                    set(await site.admin.permissions.list(namespace=NAMESPACE)),
+                )
+                for site in world.sites
+            ]
         except ResourceNotFound:
             return False
         return east == west

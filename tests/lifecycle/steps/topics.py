@@ -14,8 +14,11 @@ from tests.lifecycle.world import NAMESPACE, SUBSCRIPTIONS, TOPICS, World, full
 
 MAX_PARTITIONS = 5
 HARMLESS_POLICIES = {
-    "max_ledger_entries": (2, 10), "message_ttl_ms": (86_400_000,),
-    "backlog_quota_bytes": (1 << 30,), "max_message_size_bytes": (100_000,)}
+    "max_ledger_entries": (2, 10),
+    "message_ttl_ms": (86_400_000,),
+    "backlog_quota_bytes": (1 << 30,),
+    "max_message_size_bytes": (100_000,),
+}
 """Values with which no message may be removed or refused."""
 
 
@@ -33,7 +36,8 @@ async def _stop_ending_handlers(world: World) -> None:
     """A pattern's handler ends once all its topics are terminated, and then finds no new one."""
     if any(topic.terminated for topic in topics(world)):
         await world.leave(
-            one for one in world.workers if isinstance(one, Handler) and one.topic is None)
+            one for one in world.workers if isinstance(one, Handler) and one.topic is None
+        )
 
 
 async def _created(world: World, name: str, partitions: int) -> Topic:
@@ -61,7 +65,8 @@ async def grow(world: World, topic: Topic) -> None:
     await world.admin.topics.grow(full(topic), topic.partitions)
     # A running puller looks for new partitions only every ten seconds.
     await world.leave(
-        one for one in world.workers if isinstance(one, Puller) and one.topic == topic.name)
+        one for one in world.workers if isinstance(one, Puller) and one.topic == topic.name
+    )
 
 
 @step(2, topics)
@@ -70,7 +75,8 @@ async def change_policies(world: World, topic: Topic) -> None:
         world.model.set_retention(not world.model.retains)
         world.note(f"retention {world.model.retains}")
         await world.admin.policies.set(
-            {"retention_minutes": -1 if world.model.retains else 0}, namespace=NAMESPACE)
+            {"retention_minutes": -1 if world.model.retains else 0}, namespace=NAMESPACE
+        )
         return
     name = world.random.choice([*HARMLESS_POLICIES])
     value = world.random.choice((*HARMLESS_POLICIES[name], None))
@@ -152,7 +158,8 @@ async def _delete(world: World, topic: Topic, *, force: bool) -> None:
         for subscription in [*topic.subscriptions.values()]:
             await delete_subscription(world, subscription)
         await once_unused(
-            lambda: world.admin.topics.delete(full(topic), force=bool(topic.inherited)))
+            lambda: world.admin.topics.delete(full(topic), force=bool(topic.inherited))
+        )
     del world.model.topics[topic.name]
 
 

@@ -72,7 +72,8 @@ async def test_in_memory_nothing_suspends_and_no_thread_starts() -> None:
 
 def test_the_room_is_importable_without_its_heavy_libraries() -> None:
     program = (
-        "import sys, metadata.embedded.store, metadata.served.client, metadata.open, metadata.cluster,"
+        "import sys, metadata.embedded.store, metadata.served.client, metadata.open,"
+        " metadata.cluster,"
         "metadata.ledgers, metadata.topics, metadata.bookies, metadata.brokers\n"
         "sys.exit(any(name in sys.modules for name in ('rocksdict', 'kazoo', 'grpc')))"
     )

@@ -293,9 +293,7 @@ async def test_a_session_speaks_through_its_newest_link_only(served: Served) -> 
     newer = await RawLink.open(served.network, ADDRESS)
 
     newer.link.send(
-        encode_request(
-            Request(RequestKind.HELLO, 1, value=MAGIC, version=1, session_id=session_id)
-        )
+        encode_request(Request(RequestKind.HELLO, 1, value=MAGIC, version=1, session_id=session_id))
     )
     await newer.until_said()
 

@@ -97,8 +97,10 @@ async def test_an_only_server_that_ignores_the_first_connection_is_asked_again(
     with socket.create_server(("127.0.0.1", 0)) as silent:
         first = iter([silent.getsockname()])
         monkeypatch.setattr(
-            SequentialThreadingHandler, "create_connection",
-            lambda self, address, **named: connect(self, address=next(first, address), **named))
+            SequentialThreadingHandler,
+            "create_connection",
+            lambda self, address, **named: connect(self, address=next(first, address), **named),
+        )
 
         store = await ZooKeeperStore.connect(zookeeper.address, "", session_timeout_s=6)
 

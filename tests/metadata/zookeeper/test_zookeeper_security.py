@@ -49,7 +49,8 @@ async def session(
     address: str, chroot: str, *logins: Login | Subject, tls: TlsSettings | None = None
 ) -> AsyncIterator[ZooKeeperStore]:
     store = await ZooKeeperStore.connect(
-        address, chroot, logins=logins, tls=None if tls is None else lambda: client_context(tls))
+        address, chroot, logins=logins, tls=None if tls is None else lambda: client_context(tls)
+    )
     try:
         yield store
     finally:

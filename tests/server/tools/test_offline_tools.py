@@ -43,12 +43,15 @@ async def test_a_scan_lists_ledgers_and_takes_a_torn_end_for_no_damage(tmp_path,
     assert (report.damaged, len(report.torn)) == ([], 1)
 
 
-@pytest.mark.parametrize(("change", "problem"), [
-    (lambda data: data.replace(b"entry 3", b"Entry 3"), "entry 3 of ledger 7 is damaged"),
-    (lambda data: b"m" + data[1:], "32 bytes cannot be identified"),
-    (lambda data: data[:32], "the end of the file is missing"),
-    (None, "the file is missing"),
-])
+@pytest.mark.parametrize(
+    ("change", "problem"),
+    [
+        (lambda data: data.replace(b"entry 3", b"Entry 3"), "entry 3 of ledger 7 is damaged"),
+        (lambda data: b"m" + data[1:], "32 bytes cannot be identified"),
+        (lambda data: data[:32], "the end of the file is missing"),
+        (None, "the file is missing"),
+    ],
+)
 async def test_a_scan_names_the_damage(tmp_path, logs, change, problem):
     logs[0].write_bytes(change(logs[0].read_bytes())) if change else logs[0].unlink()
 
@@ -80,11 +83,14 @@ def test_an_export_may_be_saved_again_by_an_editor(tmp_path, encoding):
     assert read_export(tmp_path / "export") == NODES
 
 
-@pytest.mark.parametrize(("change", "error"), [
-    (lambda text: text[:-20], "incomplete"),
-    (lambda text: text.replace("name", "Name"), "changed or damaged"),
-    (lambda _: "[]", "not written by"),
-])
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [
+        (lambda text: text[:-20], "incomplete"),
+        (lambda text: text.replace("name", "Name"), "changed or damaged"),
+        (lambda _: "[]", "not written by"),
+    ],
+)
 def test_a_damaged_export_is_refused(tmp_path, change, error):
     (tmp_path / "export").write_text(change(GOLDEN.read_text()))
 

@@ -51,7 +51,8 @@ async def test_fsck_finds_ledgers_with_two_topics_no_topic_or_no_record(world, p
     await world.ledgers.update(replace(orphan, created_ms=1), 1)
     await world.topics.create(TopicRecord(TOPIC, state_ledgers=(shared.ledger_id, 77)))
     await world.topics.create(
-        TopicRecord(f"{TOPIC}2", state_ledgers=(shared.ledger_id,), doomed_ledgers=(78,)))
+        TopicRecord(f"{TOPIC}2", state_ledgers=(shared.ledger_id,), doomed_ledgers=(78,))
+    )
 
     assert {one.ledger_id: one.problem for one in (await fsck(parts)).findings} == {
         shared.ledger_id: f"it also belongs to {TOPIC}",
@@ -67,12 +68,18 @@ async def test_health_tells_unreadable_ledgers_from_those_with_too_few_copies(wo
     await take_down(world, parts, "b")
 
     assert [one.problem for one in (await health(parts)).problems] == [
-        "no broker runs", "ledgers with entries on no running bookie: 1",
-        "ledgers with too few copies: 1", "bookie a is down", "bookie b is down"]
+        "no broker runs",
+        "ledgers with entries on no running bookie: 1",
+        "ledgers with too few copies: 1",
+        "bookie a is down",
+        "bookie b is down",
+    ]
 
 
-@pytest.mark.parametrize(("name", "error", "text"), [
-    ("a", NotEnoughBookies, "need 3 bookies .* only 2"), ("z", NotFound, "has a, b, c")])
+@pytest.mark.parametrize(
+    ("name", "error", "text"),
+    [("a", NotEnoughBookies, "need 3 bookies .* only 2"), ("z", NotFound, "has a, b, c")],
+)
 async def test_an_impossible_decommission_changes_nothing(world, parts, name, error, text):
     await written(world)
 
@@ -138,7 +145,9 @@ async def test_a_decommission_names_the_topic_whose_only_copy_is_lost(world, par
 
 async def test_health_names_a_broker_that_cannot_connect_to_running_bookies(world, parts):
     await BrokerRepository(world.session).register(
-        BrokerRegistration("b1", "1", Address("b1", 1), unreachable_bookies=("a", "b", "gone")))
+        BrokerRegistration("b1", "1", Address("b1", 1), unreachable_bookies=("a", "b", "gone"))
+    )
 
     assert [one.problem for one in (await health(parts)).problems] == [
-        "broker b1 cannot connect to these bookies: a, b"]
+        "broker b1 cannot connect to these bookies: a, b"
+    ]

@@ -82,11 +82,19 @@ class Application:
     def _publish(self, producer: ProducerSession) -> list[Sent]:
         messages = self._record.new_batch(self._site.name)
         now_ms = self._broker.clock.wall_ms()
-        producer.publish(encode_batch(
-            PRODUCER, messages[0].number, [b"%d" % one.number for one in messages],
-            publish_time_ms=now_ms, columns=Columns(
-                properties=[with_clusters({}, one.choice) for one in messages],
-                deliver_at_ms=[now_ms + one.delay_ms for one in messages if one.delay_ms] or None)))
+        producer.publish(
+            encode_batch(
+                PRODUCER,
+                messages[0].number,
+                [b"%d" % one.number for one in messages],
+                publish_time_ms=now_ms,
+                columns=Columns(
+                    properties=[with_clusters({}, one.choice) for one in messages],
+                    deliver_at_ms=[now_ms + one.delay_ms for one in messages if one.delay_ms]
+                    or None,
+                ),
+            )
+        )
         return messages
 
     async def _consume(self, topic: Topic, name: str) -> ConsumerSession:
@@ -107,10 +115,15 @@ class Application:
         late = name == SHARED and here == record.latecomer
         session = await topic.open_consumer(
             OpenConsumer(
-                TOPIC, name, SubscriptionKind.SHARED,
+                TOPIC,
+                name,
+                SubscriptionKind.SHARED,
                 InitialPosition.LATEST if late else InitialPosition.EARLIEST,
-                replicated=name == SHARED and record.latecomer in ("", here)),
-            deliver, lambda _error: None)
+                replicated=name == SHARED and record.latecomer in ("", here),
+            ),
+            deliver,
+            lambda _error: None,
+        )
         session.add_permits(1 << 20)
         return session
 

@@ -14,8 +14,13 @@ FAR_MS = 3_600_000
 """A message with this delay is cancelled or moved."""
 TARGET = 310
 STORIES = (
-    ("abc", "ring"), ("ab", "seek"), ("ab", "late"), ("ab", "zombie"), ("abc", "mesh"),
-    ("ab", "plain"), ("ab", "restore"),
+    ("abc", "ring"),
+    ("ab", "seek"),
+    ("ab", "late"),
+    ("ab", "zombie"),
+    ("abc", "mesh"),
+    ("ab", "plain"),
+    ("ab", "restore"),
 )
 """Seeds take them in turns."""
 
@@ -85,9 +90,17 @@ class Record:
         consumers = ["", *(one for one in heard if one != self.latecomer)]
         if self.trims:  # or the subscription, too, would keep what a peer has not got
             consumers = [origin]
-        self.sent.append(Sent(
-            len(self.sent), origin, choice, clusters, delay_ms,
-            chance.choice(["", *heard]) if delay_ms == FAR_MS else "", chance.choice(consumers)))
+        self.sent.append(
+            Sent(
+                len(self.sent),
+                origin,
+                choice,
+                clusters,
+                delay_ms,
+                chance.choice(["", *heard]) if delay_ms == FAR_MS else "",
+                chance.choice(consumers),
+            )
+        )
         return self.sent[-1]
 
     def seek_begins(self) -> None:
@@ -128,8 +141,10 @@ class Record:
                     yield f"I21 {name} has {times[one.number]} of {one}"
             for origin in self.names:
                 numbers = [
-                    one.number for _, one in sorted(log.items())
-                    if one.origin == origin and not one.delay_ms]
+                    one.number
+                    for _, one in sorted(log.items())
+                    if one.origin == origin and not one.delay_ms
+                ]
                 returned = self._lost if origin == name == self.restored else ()
                 for part in (True, False):
                     some = [number for number in numbers if (number in returned) == part]

@@ -31,15 +31,20 @@ class Site(ClusterWorld):
     def __init__(self, sites: SitesWorld, name: str, seed: int) -> None:
         record = sites.record
         config = replace(
-            draw(seed, "cluster"), delayed_share=0.0, keep_log=not record.trims,
-            max_ledger_entries=6 if record.trims else 40)
+            draw(seed, "cluster"),
+            delayed_share=0.0,
+            keep_log=not record.trims,
+            max_ledger_entries=6 if record.trims else 40,
+        )
         super().__init__(config, shared=(sites.loop, sites.trace))
         self.sites = sites
         self.name = name
         self.idle_broker = ""
         self.policies = replace(
-            self.policies, replication_clusters=",".join(record.names),
-            replication_topology="ring" if record.ring else "mesh")
+            self.policies,
+            replication_clusters=",".join(record.names),
+            replication_topology="ring" if record.ring else "mesh",
+        )
         self.broker_processes = [SiteBroker(self, f"b{n}") for n in range(2)]
         self.brokers, self.clients = [*self.broker_processes], []
 
@@ -83,11 +88,15 @@ class Site(ClusterWorld):
             return False
         shared = topic.state.subscriptions.get(SHARED)
         return bool(
-            shared and shared.consumers and shared.dispatcher.delivered_everything
+            shared
+            and shared.consumers
+            and shared.dispatcher.delivered_everything
             and not topic.state.subscriptions[WITNESS].backlog_messages
             and all(
                 one.connected and not one.backlog_messages and not one.pending_acknowledgements
-                for one in topic.replication.peers()))
+                for one in topic.replication.peers()
+            )
+        )
 
 
 class SitesWorld:
@@ -97,8 +106,11 @@ class SitesWorld:
         self.loop = SimLoop(random.Random(f"{seed}/loop"), step_limit=3_000_000)
         self.trace = Trace(self.loop, keep_trace)
         self.between = Fabric(
-            self.loop, random.Random(f"{seed}/between"), self.trace,
-            LinkTimes(delay_max_s=self._chance.choice((0.002, 0.05))))
+            self.loop,
+            random.Random(f"{seed}/between"),
+            self.trace,
+            LinkTimes(delay_max_s=self._chance.choice((0.002, 0.05))),
+        )
         self.record = Record(seed)
         self._sites = [Site(self, name, seed * 3 + n) for n, name in enumerate(self.record.names)]
         self._faults: Counter[str] = Counter()
@@ -108,17 +120,30 @@ class SitesWorld:
         try:
             violations = self.loop.run_until_complete(self._phases())
         except SimulationError as error:
-            violations = [f"I22 {error}", *(
-                f"{site.name}: {site.served and site.served.replication.peers()}"
-                for site in self._sites)]
+            violations = [
+                f"I22 {error}",
+                *(
+                    f"{site.name}: {site.served and site.served.replication.peers()}"
+                    for site in self._sites
+                ),
+            ]
         rare: Counter[str] = Counter()
         for site in self._sites:
             violations += site._all_violations()
             self._faults += site.injector.counts
             rare += site.rare.collect()
         return Outcome(
-            self._seed, "sites", violations, self.record.acknowledged, self._faults, rare,
-            self.trace.digest, self.loop.time(), self.loop.steps, self.trace.lines or [])
+            self._seed,
+            "sites",
+            violations,
+            self.record.acknowledged,
+            self._faults,
+            rare,
+            self.trace.digest,
+            self.loop.time(),
+            self.loop.steps,
+            self.trace.lines or [],
+        )
 
     def stop_everything(self) -> None:
         for site in self._sites:
@@ -142,14 +167,23 @@ class SitesWorld:
         for site in sites:
             site.heal()
         await self._until(
-            "enough is published", lambda: record.acknowledged >= TARGET and not record.seeker)
+            "enough is published", lambda: record.acknowledged >= TARGET and not record.seeker
+        )
         await self._come_to_rest()
         cursors = {one.name: one.served.state.subscriptions[SHARED].cursor for one in sites}
         rested_ms = sites[0].brokers[0].clock.wall_ms()
-        await self._until("idle clusters know that they are complete", lambda: all(
-            one.served and [
-                origin.complete_until_ms >= rested_ms for origin in one.served.replication.origins()
-            ] == [True] * (len(sites) - 1) for one in sites))
+        await self._until(
+            "idle clusters know that they are complete",
+            lambda: all(
+                one.served
+                and [
+                    origin.complete_until_ms >= rested_ms
+                    for origin in one.served.replication.origins()
+                ]
+                == [True] * (len(sites) - 1)
+                for one in sites
+            ),
+        )
         return [*islice(record.judge(cursors), 20)]
 
     async def _until(self, what: str, holds: object) -> None:
@@ -160,7 +194,8 @@ class SitesWorld:
         for _ in range(2):  # the consumers answer what they were sent
             await asyncio.sleep(0.5)
             await self._until(
-                "replication comes to rest", lambda: all(map(Site.is_at_rest, self._sites)))
+                "replication comes to rest", lambda: all(map(Site.is_at_rest, self._sites))
+            )
 
     async def _publish_some(self) -> None:
         self.publishing, enough = True, self.record.acknowledged + 30
@@ -183,7 +218,8 @@ class SitesWorld:
             if topic := site.served:
                 for one in topic.replication.origins():
                     self.record.claims.setdefault(
-                        (site.name, one.cluster, one.complete_until_ms), topic.log.end_ordinal)
+                        (site.name, one.cluster, one.complete_until_ms), topic.log.end_ordinal
+                    )
         self.loop.after(0.01, self._note_claims)
 
     async def _idle_zombie(self, site: Site, other: Site) -> None:

@@ -17,10 +17,12 @@ from magnetar.errors import InvalidArgument
 from magnetar.identity import token_id
 
 app = typer.Typer(
-    help="Revoked tokens and refused clients.", no_args_is_help=True, rich_markup_mode=None)
+    help="Revoked tokens and refused clients.", no_args_is_help=True, rich_markup_mode=None
+)
 File = Annotated[str, typer.Argument(metavar="[FILE]", help="Has the token; - is standard input.")]
 Id = Annotated[
-    str, typer.Option("--id", help="The token's id, from `magnetar token show` or the audit log.")]
+    str, typer.Option("--id", help="The token's id, from `magnetar token show` or the audit log.")
+]
 
 
 @app.command()
@@ -63,11 +65,21 @@ def refused(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) 
     if output.structured:
         dump(output, found)
     else:
-        table([
-            {"last": when(one.last_time_ms), "count": one.count, "host": one.host,
-             "role": one.role or "(none)", "operation": one.operation, "resource": one.resource,
-             "reason": one.reason}
-            for one in found], "the running brokers have refused nobody")
+        table(
+            [
+                {
+                    "last": when(one.last_time_ms),
+                    "count": one.count,
+                    "host": one.host,
+                    "role": one.role or "(none)",
+                    "operation": one.operation,
+                    "resource": one.resource,
+                    "reason": one.reason,
+                }
+                for one in found
+            ],
+            "the running brokers have refused nobody",
+        )
 
 
 def _id_and_expiry(file: str, id: str) -> tuple[str, int]:

@@ -18,19 +18,31 @@ if TYPE_CHECKING:
 
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 Subscription = Annotated[
-    str, typer.Argument(
-        metavar="SUBSCRIPTION", help="Name of the subscription.",
-        autocompletion=completion.subscriptions)
+    str,
+    typer.Argument(
+        metavar="SUBSCRIPTION",
+        help="Name of the subscription.",
+        autocompletion=completion.subscriptions,
+    ),
 ]
 Member = Annotated[
     str, typer.Option("--member", help="Member of a broadcast group. Default: all members.")
 ]
-Namespace = Annotated[str, typer.Argument(
-    metavar="NAMESPACE", help="tenant/namespace.", autocompletion=completion.namespaces)]
-OfNamespace = Annotated[str, typer.Option(
-    "--namespace", help="tenant/namespace.", autocompletion=completion.namespaces)]
-OfTopic = Annotated[str, typer.Option(
-    "--topic", help="Topic, including all its partitions.", autocompletion=completion.topics)]
+Namespace = Annotated[
+    str,
+    typer.Argument(
+        metavar="NAMESPACE", help="tenant/namespace.", autocompletion=completion.namespaces
+    ),
+]
+OfNamespace = Annotated[
+    str, typer.Option("--namespace", help="tenant/namespace.", autocompletion=completion.namespaces)
+]
+OfTopic = Annotated[
+    str,
+    typer.Option(
+        "--topic", help="Topic, including all its partitions.", autocompletion=completion.topics
+    ),
+]
 
 
 @contextmanager

@@ -57,9 +57,12 @@ def show_load(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
 def drain(
     broker: Broker,
     timeout_s: Annotated[
-        float, typer.Option(
-            parser=in_unit("timeout_s", 0, whole=False), metavar="SPAN",
-            help="Fail if topics are left after this time; draining goes on.")
+        float,
+        typer.Option(
+            parser=in_unit("timeout_s", 0, whole=False),
+            metavar="SPAN",
+            help="Fail if topics are left after this time; draining goes on.",
+        ),
     ] = 300,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:

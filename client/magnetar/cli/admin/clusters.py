@@ -19,16 +19,26 @@ from magnetar.errors import OperationTimeout
 STEP_S: Final = 0.2
 
 app = typer.Typer(
-    help="This cluster and its peers at other sites.", no_args_is_help=True, rich_markup_mode=None)
+    help="This cluster and its peers at other sites.", no_args_is_help=True, rich_markup_mode=None
+)
 Name = Annotated[str, typer.Argument(metavar="CLUSTER", help="Name of the cluster.")]
 _PEER_URL = typer.Argument(
-    metavar="PEER_URL", help="magnetar://host:port,...; no other address is contacted.")
+    metavar="PEER_URL", help="magnetar://host:port,...; no other address is contacted."
+)
 AdminUrl = Annotated[str | None, typer.Option(help="The peer's REST API, for people and tools.")]
-TokenFile = Annotated[str | None, typer.Option(
-    metavar="FILE",
-    help="Has the token of a replication role or superuser of the peer; - is standard input.")]
-TlsFile = Annotated[str | None, typer.Option(
-    metavar="FILE", help="A file on each broker of this cluster. Default: the broker's own.")]
+TokenFile = Annotated[
+    str | None,
+    typer.Option(
+        metavar="FILE",
+        help="Has the token of a replication role or superuser of the peer; - is standard input.",
+    ),
+]
+TlsFile = Annotated[
+    str | None,
+    typer.Option(
+        metavar="FILE", help="A file on each broker of this cluster. Default: the broker's own."
+    ),
+]
 
 
 @app.command("list")
@@ -50,36 +60,59 @@ def rename(name: Name, url: ServiceUrl = DEFAULT_URL) -> None:
 
 @app.command()
 def create(
-    name: Name, peer_url: Annotated[str, _PEER_URL], admin_url: AdminUrl = None,
-    peer_token_file: TokenFile = None, peer_trust_certs: TlsFile = None,
-    peer_certificate: TlsFile = None, peer_key: TlsFile = None, yes: Yes = False,
+    name: Name,
+    peer_url: Annotated[str, _PEER_URL],
+    admin_url: AdminUrl = None,
+    peer_token_file: TokenFile = None,
+    peer_trust_certs: TlsFile = None,
+    peer_certificate: TlsFile = None,
+    peer_key: TlsFile = None,
+    yes: Yes = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Register a peer, under the name that it has given itself."""
     with administration(url) as admin:
         if [one.name for one in admin.clusters.list()] == [DEFAULT_CLUSTER]:
             confirm(
-                yes, f"makes {DEFAULT_CLUSTER} the permanent name of this cluster (to choose"
-                " another, run `magnetar admin clusters rename` first)", DEFAULT_CLUSTER)
+                yes,
+                f"makes {DEFAULT_CLUSTER} the permanent name of this cluster (to choose"
+                " another, run `magnetar admin clusters rename` first)",
+                DEFAULT_CLUSTER,
+            )
         admin.clusters.create(
-            name, peer_url, admin_url=admin_url,
-            token=peer_token_file and token_in(peer_token_file), tls_trust_certs=peer_trust_certs,
-            tls_certificate=peer_certificate, tls_key=peer_key)
+            name,
+            peer_url,
+            admin_url=admin_url,
+            token=peer_token_file and token_in(peer_token_file),
+            tls_trust_certs=peer_trust_certs,
+            tls_certificate=peer_certificate,
+            tls_key=peer_key,
+        )
     typer.echo(f"registered cluster {name}")
 
 
 @app.command()
 def update(
-    name: Name, peer_url: Annotated[str | None, _PEER_URL] = None, admin_url: AdminUrl = None,
-    peer_token_file: TokenFile = None, peer_trust_certs: TlsFile = None,
-    peer_certificate: TlsFile = None, peer_key: TlsFile = None, url: ServiceUrl = DEFAULT_URL,
+    name: Name,
+    peer_url: Annotated[str | None, _PEER_URL] = None,
+    admin_url: AdminUrl = None,
+    peer_token_file: TokenFile = None,
+    peer_trust_certs: TlsFile = None,
+    peer_certificate: TlsFile = None,
+    peer_key: TlsFile = None,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Change how a peer is reached. An empty value removes an option."""
     with administration(url) as admin:
         admin.clusters.update(
-            name, peer_url, admin_url=admin_url,
-            token=peer_token_file and token_in(peer_token_file), tls_trust_certs=peer_trust_certs,
-            tls_certificate=peer_certificate, tls_key=peer_key)
+            name,
+            peer_url,
+            admin_url=admin_url,
+            token=peer_token_file and token_in(peer_token_file),
+            tls_trust_certs=peer_trust_certs,
+            tls_certificate=peer_certificate,
+            tls_key=peer_key,
+        )
     typer.echo(f"updated cluster {name}")
 
 
@@ -96,10 +129,12 @@ def delete(name: Name, url: ServiceUrl = DEFAULT_URL) -> None:
 def failover(
     namespace: Namespace,
     to: Annotated[str, typer.Option(metavar="CLUSTER", help="The cluster that becomes active.")],
-    force: Annotated[bool, typer.Option(
-        "--force", help="Go on without the other clusters, when one is lost.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Go on without the other clusters, when one is lost.")
+    ] = False,
     wait_s: Annotated[float, typer.Option(help="Seconds to wait for backlogs.")] = 300,
-    output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Make one cluster active for a namespace. It first gets all messages. The exit status is 1
     if a subscription lacks a part of its backlog there."""
@@ -109,7 +144,8 @@ def failover(
             if time.monotonic() >= deadline_s:
                 raise OperationTimeout(
                     f"the failover is not finished, and producers may be waiting: {status.waiting};"
-                    " run the command again, or make any cluster active with --force")
+                    " run the command again, or make any cluster active with --force"
+                )
             if status.waiting != shown:
                 typer.echo(f"waiting: {(shown := status.waiting)}", err=True)
             time.sleep(STEP_S)
@@ -120,7 +156,8 @@ def failover(
     if status.incomplete_subscriptions:
         typer.echo(
             f"subscriptions that are incomplete in {to}: {status.incomplete_subscriptions:,}",
-            err=True)
+            err=True,
+        )
         raise typer.Exit(1)
 
 
@@ -128,7 +165,9 @@ def _print_failover(namespace: str, status: FailoverStatus, *, force: bool) -> N
     typer.echo(f"{status.active_cluster} is active for {namespace}")
     for origin in status.origins:
         until = when(origin.complete_until_ms) or "an unknown time"
-        typer.echo(f"it has all messages of {origin.cluster}" + (
-            f" up to {until}; the rest follows when {origin.cluster} is back" if force else ""))
+        typer.echo(
+            f"it has all messages of {origin.cluster}"
+            + (f" up to {until}; the rest follows when {origin.cluster} is back" if force else "")
+        )
     for gap in status.gaps:
         typer.echo(f"except: {gap}")

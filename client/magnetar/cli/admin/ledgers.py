@@ -12,7 +12,8 @@ from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, plain, table, when
 
 app = typer.Typer(
-    help="Ledgers that are missing in restored metadata.", no_args_is_help=True,
+    help="Ledgers that are missing in restored metadata.",
+    no_args_is_help=True,
     rich_markup_mode=None,
 )
 LedgerIds = Annotated[list[int], typer.Argument(metavar="LEDGER...", min=0, help="Ledger ids.")]

@@ -21,23 +21,32 @@ if TYPE_CHECKING:
     from magnetar.sync import Client
 
 app = typer.Typer(
-    help="Look at single messages without consuming them.", no_args_is_help=True,
+    help="Look at single messages without consuming them.",
+    no_args_is_help=True,
     rich_markup_mode=None,
 )
 
 
 def show(message: StoredMessage) -> None:
     """Print what the message carries, then its content, indented."""
-    record({
-        "id": message.message_id, "scheduled id": message.scheduled_id or "",
-        "topic": message.topic_name,
-        "stored": when(message.append_timestamp), "published": when(message.publish_timestamp),
-        "event": when(message.event_timestamp), "producer": message.producer_name,
-        "sequence id": message.sequence_id, "key": message.partition_key or "",
-        "ordering key": message.ordering_key or "", "tag": message.tag or "",
-        "delivered before": message.redelivery_count or "", "properties": message.properties,
-        "size": size(message.data_bytes),
-    })
+    record(
+        {
+            "id": message.message_id,
+            "scheduled id": message.scheduled_id or "",
+            "topic": message.topic_name,
+            "stored": when(message.append_timestamp),
+            "published": when(message.publish_timestamp),
+            "event": when(message.event_timestamp),
+            "producer": message.producer_name,
+            "sequence id": message.sequence_id,
+            "key": message.partition_key or "",
+            "ordering key": message.ordering_key or "",
+            "tag": message.tag or "",
+            "delivered before": message.redelivery_count or "",
+            "properties": message.properties,
+            "size": size(message.data_bytes),
+        }
+    )
     try:
         text = message.data.decode()
     except UnicodeDecodeError:
@@ -84,13 +93,13 @@ def _whole(client: Client, found: StoredMessage) -> StoredMessage:
     if len(found.data) == found.data_bytes:
         return found
     with client.create_reader(
-        found.topic_name, found.message_id, start_message_id_inclusive=True,
-        receiver_queue_size=1,
+        found.topic_name, found.message_id, start_message_id_inclusive=True, receiver_queue_size=1
     ) as reader:
         message = reader.read_next(int(TIMEOUT_S * 1000))
     if message.message_id != found.message_id:
         raise MessageNotFound(
-            f"{found.message_id} of {found.topic_name} was deleted while it was read")
+            f"{found.message_id} of {found.topic_name} was deleted while it was read"
+        )
     return replace(found, data=message.data)
 
 

@@ -8,18 +8,14 @@ import typer
 
 from magnetar.admin.policy_text import policy_changes
 from magnetar.cli import completion
-from magnetar.cli.admin.arguments import (
-    Namespace,
-    Yes,
-    administration,
-    confirm,
-)
+from magnetar.cli.admin.arguments import Namespace, Yes, administration, confirm
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, names, plain, record
 
 app = typer.Typer(
-    help="Namespaces: groups of topics with common policies.", no_args_is_help=True,
+    help="Namespaces: groups of topics with common policies.",
+    no_args_is_help=True,
     rich_markup_mode=None,
 )
 
@@ -41,7 +37,8 @@ def create(
     magnetar admin namespaces create shop/orders --policy retention_minutes=60
     """
     policies = {
-        name: value for name, value in policy_changes(policy or []).items() if value is not None}
+        name: value for name, value in policy_changes(policy or []).items() if value is not None
+    }
     with administration(url) as admin:
         made = admin.namespaces.create(namespace, policies)
     dump(output, made) if output.structured else record(plain(made))
@@ -50,8 +47,9 @@ def create(
 @app.command("list")
 @with_json_switch
 def list_namespaces(
-    tenant: Annotated[str, typer.Argument(
-        metavar="TENANT", help="Tenant.", autocompletion=completion.tenants)],
+    tenant: Annotated[
+        str, typer.Argument(metavar="TENANT", help="Tenant.", autocompletion=completion.tenants)
+    ],
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:

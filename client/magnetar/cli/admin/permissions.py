@@ -16,12 +16,14 @@ from magnetar.cli.printing import dump, plain, table
 from magnetar.topic import TopicName
 
 app = typer.Typer(
-    help="Permissions: who may produce, consume and administer.", no_args_is_help=True,
+    help="Permissions: who may produce, consume and administer.",
+    no_args_is_help=True,
     rich_markup_mode=None,
 )
 Role = Annotated[str, typer.Argument(metavar="ROLE", help="Whom a token names.")]
-OfTenant = Annotated[str, typer.Option(
-    "--tenant", help="Name of a tenant.", autocompletion=completion.tenants)]
+OfTenant = Annotated[
+    str, typer.Option("--tenant", help="Name of a tenant.", autocompletion=completion.tenants)
+]
 
 
 @app.command()
@@ -29,13 +31,17 @@ OfTenant = Annotated[str, typer.Option(
 def grant(
     role: Role,
     actions: Annotated[
-        str, typer.Argument(
-            metavar="ACTIONS", help="produce, consume or produce,consume; admin for a tenant.")],
+        str,
+        typer.Argument(
+            metavar="ACTIONS", help="produce, consume or produce,consume; admin for a tenant."
+        ),
+    ],
     tenant: OfTenant = "",
     namespace: OfNamespace = "",
     topic: OfTopic = "",
     subscription_prefix: Annotated[
-        str, typer.Option(help="Consume by subscriptions whose names begin so.")] = "",
+        str, typer.Option(help="Consume by subscriptions whose names begin so.")
+    ] = "",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -48,8 +54,13 @@ def grant(
         listed = _listing(tenant, namespace, topic)
         before = _held(admin.permissions.list(**listed), role, topic) if listed else None
         found = admin.permissions.grant(
-            role, actions.split(","), tenant=tenant, namespace=namespace, topic=topic,
-            subscription_prefix=subscription_prefix)
+            role,
+            actions.split(","),
+            tenant=tenant,
+            namespace=namespace,
+            topic=topic,
+            subscription_prefix=subscription_prefix,
+        )
     _print(found, output)
     after = _held(found, role, topic)
     if before and after and (lost := _taken_away(before, after)):
@@ -59,8 +70,12 @@ def grant(
 @app.command()
 @with_json_switch
 def revoke(
-    role: Role, tenant: OfTenant = "", namespace: OfNamespace = "", topic: OfTopic = "",
-    output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL,
+    role: Role,
+    tenant: OfTenant = "",
+    namespace: OfNamespace = "",
+    topic: OfTopic = "",
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Take back what a role was granted right there. Its clients are cut off within 2 s."""
     with administration(url) as admin:
@@ -77,7 +92,9 @@ def revoke(
 @app.command("list")
 @with_json_switch
 def list_permissions(
-    tenant: OfTenant = "", namespace: OfNamespace = "", output: OutputFormat = Format.TABLE,
+    tenant: OfTenant = "",
+    namespace: OfNamespace = "",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """List who may do what with a namespace, or administer a tenant."""
@@ -116,4 +133,5 @@ def _print(found: object, output: Format) -> None:
     else:
         table(
             [{**row, "actions": ",".join(row["actions"])} for row in rows],
-            "nobody has permissions there")
+            "nobody has permissions there",
+        )

@@ -9,11 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from magnetar.admin.policy_text import policy_changes
-from magnetar.cli.admin.arguments import (
-    OfNamespace,
-    OfTopic,
-    administration,
-)
+from magnetar.cli.admin.arguments import OfNamespace, OfTopic, administration
 from magnetar.cli.connected import alike
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
@@ -26,7 +22,8 @@ if TYPE_CHECKING:
 
 app = typer.Typer(
     help="Policies of the cluster, a namespace or a topic. The narrower level applies.",
-    no_args_is_help=True, rich_markup_mode=None,
+    no_args_is_help=True,
+    rich_markup_mode=None,
 )
 
 
@@ -61,7 +58,9 @@ def set_policies(
     if not (cluster or namespace or topic):
         typer.echo(
             "changed for the whole cluster; use --topic or --namespace to change less, or --cluster"
-            " to avoid this warning", err=True)
+            " to avoid this warning",
+            err=True,
+        )
     if found.get("retention_minutes") == 0 and int(found.get("retention_bytes", 0)) > 0:
         typer.echo("retention_bytes keeps nothing while retention_minutes is 0", err=True)
     _show(found, output)
@@ -82,7 +81,9 @@ def _tell_of_missing(admin: Admin, topic: str) -> None:
 @app.command()
 @with_json_switch
 def get(
-    namespace: OfNamespace = "", topic: OfTopic = "", output: OutputFormat = Format.TABLE,
+    namespace: OfNamespace = "",
+    topic: OfTopic = "",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Show the policies set at one level, without inherited ones."""
@@ -99,13 +100,16 @@ def _show(found: Mapping[str, object], output: Format) -> None:
         return
     table(
         ({"policy": name, "value": value} for name, value in found.items()),
-        "nothing is set at this level")
+        "nothing is set at this level",
+    )
 
 
 @app.command()
 @with_json_switch
 def effective(
-    namespace: OfNamespace = "", topic: OfTopic = "", output: OutputFormat = Format.TABLE,
+    namespace: OfNamespace = "",
+    topic: OfTopic = "",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Show every effective policy, and the level it comes from.
@@ -120,7 +124,9 @@ def effective(
         dump(output, found)
         return
     table(
-        ({"policy": one.name, "value": one.value, "source": one.source, "meaning": one.meaning}
-         for one in found),
+        (
+            {"policy": one.name, "value": one.value, "source": one.source, "meaning": one.meaning}
+            for one in found
+        ),
         "no policies",
     )

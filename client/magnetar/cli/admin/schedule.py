@@ -6,12 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from magnetar.cli.admin.arguments import (
-    Yes,
-    administration,
-    confirm,
-    scheduled_id,
-)
+from magnetar.cli.admin.arguments import Yes, administration, confirm, scheduled_id
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
 from magnetar.cli.parsing.times import WHEN, due_ms
@@ -20,12 +15,12 @@ from magnetar.cli.printing import dump, plain, size, table, when
 if TYPE_CHECKING:
     from magnetar.admin.schedule_values import ScheduledMessage, ScheduleOutcome
 
-app = typer.Typer(
-    help="Delayed messages.", no_args_is_help=True, rich_markup_mode=None
-)
+app = typer.Typer(help="Delayed messages.", no_args_is_help=True, rich_markup_mode=None)
 Id = Annotated[
-    str, typer.Argument(metavar="ID",
-    help="Id of the delayed message: scheduled:LEDGER:ENTRY:PARTITION:INDEX.")
+    str,
+    typer.Argument(
+        metavar="ID", help="Id of the delayed message: scheduled:LEDGER:ENTRY:PARTITION:INDEX."
+    ),
 ]
 
 
@@ -50,7 +45,10 @@ def list_scheduled(
         page = ""
         while len(found) < limit:
             some = admin.schedule.list(
-                topic, from_ms=from_ms, until_ms=until_ms, page_size=min(limit - len(found), 1000),
+                topic,
+                from_ms=from_ms,
+                until_ms=until_ms,
+                page_size=min(limit - len(found), 1000),
                 page=page,
             )
             found += some.messages
@@ -60,10 +58,19 @@ def list_scheduled(
     if output.structured:
         dump(output, found)
         return
-    table(({
-        "id": one.scheduled_id, "due": when(one.deliver_at_ms), "producer": one.producer_name,
-        "key": one.key or "", "size": size(one.data_bytes),
-    } for one in found), "nothing is scheduled")
+    table(
+        (
+            {
+                "id": one.scheduled_id,
+                "due": when(one.deliver_at_ms),
+                "producer": one.producer_name,
+                "key": one.key or "",
+                "size": size(one.data_bytes),
+            }
+            for one in found
+        ),
+        "nothing is scheduled",
+    )
 
 
 @app.command()
@@ -78,7 +85,10 @@ def count(topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = D
 @app.command()
 @with_json_switch
 def cancel(
-    topic: Topic, id: Id, yes: Yes = False, output: OutputFormat = Format.TABLE,
+    topic: Topic,
+    id: Id,
+    yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Cancel a message. The exit status is 1 if it was already delivered, or is unknown.
@@ -95,9 +105,11 @@ def cancel(
 @app.command()
 @with_json_switch
 def move(
-    topic: Topic, id: Id,
+    topic: Topic,
+    id: Id,
     to: Annotated[str, typer.Argument(metavar="TIME", help=f"{WHEN}.")],
-    output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Deliver a message at another time. The exit status is 1 if it no longer waits.
 

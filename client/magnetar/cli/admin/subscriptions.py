@@ -6,13 +6,7 @@ from typing import Annotated
 
 import typer
 
-from magnetar.cli.admin.arguments import (
-    Member,
-    Subscription,
-    Yes,
-    administration,
-    confirm,
-)
+from magnetar.cli.admin.arguments import Member, Subscription, Yes, administration, confirm
 from magnetar.cli.admin.messages import show
 from magnetar.cli.admin.topic_report import report_subscription
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
@@ -23,8 +17,7 @@ from magnetar.cli.printing import counted, dump, names, tell_where_stopped
 from magnetar.quantity import SPAN_EXAMPLES
 
 app = typer.Typer(
-    help="Subscriptions: their positions and backlogs.", no_args_is_help=True,
-    rich_markup_mode=None,
+    help="Subscriptions: their positions and backlogs.", no_args_is_help=True, rich_markup_mode=None
 )
 Force = Annotated[bool, typer.Option(help="Also if consumers are connected.")]
 
@@ -41,7 +34,8 @@ def _named(topic: str, subscription: str, member: str) -> str:
 
 @app.command()
 def create(
-    topic: Topic, subscription: Subscription,
+    topic: Topic,
+    subscription: Subscription,
     at: Annotated[str, typer.Option(metavar="WHERE", help=f"Where it starts: {WHERE}.")] = "latest",
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -69,7 +63,9 @@ def list_subscriptions(
 @app.command()
 @with_json_switch
 def stats(
-    topic: Topic, subscription: Subscription, member: Member = "",
+    topic: Topic,
+    subscription: Subscription,
+    member: Member = "",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -88,8 +84,12 @@ def replicate(topic: Topic, subscription: Subscription, url: ServiceUrl = DEFAUL
 
 @app.command()
 def delete(
-    topic: Topic, subscription: Subscription, member: Member = "", force: Force = False,
-    yes: Yes = False, url: ServiceUrl = DEFAULT_URL,
+    topic: Topic,
+    subscription: Subscription,
+    member: Member = "",
+    force: Force = False,
+    yes: Yes = False,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete a subscription and its position.
 
@@ -104,9 +104,12 @@ def delete(
 @app.command()
 @with_json_switch
 def skip(
-    topic: Topic, subscription: Subscription,
+    topic: Topic,
+    subscription: Subscription,
     messages: Annotated[int, typer.Argument(min=1, help="Number of messages in each partition.")],
-    member: Member = "", yes: Yes = False, output: OutputFormat = Format.TABLE,
+    member: Member = "",
+    yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Skip the next messages of a backlog.
@@ -118,15 +121,18 @@ def skip(
     what = f"skips the next {next_ones} of {_named(topic, subscription, member)}"
     confirm(yes, what, subscription)
     with administration(url) as admin:
-        _given_up(
-            admin.subscriptions.skip(topic, subscription, messages, member=member), output)
+        _given_up(admin.subscriptions.skip(topic, subscription, messages, member=member), output)
 
 
 @app.command("clear-backlog")
 @with_json_switch
 def clear_backlog(
-    topic: Topic, subscription: Subscription, member: Member = "", yes: Yes = False,
-    output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL,
+    topic: Topic,
+    subscription: Subscription,
+    member: Member = "",
+    yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Skip the whole backlog."""
     what = f"skips the whole backlog of {_named(topic, subscription, member)}"
@@ -138,11 +144,12 @@ def clear_backlog(
 @app.command()
 @with_json_switch
 def expire(
-    topic: Topic, subscription: Subscription,
-    older_than: Annotated[
-        str, typer.Argument(metavar="AGE", help=f"{SPAN_EXAMPLES}.")
-    ],
-    member: Member = "", yes: Yes = False, output: OutputFormat = Format.TABLE,
+    topic: Topic,
+    subscription: Subscription,
+    older_than: Annotated[str, typer.Argument(metavar="AGE", help=f"{SPAN_EXAMPLES}.")],
+    member: Member = "",
+    yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Skip messages that were stored longer ago than this.
@@ -160,9 +167,12 @@ def expire(
 
 @app.command()
 def seek(
-    topic: Topic, subscription: Subscription,
+    topic: Topic,
+    subscription: Subscription,
     position: Annotated[str, typer.Argument(metavar="WHERE", help=f"{WHERE}.")],
-    member: Member = "", yes: Yes = False, url: ServiceUrl = DEFAULT_URL,
+    member: Member = "",
+    yes: Yes = False,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Move a subscription to another position.
 
@@ -182,9 +192,12 @@ def seek(
 @app.command()
 @with_json_switch
 def peek(
-    topic: Topic, subscription: Subscription,
+    topic: Topic,
+    subscription: Subscription,
     count: Annotated[int, typer.Option("-n", "--count", min=1, help="Maximum number.")] = 1,
-    member: Member = "", output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL,
+    member: Member = "",
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Show the next messages without consuming them.
 

@@ -13,11 +13,14 @@ from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, pairs
 from magnetar.cli.printing import dump, names, plain, record
 
 app = typer.Typer(
-    help="Tenants: teams or customers that share the"
-         " cluster.", no_args_is_help=True, rich_markup_mode=None
+    help="Tenants: teams or customers that share the cluster.",
+    no_args_is_help=True,
+    rich_markup_mode=None,
 )
-Tenant = Annotated[str, typer.Argument(
-    metavar="TENANT", help="Name of the tenant.", autocompletion=completion.tenants)]
+Tenant = Annotated[
+    str,
+    typer.Argument(metavar="TENANT", help="Name of the tenant.", autocompletion=completion.tenants),
+]
 
 
 @app.command()
@@ -28,8 +31,8 @@ def create(
         list[str] | None, typer.Option(help="Role that may administer the tenant; can be repeated.")
     ] = None,
     cluster: Annotated[
-        list[str] | None, typer.Option(
-            help="Cluster that the tenant may use; can be repeated. Default: all.")
+        list[str] | None,
+        typer.Option(help="Cluster that the tenant may use; can be repeated. Default: all."),
     ] = None,
     property: Properties = None,
     output: OutputFormat = Format.TABLE,
@@ -42,7 +45,9 @@ def create(
     """
     with administration(url) as admin:
         made = admin.tenants.create(
-            tenant, admin_roles=admin_role or (), allowed_clusters=cluster or (),
+            tenant,
+            admin_roles=admin_role or (),
+            allowed_clusters=cluster or (),
             properties=pairs(property),
         )
     dump(output, made) if output.structured else record(plain(made))

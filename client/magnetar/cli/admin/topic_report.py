@@ -20,25 +20,41 @@ if TYPE_CHECKING:
 
 def report(stats: TopicStats) -> None:
     """Print all of it."""
-    record({
-        "topic": stats.topic, "owner": stats.owner, "created": when(stats.created_ms),
-        "terminated": stats.terminated, "in": _traffic(stats.incoming),
-        "out": _traffic(stats.outgoing),
-        "kept messages": "not known now" if stats.messages < 0 else stats.messages,
-        "storage": f"{size(stats.storage_bytes)} in {counted(len(stats.ledgers), 'ledger')}",
-        "waiting producers": stats.waiting_producers or "",
-        "scheduled": _scheduled(stats), "expired": stats.expired_messages or "",
-        "dead letters": stats.dead_lettered_messages or "",
-        "dropped": stats.dropped_messages or "", "backlog": _quota(stats),
-    })
+    record(
+        {
+            "topic": stats.topic,
+            "owner": stats.owner,
+            "created": when(stats.created_ms),
+            "terminated": stats.terminated,
+            "in": _traffic(stats.incoming),
+            "out": _traffic(stats.outgoing),
+            "kept messages": "not known now" if stats.messages < 0 else stats.messages,
+            "storage": f"{size(stats.storage_bytes)} in {counted(len(stats.ledgers), 'ledger')}",
+            "waiting producers": stats.waiting_producers or "",
+            "scheduled": _scheduled(stats),
+            "expired": stats.expired_messages or "",
+            "dead letters": stats.dead_lettered_messages or "",
+            "dropped": stats.dropped_messages or "",
+            "backlog": _quota(stats),
+        }
+    )
     for reason in stats.blocked:
         line(f"blocked: {reason.text}")
     if stats.producers:
         _title("producers")
-        table(({
-            "name": one.name, "access": one.access_mode, "pending batches": one.pending_batches,
-            "last sequence id": one.last_sequence_id, "epoch": one.epoch,
-        } for one in stats.producers), "")
+        table(
+            (
+                {
+                    "name": one.name,
+                    "access": one.access_mode,
+                    "pending batches": one.pending_batches,
+                    "last sequence id": one.last_sequence_id,
+                    "epoch": one.epoch,
+                }
+                for one in stats.producers
+            ),
+            "",
+        )
     if stats.subscriptions:
         _title("subscriptions")
         table((_subscription(one) for one in stats.subscriptions), "")
@@ -48,57 +64,102 @@ def report(stats: TopicStats) -> None:
     _report_replication(stats)
     if stats.partitions:
         _title("partitions")
-        table(({
-            "partition": number, "owner": one.owner or "-", "messages": one.messages,
-            "storage": size(one.storage_bytes),
-            "in": rate(one.incoming.messages_per_second, one.incoming.bytes_per_second),
-            "out": rate(one.outgoing.messages_per_second, one.outgoing.bytes_per_second),
-        } for number, one in enumerate(stats.partitions)), "")
+        table(
+            (
+                {
+                    "partition": number,
+                    "owner": one.owner or "-",
+                    "messages": one.messages,
+                    "storage": size(one.storage_bytes),
+                    "in": rate(one.incoming.messages_per_second, one.incoming.bytes_per_second),
+                    "out": rate(one.outgoing.messages_per_second, one.outgoing.bytes_per_second),
+                }
+                for number, one in enumerate(stats.partitions)
+            ),
+            "",
+        )
 
 
 def _report_replication(stats: TopicStats) -> None:
     if stats.replication:
         _title("replication")
-        table(({
-            "to": one.cluster, "connected": one.connected, "backlog": one.backlog_messages,
-            "size": size(one.backlog_bytes), "age": f"{one.backlog_seconds:.1f} s",
-            "pending acknowledgements": one.pending_acknowledgements,
-            "dropped": one.dropped_messages,
-            "out": rate(one.outgoing.messages_per_second, one.outgoing.bytes_per_second),
-        } for one in stats.replication), "")
+        table(
+            (
+                {
+                    "to": one.cluster,
+                    "connected": one.connected,
+                    "backlog": one.backlog_messages,
+                    "size": size(one.backlog_bytes),
+                    "age": f"{one.backlog_seconds:.1f} s",
+                    "pending acknowledgements": one.pending_acknowledgements,
+                    "dropped": one.dropped_messages,
+                    "out": rate(one.outgoing.messages_per_second, one.outgoing.bytes_per_second),
+                }
+                for one in stats.replication
+            ),
+            "",
+        )
         for one in stats.replication:
             if one.waiting:
                 line(f"replication to {one.cluster} waits: {one.waiting}")
     if stats.origins:
         _title("origins")
-        table(({
-            "from": origin.cluster, "complete until": when(origin.complete_until_ms) or "not known",
-        } for origin in stats.origins), "")
+        table(
+            (
+                {
+                    "from": origin.cluster,
+                    "complete until": when(origin.complete_until_ms) or "not known",
+                }
+                for origin in stats.origins
+            ),
+            "",
+        )
 
 
 def report_subscription(stats: SubscriptionStats) -> None:
     """Print one subscription."""
-    record({
-        "subscription": stats.name, "type": stats.type, "durable": stats.durable,
-        "created": when(stats.created_ms), "filter": stats.filter, "tags": stats.tags,
-        "backlog": stats.backlog_messages, "unacknowledged": stats.unacknowledged_messages,
-        "to be redelivered": stats.redelivering_messages, "out": _traffic(stats.outgoing),
-        "delayed": stats.delayed_messages or "", "set aside": stats.set_aside_messages or "",
-        "held keys": stats.held_keys or "", "draining keys": stats.draining_keys or "",
-        "expired": stats.expired_messages or "", "dead letters": stats.dead_lettered_messages or "",
-        "dropped": stats.dropped_messages or "", "most deliveries": stats.max_deliveries or "",
-        "replicated": stats.replicated or "",
-        "dead letters to": stats.dead_letter_topic if stats.max_deliveries else "",
-    })
+    record(
+        {
+            "subscription": stats.name,
+            "type": stats.type,
+            "durable": stats.durable,
+            "created": when(stats.created_ms),
+            "filter": stats.filter,
+            "tags": stats.tags,
+            "backlog": stats.backlog_messages,
+            "unacknowledged": stats.unacknowledged_messages,
+            "to be redelivered": stats.redelivering_messages,
+            "out": _traffic(stats.outgoing),
+            "delayed": stats.delayed_messages or "",
+            "set aside": stats.set_aside_messages or "",
+            "held keys": stats.held_keys or "",
+            "draining keys": stats.draining_keys or "",
+            "expired": stats.expired_messages or "",
+            "dead letters": stats.dead_lettered_messages or "",
+            "dropped": stats.dropped_messages or "",
+            "most deliveries": stats.max_deliveries or "",
+            "replicated": stats.replicated or "",
+            "dead letters to": stats.dead_letter_topic if stats.max_deliveries else "",
+        }
+    )
     for reason in stats.blocked:
         line(f"blocked: {reason.text}")
     if stats.consumers:
         _title("consumers")
-        table(({
-            "name": one.name, "id": one.consumer_id, "room": one.permits,
-            "delivered": one.delivered_messages, "unacknowledged": one.unacknowledged_messages,
-            "active": one.active,
-        } for one in stats.consumers), "")
+        table(
+            (
+                {
+                    "name": one.name,
+                    "id": one.consumer_id,
+                    "room": one.permits,
+                    "delivered": one.delivered_messages,
+                    "unacknowledged": one.unacknowledged_messages,
+                    "active": one.active,
+                }
+                for one in stats.consumers
+            ),
+            "",
+        )
     if stats.members:
         _title("members")
         table(map(_subscription, stats.members), "")
@@ -125,12 +186,19 @@ def report_space(report: SpaceReport) -> None:
     """Print what keeps each ledger."""
     for part in report.partitions or (report,):
         record({"topic": part.topic, "storage": size(part.storage_bytes)})
-        table(({
-            "ledger": one.ledger_id, "of": one.use,
-            "entries": "" if one.entries < 0 else one.entries,
-            "size": size(one.size_bytes or -1),
-            "kept by": "; ".join(map(_holder, one.held_by)),
-        } for one in part.ledgers), "no ledgers")
+        table(
+            (
+                {
+                    "ledger": one.ledger_id,
+                    "of": one.use,
+                    "entries": "" if one.entries < 0 else one.entries,
+                    "size": size(one.size_bytes or -1),
+                    "kept by": "; ".join(map(_holder, one.held_by)),
+                }
+                for one in part.ledgers
+            ),
+            "no ledgers",
+        )
 
 
 def _holder(held: Holder) -> str:
@@ -139,8 +207,11 @@ def _holder(held: Holder) -> str:
 
 def _subscription(one: SubscriptionStats) -> dict[str, object]:
     return {
-        "name": one.name, "type": one.type, "consumers": len(one.consumers),
-        "backlog": one.backlog_messages, "unacknowledged": one.unacknowledged_messages,
+        "name": one.name,
+        "type": one.type,
+        "consumers": len(one.consumers),
+        "backlog": one.backlog_messages,
+        "unacknowledged": one.unacknowledged_messages,
         "out": rate(one.outgoing.messages_per_second, one.outgoing.bytes_per_second),
         "blocked": "yes" if one.blocked else "no",
     }

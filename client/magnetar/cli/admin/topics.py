@@ -20,8 +20,9 @@ app = typer.Typer(
     help="Topics: create, inspect and delete them.", no_args_is_help=True, rich_markup_mode=None
 )
 TOPICS_A_CALL = 10_000
-Partitions = Annotated[int, typer.Option(min=0,
-help="Number of partitions; 0 means not partitioned.")]
+Partitions = Annotated[
+    int, typer.Option(min=0, help="Number of partitions; 0 means not partitioned.")
+]
 Force = Annotated[
     bool, typer.Option(help="Delete subscriptions too, and disconnect producers and consumers.")
 ]
@@ -31,17 +32,24 @@ def _show(info: TopicInfo, output: Format) -> None:
     if output.structured:
         dump(output, info)
         return
-    record({
-        "topic": info.name, "partitions": info.partitions or "", "owner": info.owner,
-        "created": when(info.created_ms), "terminated": info.terminated,
-        "properties": info.properties,
-    })
+    record(
+        {
+            "topic": info.name,
+            "partitions": info.partitions or "",
+            "owner": info.owner,
+            "created": when(info.created_ms),
+            "terminated": info.terminated,
+            "properties": info.properties,
+        }
+    )
 
 
 @app.command()
 @with_json_switch
 def create(
-    topic: Topic, partitions: Partitions = 0, property: Properties = None,
+    topic: Topic,
+    partitions: Partitions = 0,
+    property: Properties = None,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -75,12 +83,12 @@ def grow(
 @with_json_switch
 def list_topics(
     namespace: Annotated[
-        str, typer.Argument(
-            metavar="[NAMESPACE]", help="tenant/namespace.", autocompletion=completion.namespaces)
+        str,
+        typer.Argument(
+            metavar="[NAMESPACE]", help="tenant/namespace.", autocompletion=completion.namespaces
+        ),
     ] = "public/default",
-    pattern: Annotated[
-        str, typer.Option(help="Only matching names, for example 'orders-*'.")
-    ] = "",
+    pattern: Annotated[str, typer.Option(help="Only matching names, for example 'orders-*'.")] = "",
     limit: Annotated[int, typer.Option(min=0, help="Maximum number; 0 means all.")] = 0,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
@@ -144,7 +152,9 @@ def why_space(
 @app.command()
 @with_json_switch
 def terminate(
-    topic: Topic, yes: Yes = False, output: OutputFormat = Format.TABLE,
+    topic: Topic,
+    yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Take no more messages, permanently; consumers read to the end. Prints the last message
@@ -158,7 +168,9 @@ def terminate(
 @app.command()
 @with_json_switch
 def truncate(
-    topic: Topic, yes: Yes = False, output: OutputFormat = Format.TABLE,
+    topic: Topic,
+    yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete all messages of a topic, consumed or not."""

@@ -37,18 +37,22 @@ def consume(
         typer.Argument(metavar="TOPIC...", help=TOPIC_HELP, autocompletion=completion.topics),
     ] = None,
     pattern: Annotated[
-        str, typer.Option(
-            help="All topics of a namespace that match, such as tenant/namespace/orders-.*")
+        str,
+        typer.Option(
+            help="All topics of a namespace that match, such as tenant/namespace/orders-.*"
+        ),
     ] = "",
     count: Count = 0,
     wait_ms: Annotated[
-        int, typer.Option(
-            parser=in_unit("wait_ms", 0), metavar="SPAN",
-            help="Stop when no message arrives for this time; 0 waits for ever.")
+        int,
+        typer.Option(
+            parser=in_unit("wait_ms", 0),
+            metavar="SPAN",
+            help="Stop when no message arrives for this time; 0 waits for ever.",
+        ),
     ] = 0,
     type: Annotated[
-        SubscriptionType | None,
-        typer.Option(help="How consumers share the subscription."),
+        SubscriptionType | None, typer.Option(help="How consumers share the subscription.")
     ] = None,
     shared: Annotated[bool, typer.Option(help="Same as --type shared.")] = False,
     name: Name = "",

@@ -25,17 +25,25 @@ if TYPE_CHECKING:
     from magnetar.redrive import RedriveReport
 
 app = typer.Typer(
-    help="Dead letters: messages that consumers could not process.", no_args_is_help=True)
+    help="Dead letters: messages that consumers could not process.", no_args_is_help=True
+)
 
 NONE = "no dead letters"
 
-Topic = Annotated[str, typer.Argument(
-    help="The dead-letter topic: TOPIC-SUBSCRIPTION-dead.", autocompletion=completion.topics)]
+Topic = Annotated[
+    str,
+    typer.Argument(
+        help="The dead-letter topic: TOPIC-SUBSCRIPTION-dead.", autocompletion=completion.topics
+    ),
+]
 Subscription = Annotated[
-    str, typer.Option(
-        "-s", "--subscription",
+    str,
+    typer.Option(
+        "-s",
+        "--subscription",
         help="Subscription that keeps dead letters until they are redriven.",
-        autocompletion=completion.subscriptions)
+        autocompletion=completion.subscriptions,
+    ),
 ]
 Count = Annotated[int, typer.Option("-n", "--count", min=1, help="Maximum number.")]
 After = Annotated[
@@ -58,14 +66,16 @@ def list_(
     rows = []
     for message in _waiting(url, topic, subscription, count, after):
         letter = DeadLetter.of(message.properties)
-        rows.append({
-            "message_id": str(message.message_id),
-            "topic": letter.topic if letter else "",
-            "subscription": letter.subscription if letter else "",
-            "attempts": letter.attempts if letter else 0,
-            "failed_at": iso_time(letter.failed_at_ms) if letter else "",
-            "reason": letter.reason if letter else "no dead letter",
-        })
+        rows.append(
+            {
+                "message_id": str(message.message_id),
+                "topic": letter.topic if letter else "",
+                "subscription": letter.subscription if letter else "",
+                "attempts": letter.attempts if letter else 0,
+                "failed_at": iso_time(letter.failed_at_ms) if letter else "",
+                "reason": letter.reason if letter else "no dead letter",
+            }
+        )
     dump(output, rows) if output.structured else table(rows, NONE)
 
 
@@ -80,8 +90,10 @@ def peek(
     """Show whole dead letters that are not redriven yet. Consumes nothing."""
     message = None
     for message in _waiting(url, topic, subscription, count, after):
-        line(f"{message.message_id}  from {message.producer_name}, sequence id"
-             f" {message.sequence_id}, published {iso_time(message.publish_timestamp)}")
+        line(
+            f"{message.message_id}  from {message.producer_name}, sequence id"
+            f" {message.sequence_id}, published {iso_time(message.publish_timestamp)}"
+        )
         for name, value in (("key", message.partition_key), ("tag", message.tag)):
             if value is not None:
                 line(f"  {name}: {value}")
@@ -97,9 +109,13 @@ def peek(
 @with_json_switch
 def redrive(
     topic: Topic,
-    to: Annotated[str, typer.Option(
-        help="Topic to move them to, instead of their original topics.",
-        autocompletion=completion.topics)] = "",
+    to: Annotated[
+        str,
+        typer.Option(
+            help="Topic to move them to, instead of their original topics.",
+            autocompletion=completion.topics,
+        ),
+    ] = "",
     count: Annotated[
         int, typer.Option("-n", "--count", min=0, help="Maximum number; 0 means all.")
     ] = 0,
@@ -107,14 +123,18 @@ def redrive(
         str,
         typer.Option(
             callback=checked_filter,
-            help="Only matching ones, for example dead_letter.reason LIKE '%timeout%'."),
+            help="Only matching ones, for example dead_letter.reason LIKE '%timeout%'.",
+        ),
     ] = "",
     tags: Tags = "*",
     subscription: Subscription = REDRIVE,
     patience_s: Annotated[
-        int, typer.Option(
-            parser=in_unit("patience_s", 1), metavar="SPAN",
-            help="Fail when no message moves for this time.")
+        int,
+        typer.Option(
+            parser=in_unit("patience_s", 1),
+            metavar="SPAN",
+            help="Fail when no message moves for this time.",
+        ),
     ] = 30,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
@@ -123,8 +143,15 @@ def redrive(
     moved."""
     with connected(url) as client:
         report = client.redrive(
-            topic, subscription=subscription, to=to or None, max_messages=count or None,
-            filter=filter, tags=tags, patience_millis=patience_s * 1000, on_progress=_tell)
+            topic,
+            subscription=subscription,
+            to=to or None,
+            max_messages=count or None,
+            filter=filter,
+            tags=tags,
+            patience_millis=patience_s * 1000,
+            on_progress=_tell,
+        )
     rows = [{"moved": moved, "topic": target} for target, moved in sorted(report.targets.items())]
     if output.structured:
         dump(output, rows)

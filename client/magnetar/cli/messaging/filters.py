@@ -22,7 +22,8 @@ def doubtful_names(text: str) -> list[str]:
     own = {_folded(name) for name in OWN}
     names = dict.fromkeys(_NAME.findall(_QUOTED.sub(" ", text)))
     return [
-        name for name in names
+        name
+        for name in names
         if name not in (*OWN, *_UNDERSTOOD) and (_folded(name) in own or name.startswith("JMS"))
     ]
 
@@ -38,7 +39,8 @@ def checked_tags(text: str) -> str:
     if "," in text:
         meant = " || ".join(filter(None, map(str.strip, text.split(","))))
         typer.echo(
-            f"--tags: a comma is part of a tag; for any of several write '{meant}'", err=True)
+            f"--tags: a comma is part of a tag; for any of several write '{meant}'", err=True
+        )
     return text
 
 
@@ -46,11 +48,14 @@ def checked_filter(text: str) -> str:
     """The filter, after a warning on stderr where it is likely to match nothing."""
     for name in doubtful_texts(text):
         typer.echo(
-            f"--filter: \"{name}\" is the property {name}; text is written '{name}'", err=True)
+            f"--filter: \"{name}\" is the property {name}; text is written '{name}'", err=True
+        )
     for name in doubtful_names(text):
         typer.echo(
             f"--filter: {name} is taken for a property; what messages have of their own is called"
-            f" {', '.join(OWN)}", err=True)
+            f" {', '.join(OWN)}",
+            err=True,
+        )
     return text
 
 

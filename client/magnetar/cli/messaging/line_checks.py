@@ -32,17 +32,20 @@ class LineChecks:
         if self._blank_lines:
             self._warn(
                 f"{counted(self._blank_lines, 'message')} from blank lines; to leave them out,"
-                " use --skip-blank-lines")
+                " use --skip-blank-lines"
+            )
 
     def _check_first(self, line: bytes) -> None:
         if line.strip() in (b"{", b"[", b"[{"):
             self._warn(
                 "this looks like one JSON document, but each line becomes a message; to send it as"
-                " one, use --whole-file")
+                " one, use --whole-file"
+            )
         elif b"\r" in line and not self._raw:
             self._warn(
                 "a CR alone does not end a line, so it stays in the message; to split there, pipe"
-                r" the file through tr '\r' '\n'")
+                r" the file through tr '\r' '\n'"
+            )
 
     def _warn(self, text: str) -> None:
         typer.echo(f"warning: {self._source}: {text}", err=True)

@@ -38,8 +38,8 @@ def read_text(file: Path) -> str:
         content = source.read(MAX_TEXT_FILE_BYTES + 1)
     if len(content) > MAX_TEXT_FILE_BYTES:
         raise ValueError(
-            f"it is larger than the limit of {MAX_TEXT_FILE_BYTES >> 20} MiB; is it the right"
-            " file?")
+            f"it is larger than the limit of {MAX_TEXT_FILE_BYTES >> 20} MiB; is it the right file?"
+        )
     return decoded(content)
 
 
@@ -123,8 +123,10 @@ def _typed(line: bytearray, raw: bool) -> bytes:
 def _blocks(source: BufferedReader) -> Iterator[bytes]:
     """What is there, at once; the first is long enough to hold a mark, if it begins with one."""
     block = source.read1(BLOCK_BYTES)
-    while block and len(block) < LONGEST_MARK_BYTES and any(
-        mark.startswith(block) or block.startswith(mark) for mark, _ in MARKS
+    while (
+        block
+        and len(block) < LONGEST_MARK_BYTES
+        and any(mark.startswith(block) or block.startswith(mark) for mark, _ in MARKS)
     ):
         more = source.read1(BLOCK_BYTES)
         if not more:
@@ -139,7 +141,7 @@ def _in_utf8(blocks: Iterator[bytes], file: str, encoding: str) -> Iterator[byte
     head = next(blocks, b"")
     mark, marked = mark_of(head)
     encoding = marked or encoding
-    blocks = chain([head[len(mark):]], blocks)
+    blocks = chain([head[len(mark) :]], blocks)
     if marked == "utf-8" or not encoding:
         _refuse_unmarked(head, file)
         yield from blocks
@@ -149,10 +151,11 @@ def _in_utf8(blocks: Iterator[bytes], file: str, encoding: str) -> Iterator[byte
         try:
             text = decoder.decode(block, final=not block)
         except UnicodeDecodeError as error:
-            lines += error.object[:error.start].decode(encoding, "replace").count("\n")
+            lines += error.object[: error.start].decode(encoding, "replace").count("\n")
             raise InvalidArgument(
                 f"{file}, line {lines + 1}: not {encoding} ({error.reason}); name its encoding with"
-                " --encoding, or send its bytes as they are with --raw") from None
+                " --encoding, or send its bytes as they are with --raw"
+            ) from None
         lines += text.count("\n")
         yield text.encode()
 
@@ -162,4 +165,5 @@ def _refuse_unmarked(head: bytes, file: str) -> None:
         if looks.fullmatch(head[:64]):
             raise InvalidArgument(
                 f"{file} looks like {encoding}, and does not begin with a byte-order mark:"
-                f" say --encoding {encoding}, or --raw to send its bytes as they are")
+                f" say --encoding {encoding}, or --raw to send its bytes as they are"
+            )

@@ -79,10 +79,12 @@ class _Publisher:
             await asyncio.sleep(0.001)
         settling.cancel()
         return {
-            "messages": self.sent, "seconds": round(elapsed_s, 3),
+            "messages": self.sent,
+            "seconds": round(elapsed_s, 3),
             "messages_per_second": round(self.sent / elapsed_s),
             "megabytes_per_second": round(
-                self.sent * (len(self._filler) + STAMP_BYTES) / elapsed_s / 1e6, 2),
+                self.sent * (len(self._filler) + STAMP_BYTES) / elapsed_s / 1e6, 2
+            ),
             "latency": self._latencies.report(),
         }
 
@@ -143,17 +145,19 @@ class _Receiver:
         self.first_ns, self.last_ns = self.first_ns or now_ns, now_ns
         self.messages += len(messages)
         self.bytes += sum([len(message.data) for message in messages])
-        for message in messages[::self._step]:
+        for message in messages[:: self._step]:
             due_ns = int.from_bytes(message.data[:STAMP_BYTES], "little")
             self._latencies.record(due_ns, now_ns)
 
     def report(self, latency: bool) -> dict[str, object]:
         elapsed_s = max((self.last_ns - self.first_ns) / 1e9, 1e-9)
         found: dict[str, object] = {
-            "messages": self.messages, "seconds": round(elapsed_s, 3),
+            "messages": self.messages,
+            "seconds": round(elapsed_s, 3),
             "messages_per_second": round(self.messages / elapsed_s) if self.messages > 1 else 0,
             "megabytes_per_second": round(self.bytes / elapsed_s / 1e6, 2)
-            if self.messages > 1 else 0.0,
+            if self.messages > 1
+            else 0.0,
         }
         if latency:
             found["latency"] = self._latencies.report()
@@ -184,8 +188,7 @@ async def _end_to_end(
     client: Client, topic: str, rate: int, size: int, seconds: float
 ) -> dict[str, object]:
     receiver = _Receiver(every_latency=rate > 0)
-    consumer = await client.subscribe(
-        topic, SUBSCRIPTION, initial_position=InitialPosition.Latest)
+    consumer = await client.subscribe(topic, SUBSCRIPTION, initial_position=InitialPosition.Latest)
     async with await client.create_producer(topic) as producer:
         publisher = _Publisher(producer, rate, size, seconds)
 
@@ -236,8 +239,7 @@ def run_load(
     else:
         run = uvloop.run
     try:
-        report: dict[str, object] = run(
-            _run(url, topic, rate, size, seconds, publish, consume))
+        report: dict[str, object] = run(_run(url, topic, rate, size, seconds, publish, consume))
     except TimeoutError as error:
         raise MagnetarError("not all that was published came back in time") from error
     return report

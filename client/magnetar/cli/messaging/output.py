@@ -45,7 +45,8 @@ class Output:
     def abandoned(self) -> bool:
         """Whether the reader of the pipe has exited."""
         return self._pipe is not None and any(
-            event & select.POLLERR for _, event in self._pipe.poll(0))
+            event & select.POLLERR for _, event in self._pipe.poll(0)
+        )
 
     def write(self, lines: Sequence[bytes]) -> None:
         """Add newlines, and count in `lines`: all of them, unless it took long or nobody reads any

@@ -26,7 +26,8 @@ Size = Annotated[
 Seconds = Annotated[
     float,
     typer.Option(
-        parser=in_unit("seconds", 0.1, whole=False), metavar="SPAN", help="Duration of sending."),
+        parser=in_unit("seconds", 0.1, whole=False), metavar="SPAN", help="Duration of sending."
+    ),
 ]
 
 
@@ -36,7 +37,10 @@ def _report(result: dict[str, object]) -> None:
 
 @app.command("produce")
 def produce(
-    topic: Topic, rate: Rate = 0, size: Size = 1024, seconds: Seconds = 10,
+    topic: Topic,
+    rate: Rate = 0,
+    size: Size = 1024,
+    seconds: Seconds = 10,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Publish, and print the rate and latencies as JSON."""
@@ -55,7 +59,10 @@ def consume(topic: Topic, seconds: Seconds = 10, url: ServiceUrl = DEFAULT_URL) 
 
 @app.command("e2e")
 def end_to_end(
-    topic: Topic, rate: Rate = 1000, size: Size = 1024, seconds: Seconds = 10,
+    topic: Topic,
+    rate: Rate = 1000,
+    size: Size = 1024,
+    seconds: Seconds = 10,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Publish and consume, and print both latencies as JSON."""

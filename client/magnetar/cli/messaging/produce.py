@@ -33,19 +33,20 @@ LONGEST_LINE_BYTES: Final = 8 << 20
 Files = Annotated[
     list[str] | None,
     typer.Option(
-        "-f", "--file", metavar="FILE",
-        help="File with one message per line; - is stdin, the default without -m and -f."),
+        "-f",
+        "--file",
+        metavar="FILE",
+        help="File with one message per line; - is stdin, the default without -m and -f.",
+    ),
 ]
 Encoding = Annotated[
     str,
     typer.Option(
         help="Of the files, as cp1252: messages are then in UTF-8. Not needed for UTF-8, nor where"
-        " a byte-order mark tells; without it other bytes are sent as they are."),
+        " a byte-order mark tells; without it other bytes are sent as they are."
+    ),
 ]
-Raw = Annotated[
-    bool,
-    typer.Option("--raw", help="Send the bytes between newlines unchanged."),
-]
+Raw = Annotated[bool, typer.Option("--raw", help="Send the bytes between newlines unchanged.")]
 Name = Annotated[
     str, typer.Option(help="Producer name; messages stored under it are not stored again.")
 ]
@@ -129,16 +130,20 @@ def produce(
     event_time: Annotated[
         str, typer.Option(metavar="TIME", help=f"Time of the event: {POINT}.")
     ] = "",
-    deliver: Annotated[
-        str, typer.Option(metavar="TIME", help=f"Deliver later, at {WHEN}.")
-    ] = "",
+    deliver: Annotated[str, typer.Option(metavar="TIME", help=f"Deliver later, at {WHEN}.")] = "",
     ttl_ms: Annotated[
-        int, typer.Option(
-            parser=in_unit("ttl_ms", 0), metavar="SPAN",
-            help="Time to live of each message; 0 means no limit.")
+        int,
+        typer.Option(
+            parser=in_unit("ttl_ms", 0),
+            metavar="SPAN",
+            help="Time to live of each message; 0 means no limit.",
+        ),
     ] = 0,
-    access_mode: Annotated[AccessMode, typer.Option(
-        help="Whether other producers may publish; all modes but shared may wait or fail.")
+    access_mode: Annotated[
+        AccessMode,
+        typer.Option(
+            help="Whether other producers may publish; all modes but shared may wait or fail."
+        ),
     ] = AccessMode.SHARED,
     compression: Annotated[
         Compression, typer.Option(help="Compression of batches, up to the consumer.")
@@ -151,10 +156,13 @@ def produce(
     from magnetar.enums import CompressionType, ProducerAccessMode
 
     options = {
-        "properties": pairs(property), "tag": tag or None,
-        "time_to_live": ttl_ms / 1000 or None, "partition_key": key or None,
+        "properties": pairs(property),
+        "tag": tag or None,
+        "time_to_live": ttl_ms / 1000 or None,
+        "partition_key": key or None,
         "ordering_key": ordering_key or None,
-        "event_timestamp": time_ms(event_time) if event_time else None, **_delivery(deliver),
+        "event_timestamp": time_ms(event_time) if event_time else None,
+        **_delivery(deliver),
     }
     sources = _sources(message or [], file or [], encoding, raw, whole_file, skip_blank_lines)
     # A named run numbers its lines from 0, so that a repeated one is recognised line by line.
@@ -163,7 +171,9 @@ def produce(
     with (
         connected(url) as client,
         client.create_producer(
-            topic, producer_name=name, initial_sequence_id=first,
+            topic,
+            producer_name=name,
+            initial_sequence_id=first,
             access_mode=ProducerAccessMode(access_mode.replace("-", "_")),
             compression_type=CompressionType[compression.name],
         ) as producer,
@@ -192,8 +202,10 @@ def _sources(
         if whole:
             return Source(shown(file), whole_of(file, "" if raw else encoding, LONGEST_LINE_BYTES))
         return Source(
-            shown(file), lines_of(file, encoding, raw, LONGEST_LINE_BYTES),
-            LineChecks(shown(file), raw=raw, skip_blank=skip_blank))
+            shown(file),
+            lines_of(file, encoding, raw, LONGEST_LINE_BYTES),
+            LineChecks(shown(file), raw=raw, skip_blank=skip_blank),
+        )
 
     if not messages and not files:
         stdin = source("-")
@@ -212,7 +224,8 @@ def _piped(lines: Iterator[list[bytes]], whole: bool) -> Iterator[list[bytes]]:
     first = None if sys.stdin is None else next(lines, None)
     if first is None:
         raise InvalidArgument(
-            "nothing to publish: stdin is empty; give -m TEXT or -f FILE, or pipe lines in")
+            "nothing to publish: stdin is empty; give -m TEXT or -f FILE, or pipe lines in"
+        )
     return chain([first], lines)
 
 
@@ -246,7 +259,8 @@ def _send_source(
                 place = f", line {line}" if source.checks or source.name == "-m" else ""
                 raise MessageTooLarge(
                     f"{source.name}{place} is too long: a message of this topic has at most"
-                    f" {producer.max_message_size_bytes} bytes, with its properties") from error
+                    f" {producer.max_message_size_bytes} bytes, with its properties"
+                ) from error
             line += len(lines)
     producer.flush()
     if source.checks:

@@ -30,12 +30,16 @@ if TYPE_CHECKING:
 def pull(
     topic: Topic,
     subscription: Subscription,
-    count: Annotated[int, typer.Option(
-        "-n", "--count", min=1, help="Maximum number of messages.")] = 100,
+    count: Annotated[
+        int, typer.Option("-n", "--count", min=1, help="Maximum number of messages.")
+    ] = 100,
     wait_ms: Annotated[
-        int, typer.Option(
-            parser=in_unit("wait_ms", 0, 60_000), metavar="SPAN",
-            help="Time to wait for the first message.")
+        int,
+        typer.Option(
+            parser=in_unit("wait_ms", 0, 60_000),
+            metavar="SPAN",
+            help="Time to wait for the first message.",
+        ),
     ] = 0,
     type: Annotated[
         SubscriptionType, typer.Option(help="How consumers share the subscription.")

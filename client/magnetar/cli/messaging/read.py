@@ -40,9 +40,12 @@ def read(
         bool, typer.Option("-f", "--follow", help="Continue with new messages.")
     ] = False,
     wait_ms: Annotated[
-        int, typer.Option(
-            parser=in_unit("wait_ms", 0), metavar="SPAN",
-            help="Stop when no message arrives for this time; 0 means no limit.")
+        int,
+        typer.Option(
+            parser=in_unit("wait_ms", 0),
+            metavar="SPAN",
+            help="Stop when no message arrives for this time; 0 means no limit.",
+        ),
     ] = 0,
     filter: Filter = "",
     tags: Tags = "*",
@@ -63,7 +66,8 @@ def read(
     if (filter or tags.strip() != "*") and not follow and not wait_ms:
         raise InvalidArgument(
             "whether more will match --filter or --tags cannot be known:"
-            " say how long to wait for it with --wait-ms, or --follow")
+            " say how long to wait for it with --wait-ms, or --follow"
+        )
     with connected(url) as client:
         ends = _ends(client, topic, place)  # first: opening a reader would make the topic
         with _reader(client, topic, place, filter, tags) as reader:
@@ -75,7 +79,8 @@ def _reader(client: Client, topic: str, place: Where, filter: str, tags: str) ->
 
     if not isinstance(place, int):
         return client.create_reader(
-            topic, place, start_message_id_inclusive=True, filter=filter, tags=tags)
+            topic, place, start_message_id_inclusive=True, filter=filter, tags=tags
+        )
     reader = client.create_reader(topic, InitialPosition.Latest, filter=filter, tags=tags)
     reader.seek(place)
     return reader
@@ -94,17 +99,14 @@ def _ends(client: Client, topic: str, place: Where) -> Ends:
             return _position(last) < _position(place)
         return place is InitialPosition.Latest
 
-    return {
-        last.partition: last for last in messages.last_ids(topic) if not lies_before(last)}
+    return {last.partition: last for last in messages.last_ids(topic) if not lies_before(last)}
 
 
 def _position(message_id: MessageId) -> tuple[int, int, int]:
     return message_id.ledger_id, message_id.entry_id, message_id.batch_index
 
 
-def _print(
-    reader: Reader, ends: Ends | None, count: int, wait_ms: int, printer: Printer
-) -> None:
+def _print(reader: Reader, ends: Ends | None, count: int, wait_ms: int, printer: Printer) -> None:
     """Up to the ends; without any for ever."""
     patience_ms = wait_ms or (None if ends is None else PATIENCE_MS)
     printed = 0
@@ -119,7 +121,8 @@ def _print(
             left = ", ".join(map(str, (ends or {}).values()))
             raise OperationTimeout(
                 f"{error}, though the topic had some up to {left}: try again, unless they were"
-                " deleted meanwhile") from error
+                " deleted meanwhile"
+            ) from error
         if ends is not None:
             messages = up_to(ends, messages)
         printed += printer.print(messages)

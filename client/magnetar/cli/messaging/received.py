@@ -25,7 +25,8 @@ LOOK_MS = 500
 Details = Annotated[
     bool | None,
     typer.Option(
-        help="Print key, tag and properties before the content. Default: on a terminal only."),
+        help="Print key, tag and properties before the content. Default: on a terminal only."
+    ),
 ]
 Settle = Callable[[Sequence["Message"]], object]
 
@@ -39,7 +40,8 @@ class Printer:
             details = sys.stdout.isatty()
         self._line = {
             Format.TABLE: _detailed_line if details else _content,
-            Format.JSON: _json_line, Format.YAML: _yaml_document,
+            Format.JSON: _json_line,
+            Format.YAML: _yaml_document,
         }[output]
 
     @property
@@ -48,7 +50,9 @@ class Printer:
         return self._output.abandoned
 
     def print(
-        self, messages: Sequence[Message], settle: Settle | None = None,
+        self,
+        messages: Sequence[Message],
+        settle: Settle | None = None,
         give_back: Settle | None = None,
     ) -> int:
         """Return how many were read; fewer than all: nobody reads any more. `settle` gets those,
@@ -57,7 +61,7 @@ class Printer:
         try:
             return self._print(messages, settle)
         finally:
-            if give_back is not None and (unread := messages[self._output.lines - before:]):
+            if give_back is not None and (unread := messages[self._output.lines - before :]):
                 give_back(unread)
 
     def _print(self, messages: Sequence[Message], settle: Settle | None) -> int:
@@ -106,8 +110,10 @@ def _content(message: Message) -> bytes:
 
 def _detailed_line(message: Message) -> bytes:
     said = [
-        ("key", message.partition_key), ("ordering key", message.ordering_key),
-        ("tag", message.tag), *sorted(message.properties.items()),
+        ("key", message.partition_key),
+        ("ordering key", message.ordering_key),
+        ("tag", message.tag),
+        *sorted(message.properties.items()),
     ]
     shown = [f"{escaped(name)}={_word(value)}" for name, value in said if value is not None]
     return " ".join([*shown, "| "]).encode() + message.data if shown else message.data

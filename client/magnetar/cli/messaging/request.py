@@ -17,9 +17,12 @@ def request(
     topic: Topic,
     text: Annotated[str, typer.Argument(metavar="TEXT", help="Content of the request.")] = "",
     timeout_ms: Annotated[
-        int, typer.Option(
-            parser=in_unit("timeout_ms", 1), metavar="SPAN",
-            help="Time to wait for the reply; then the request expires.")
+        int,
+        typer.Option(
+            parser=in_unit("timeout_ms", 1),
+            metavar="SPAN",
+            help="Time to wait for the reply; then the request expires.",
+        ),
     ] = 10_000,
     property: Properties = None,
     key: Annotated[str, typer.Option(help="Partition key of the request.")] = "",
@@ -33,6 +36,10 @@ def request(
 
     with Client(url, operation_timeout_seconds=TIMEOUT_S) as client:
         reply = client.request(
-            topic, text.encode(), timeout_ms / 1000, properties=pairs(property),
-            partition_key=key or None)
+            topic,
+            text.encode(),
+            timeout_ms / 1000,
+            properties=pairs(property),
+            partition_key=key or None,
+        )
         Printer(output, details).print([reply])

@@ -30,9 +30,13 @@ class SubscriptionType(StrEnum):
 
 
 Subscription = Annotated[
-    str, typer.Option(
-        "-s", "--subscription", help="Name of the subscription, which keeps its position.",
-        autocompletion=completion.subscriptions)
+    str,
+    typer.Option(
+        "-s",
+        "--subscription",
+        help="Name of the subscription, which keeps its position.",
+        autocompletion=completion.subscriptions,
+    ),
 ]
 Latest = Annotated[bool, typer.Option(help="Start a new subscription at the end of the topic.")]
 Name = Annotated[
@@ -41,16 +45,22 @@ Name = Annotated[
 HoldFailedKeys = Annotated[
     bool | None,
     typer.Option(
-        help="Later messages of a key wait for one that failed. Default: only for key-shared."),
+        help="Later messages of a key wait for one that failed. Default: only for key-shared."
+    ),
 ]
 MaxDeliveries = Annotated[
-    int, typer.Option(min=0,
-    help="Move messages to the dead-letter topic after this many deliveries; 0 means never.")
+    int,
+    typer.Option(
+        min=0,
+        help="Move messages to the dead-letter topic after this many deliveries; 0 means never.",
+    ),
 ]
 DeadLetterTopic = Annotated[
-    str, typer.Option(
+    str,
+    typer.Option(
         help="Dead-letter topic. Default: TOPIC-SUBSCRIPTION-dead.",
-        autocompletion=completion.topics)
+        autocompletion=completion.topics,
+    ),
 ]
 
 

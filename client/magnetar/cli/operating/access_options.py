@@ -21,18 +21,30 @@ def _whole_group_roles(context: typer.Context, values: list[str] | None) -> list
 
 ACCESS_OPTIONS: Final = (
     option(
-        "access-control", AccessControlMode, AccessControlMode.OFF,
-        help="Authenticate clients, and log or refuse those without permission."),
+        "access-control",
+        AccessControlMode,
+        AccessControlMode.OFF,
+        help="Authenticate clients, and log or refuse those without permission.",
+    ),
     texts("superuser", "ROLE", "May do everything"),
     texts("metrics-role", "ROLE", "Only this role and superusers may read /metrics"),
-    texts("replication-role", "ROLE=TENANT",
-          "A peer with this role may replicate the tenant to this cluster, or all with *"),
+    texts(
+        "replication-role",
+        "ROLE=TENANT",
+        "A peer with this role may replicate the tenant to this cluster, or all with *",
+    ),
     option(
-        "protect-limits", bool, False,
+        "protect-limits",
+        bool,
+        False,
         help="Only superusers may change max_* and backlog quotas, or delete a topic or namespace"
-             " that has limits of its own."),
-    text("token-key", "FILE",
-         "Checks tokens: a secret, a public key, a folder of these, or env:NAME for a variable."),
+        " that has limits of its own.",
+    ),
+    text(
+        "token-key",
+        "FILE",
+        "Checks tokens: a secret, a public key, a folder of these, or env:NAME for a variable.",
+    ),
     text("token-algorithm", "NAME", "The algorithm to accept, if a key is for several."),
     text("token-audience", "NAME", "Tokens of --token-key must be for this audience."),
     text("token-issuer", "NAME", "Tokens of --token-key must come from this issuer."),
@@ -43,8 +55,11 @@ ACCESS_OPTIONS: Final = (
     text("oidc-groups-claim", "CLAIM", "A claim with more roles, such as realm_access.roles."),
     text("oidc-token-file", "FILE", "A bearer token for downloading its keys."),
     text("oidc-trust-certs", "FILE", "Certificate authorities for it instead of the system's."),
-    text("certificate-role", "cn|dns|uri|email",
-         "Accept client certificates; this name in them is the role."),
+    text(
+        "certificate-role",
+        "cn|dns|uri|email",
+        "Accept client certificates; this name in them is the role.",
+    ),
     text("users-file", "FILE", "Accept the passwords in this file of `magnetar users`."),
     texts("ldap-url", "URL", "Accept the passwords of this LDAP server"),
     text("ldap-base", "DN", "Users are searched for below this entry."),
@@ -52,8 +67,13 @@ ACCESS_OPTIONS: Final = (
     text("ldap-bind-dn", "DN", "The account that searches; without one, searches are anonymous."),
     text("ldap-bind-password-file", "FILE", "The password of that account."),
     option(
-        "ldap-group-role", list[str] | None, None, metavar="ROLE=DN", callback=_whole_group_roles,
-        help="Members of this group have the role; may be repeated."),
+        "ldap-group-role",
+        list[str] | None,
+        None,
+        metavar="ROLE=DN",
+        callback=_whole_group_roles,
+        help="Members of this group have the role; may be repeated.",
+    ),
     text("ldap-trust-certs", "FILE", "Certificate authorities for LDAP instead of the system's."),
     texts("authentication-provider", "NAME[=ARGUMENT]", "Also ask this installed plug-in"),
 )

@@ -51,26 +51,34 @@ def health(
         verdict = counted(len(found.problems), "problem") if found.problems else "healthy"
         typer.echo(
             f"{verdict}: {counted(found.brokers, 'broker')}, {counted(found.bookies, 'bookie')},"
-            f" {counted(found.ledgers, 'ledger')}")
+            f" {counted(found.ledgers, 'ledger')}"
+        )
         for lag in found.peers:
             typer.echo(
                 f"{lag.peer} lags by {counted(lag.messages, 'message')} ({lag.size_bytes:,} bytes,"
-                f" {lag.age_s:,} s) and {counted(lag.acknowledgements, 'acknowledgement')}")
+                f" {lag.age_s:,} s) and {counted(lag.acknowledgements, 'acknowledgement')}"
+            )
         for one in found.problems:
             typer.echo(f"\n{one.problem}\n  risk: {one.risk}\n  do:   {one.action}")
     raise typer.Exit(1 if found.problems else 0)
 
 
 def fsck(
-    context: typer.Context, metadata: MetadataUrl,
+    context: typer.Context,
+    metadata: MetadataUrl,
     repair: Annotated[
-        bool, typer.Option(
-            "--repair", help="Replace missing and damaged entries, and delete empty orphans.")
+        bool,
+        typer.Option(
+            "--repair", help="Replace missing and damaged entries, and delete empty orphans."
+        ),
     ] = False,
     discard_orphans: Annotated[
-        bool, typer.Option(
-            "--discard-orphans", allow_from_autoenv=False,
-            help="Repair, and delete ledgers of no topic even if they have entries.")
+        bool,
+        typer.Option(
+            "--discard-orphans",
+            allow_from_autoenv=False,
+            help="Repair, and delete ledgers of no topic even if they have entries.",
+        ),
     ] = False,
     output: OutputFormat = Format.TABLE,
 ) -> None:
@@ -78,8 +86,10 @@ def fsck(
     load_server_packages()
     from server.tools.fsck import fsck
 
-    report = run_tool(context, lambda cluster: fsck(
-        cluster, repair=repair or discard_orphans, discard=discard_orphans))
+    report = run_tool(
+        context,
+        lambda cluster: fsck(cluster, repair=repair or discard_orphans, discard=discard_orphans),
+    )
     dump(output, report) if output.structured else print_report(report)
     raise typer.Exit(1 if report.findings else 0)
 
@@ -106,8 +116,11 @@ def decommission(
         typer.echo(f"keep the disk of {name} until `magnetar fsck` finds no problem", err=True)
         raise typer.Exit(1)
     typer.echo(
-        f"{name} is removed; its disk can be erased" if outcome.removed
-        else f"no ledger needs {name} any more: stop it, then run this command again", err=True)
+        f"{name} is removed; its disk can be erased"
+        if outcome.removed
+        else f"no ledger needs {name} any more: stop it, then run this command again",
+        err=True,
+    )
 
 
 def _print_progress(progress: Progress) -> None:
@@ -127,7 +140,8 @@ def print_report(report: Report) -> None:
     repaired = f" ({report.repaired_ledgers} repaired)" if report.repaired_ledgers else ""
     typer.echo(
         f"{counted(report.ledgers, 'ledger')}{repaired}, {report.intact_copies} of {report.copies}"
-        f" copies intact, {counted(len(report.findings), 'problem')}")
+        f" copies intact, {counted(len(report.findings), 'problem')}"
+    )
 
 
 def add_cluster_tools(app: typer.Typer) -> None:

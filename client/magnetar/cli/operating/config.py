@@ -78,12 +78,15 @@ def _rows(context: Any, process: str, changes: list[str] | None) -> Iterator[dic
             raise
         plain = value if isinstance(value, int | float | None) else str(value)
         yield {
-            "key": option.name, "value": "" if plain is None else plain, "plain": plain,
+            "key": option.name,
+            "value": "" if plain is None else plain,
+            "plain": plain,
             "from": place_of(context, option, source) or "default",
         }
     for key, held in settings_of(context, process, changes).items():
         yield {
-            "key": key, "value": held.setting.shown(held.value), "plain": held.value,
+            "key": key,
+            "value": held.setting.shown(held.value),
+            "plain": held.value,
             "from": held.where,
         }
-

@@ -26,7 +26,9 @@ app = typer.Typer(help="Inspect, verify and read a ledger without a broker.", no
 @with_credentials
 @with_json_switch
 def inspect(
-    context: typer.Context, ledger: Ledger, metadata: MetadataUrl,
+    context: typer.Context,
+    ledger: Ledger,
+    metadata: MetadataUrl,
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Show a ledger's topic, state, length and bookies."""
@@ -48,9 +50,12 @@ def inspect(
 @with_credentials
 @with_json_switch
 def verify(
-    context: typer.Context, ledger: Ledger, metadata: MetadataUrl,
+    context: typer.Context,
+    ledger: Ledger,
+    metadata: MetadataUrl,
     repair: Annotated[
-        bool, typer.Option("--repair", help="Replace missing and damaged entries.")] = False,
+        bool, typer.Option("--repair", help="Replace missing and damaged entries.")
+    ] = False,
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Read and check every copy of a ledger. The exit status is 1 if a problem remains."""
@@ -58,7 +63,8 @@ def verify(
     from server.tools import ledgers
 
     report = run_tool(
-        context, lambda cluster: ledgers.verify(cluster, LedgerId(ledger), repair=repair))
+        context, lambda cluster: ledgers.verify(cluster, LedgerId(ledger), repair=repair)
+    )
     dump(output, report) if output.structured else print_report(report)
     raise typer.Exit(1 if report.findings else 0)
 
@@ -66,7 +72,9 @@ def verify(
 @app.command()
 @with_credentials
 def read(
-    context: typer.Context, ledger: Ledger, metadata: MetadataUrl,
+    context: typer.Context,
+    ledger: Ledger,
+    metadata: MetadataUrl,
     first: Annotated[int, typer.Option(min=0, help="First entry.")] = 0,
     last: Annotated[int | None, typer.Option(min=0, help="Last entry.")] = None,
 ) -> None:

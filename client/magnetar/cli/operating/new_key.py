@@ -27,11 +27,15 @@ def new_key(algorithm: str) -> tuple[bytes, bytes]:
             made = ed25519.Ed25519PrivateKey.generate()
         case name:
             curves: dict[str, ec.EllipticCurve] = {
-                "ES256": ec.SECP256R1(), "ES384": ec.SECP384R1(), "ES512": ec.SECP521R1()}
+                "ES256": ec.SECP256R1(),
+                "ES384": ec.SECP384R1(),
+                "ES512": ec.SECP521R1(),
+            }
             made = ec.generate_private_key(curves[name])
     private = made.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8,
-        serialization.NoEncryption())
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
     public = made.public_key().public_bytes(
-        serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
+        serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
+    )
     return private, public

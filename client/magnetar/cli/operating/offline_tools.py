@@ -37,7 +37,8 @@ def scan(
         typer.echo(
             f"{counted(report.files, 'file')}, {size(report.size_bytes)},"
             f" {counted(len(report.ledgers), 'ledger')},"
-            f" {counted(len(report.damaged), 'damaged place')}")
+            f" {counted(len(report.damaged), 'damaged place')}"
+        )
     raise typer.Exit(1 if report.damaged else 0)
 
 
@@ -46,8 +47,10 @@ def export(
     context: typer.Context,
     file: Annotated[Path, typer.Argument(help="A new file. It will contain the cluster's keys.")],
     data: Annotated[
-        Path | None, typer.Option(
-            help="Folder of a stopped standalone or metadata server, instead of --metadata.")
+        Path | None,
+        typer.Option(
+            help="Folder of a stopped standalone or metadata server, instead of --metadata."
+        ),
     ] = None,
     metadata: MetadataUrl = "",
 ) -> None:

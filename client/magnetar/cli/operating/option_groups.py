@@ -15,8 +15,11 @@ Command = Callable[..., None]
 def option(name: str, kind: Any, default: object, **details: Any) -> inspect.Parameter:
     declared = typer.Option(f"--{name}", **details)
     return inspect.Parameter(
-        name.replace("-", "_"), inspect.Parameter.KEYWORD_ONLY, default=default,
-        annotation=Annotated[kind, declared])
+        name.replace("-", "_"),
+        inspect.Parameter.KEYWORD_ONLY,
+        default=default,
+        annotation=Annotated[kind, declared],
+    )
 
 
 def text(name: str, metavar: str, meaning: str, default: str = "") -> inspect.Parameter:
@@ -25,7 +28,8 @@ def text(name: str, metavar: str, meaning: str, default: str = "") -> inspect.Pa
 
 def texts(name: str, metavar: str, meaning: str) -> inspect.Parameter:
     return option(
-        name, list[str] | None, None, metavar=metavar, help=f"{meaning}; may be repeated.")
+        name, list[str] | None, None, metavar=metavar, help=f"{meaning}; may be repeated."
+    )
 
 
 def with_options(*options: inspect.Parameter) -> Callable[[Command], Command]:

@@ -48,55 +48,78 @@ def _http_port(process: str) -> Any:
     """Released versions called it `--admin-port`; `magnetar.cli.parsing.words` takes that, too."""
     variable = f"MAGNETAR_{process}_HTTP_PORT"
     return typer.Option(
-        "--http-port", min=0, max=65535, envvar=[variable, f"MAGNETAR_{process}_ADMIN_PORT"],
+        "--http-port",
+        min=0,
+        max=65535,
+        envvar=[variable, f"MAGNETAR_{process}_ADMIN_PORT"],
         show_envvar=False,
         help="Health, metrics and administration over HTTP; 0 takes a free port."
-        f"  [env var: {variable}]")
+        f"  [env var: {variable}]",
+    )
 
 
 Advertised = Annotated[
     str,
     typer.Option(
-        "--advertised", metavar="HOST[:PORT]",
+        "--advertised",
+        metavar="HOST[:PORT]",
         help="Where others reach this one, if not where it listens.",
     ),
 ]
 Listeners = Annotated[
     list[str] | None,
     typer.Option(
-        "--listener", metavar="NAME=HOST:PORT",
-        help="This broker's address for clients with that listener name; may be repeated."),
+        "--listener",
+        metavar="NAME=HOST:PORT",
+        help="This broker's address for clients with that listener name; may be repeated.",
+    ),
 ]
 SessionTimeout = Annotated[
     float,
     typer.Option(
-        "--session-timeout-s", parser=in_unit("session_timeout_s", 0.5, whole=False),
-        metavar="SPAN", help="Metadata session timeout."),
+        "--session-timeout-s",
+        parser=in_unit("session_timeout_s", 0.5, whole=False),
+        metavar="SPAN",
+        help="Metadata session timeout.",
+    ),
 ]
 NodeId = Annotated[str, typer.Option("--id", help="Stable name of this node.")]
 Level = Annotated[
     LogLevel,
     typer.Option(
-        "--log-level", envvar="MAGNETAR_LOG_LEVEL",
-        help="Write log records of this level and above to stderr."),
+        "--log-level",
+        envvar="MAGNETAR_LOG_LEVEL",
+        help="Write log records of this level and above to stderr.",
+    ),
 ]
 LogStyle = Annotated[
     LogFormat,
     typer.Option(
-        "--log-format", envvar="MAGNETAR_LOG_FORMAT", case_sensitive=False,
-        help="Write each log record as a line of text, or as a JSON object."),
+        "--log-format",
+        envvar="MAGNETAR_LOG_FORMAT",
+        case_sensitive=False,
+        help="Write each log record as a line of text, or as a JSON object.",
+    ),
 ]
 ConfigFile = Annotated[
     Path | None,
     typer.Option(
-        "--config", metavar="FILE", is_eager=True, callback=use_file, allow_from_autoenv=False,
-        help="A TOML file with a table for each process, as for `magnetar --config`."),
+        "--config",
+        metavar="FILE",
+        is_eager=True,
+        callback=use_file,
+        allow_from_autoenv=False,
+        help="A TOML file with a table for each process, as for `magnetar --config`.",
+    ),
 ]
 Changes = Annotated[
     list[str] | None,
     typer.Option(
-        "--set", metavar="KEY=VALUE", allow_from_autoenv=False,
-        help="A limit or time; may be repeated. `magnetar config show` lists them."),
+        "--set",
+        metavar="KEY=VALUE",
+        allow_from_autoenv=False,
+        help="A limit or time; may be repeated. `magnetar config show` lists them.",
+    ),
 ]
 Policies = Annotated[
     list[str] | None,
@@ -133,9 +156,11 @@ def settings_of(context: typer.Context, process: str, changes: list[str] | None)
     file = context.obj
     variables = [name for one in context.command.params for name in variables_of(context, one)]
     return configured(
-        process, file.settings(process) if file else (),
+        process,
+        file.settings(process) if file else (),
         from_environment(process, os.environ, variables),
-        from_flags(changes or (), [one.name for one in context.command.params]))
+        from_flags(changes or (), [one.name for one in context.command.params]),
+    )
 
 
 def _security(context: typer.Context) -> Any:
@@ -175,16 +200,26 @@ def standalone(
 
     host = listening_host(host)
     settings = Standalone(
-        data, Address(host, port), Address(host, http_port), advertised_address(host, advertised),
-        accept_loss, _set_values(context, "standalone", changes), _security(context))
+        data,
+        Address(host, port),
+        Address(host, http_port),
+        advertised_address(host, advertised),
+        accept_loss,
+        _set_values(context, "standalone", changes),
+        _security(context),
+    )
     run(lambda: serve_standalone(settings))
 
 
 @with_options(*ACCESS_OPTIONS, *TLS_OPTIONS, METADATA_CREDENTIALS)
 def serve_metadata_command(
-    context: typer.Context, data: DataFolder, host: Host = LOOPBACK, port: Port = 2180,
+    context: typer.Context,
+    data: DataFolder,
+    host: Host = LOOPBACK,
+    port: Port = 2180,
     http_port: Annotated[int, _http_port("METADATA")] = 0,
-    config: ConfigFile = None, changes: Changes = None,
+    config: ConfigFile = None,
+    changes: Changes = None,
     log_level: Level = LogLevel.INFO,
     log_format: LogStyle = LogFormat.TEXT,
 ) -> None:
@@ -197,8 +232,11 @@ def serve_metadata_command(
 
     host = listening_host(host)
     values = _set_values(context, "metadata", changes)
-    run(lambda: serve_metadata(
-        data, Address(host, port), Address(host, http_port), values, _security(context)))
+    run(
+        lambda: serve_metadata(
+            data, Address(host, port), Address(host, http_port), values, _security(context)
+        )
+    )
 
 
 @with_options(*ACCESS_OPTIONS, *TLS_OPTIONS, METADATA_CREDENTIALS)
@@ -285,7 +323,9 @@ def broker(
 @with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS)
 @with_json_switch
 def initialize(
-    context: typer.Context, metadata: MetadataUrl, policy: Policies = None,
+    context: typer.Context,
+    metadata: MetadataUrl,
+    policy: Policies = None,
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Make the cluster's records. Run again, it changes nothing but the policies named."""
@@ -296,7 +336,8 @@ def initialize(
     from server.cluster_commands import initialize_metadata
 
     cluster_id, policies = asyncio.run(
-        initialize_metadata(metadata, _security(context), policy or []))
+        initialize_metadata(metadata, _security(context), policy or [])
+    )
     made = {"cluster": cluster_id, **policies}
     dump(output, made) if output.structured else record(made)
 
@@ -304,11 +345,16 @@ def initialize(
 @cluster_commands.command("rotate-key")
 @with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS)
 def rotate_key(
-    context: typer.Context, metadata: MetadataUrl,
+    context: typer.Context,
+    metadata: MetadataUrl,
     timeout_s: Annotated[
-        float, typer.Option(
-            parser=in_unit("timeout_s", 0.5, whole=False), metavar="SPAN",
-            help="How long to wait for each process to confirm.")] = 30.0,
+        float,
+        typer.Option(
+            parser=in_unit("timeout_s", 0.5, whole=False),
+            metavar="SPAN",
+            help="How long to wait for each process to confirm.",
+        ),
+    ] = 30.0,
 ) -> None:
     """Replace the cluster key without a restart."""
     load_server_packages()
@@ -323,7 +369,8 @@ def rotate_key(
 @cluster_commands.command("protect")
 @with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS)
 def protect(
-    context: typer.Context, metadata: MetadataUrl,
+    context: typer.Context,
+    metadata: MetadataUrl,
     dedicated: Annotated[
         bool, typer.Option("--dedicated", help="Without a chroot: nothing else uses ZooKeeper.")
     ] = False,
@@ -338,7 +385,8 @@ def protect(
     from server.cluster_commands import protect_metadata
 
     changed = asyncio.run(
-        protect_metadata(metadata, _security(context), undo=undo, dedicated=dedicated))
+        protect_metadata(metadata, _security(context), undo=undo, dedicated=dedicated)
+    )
     typer.echo(f"the metadata is {'open' if undo else 'protected'}; {changed:,} nodes changed")
 
 

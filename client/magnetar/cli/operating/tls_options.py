@@ -8,9 +8,11 @@ from magnetar.cli.operating.option_groups import option, text
 from magnetar.enums import TlsMode
 
 METADATA_CREDENTIALS: Final = text(
-    "metadata-credentials", "FILE",
+    "metadata-credentials",
+    "FILE",
     "Has USER:PASSWORD for ZooKeeper or `magnetar metadata`, or `certificate SUBJECT` for"
-    " ZooKeeper.")
+    " ZooKeeper.",
+)
 CERTIFICATE_OPTIONS: Final = (
     text("tls-certificate", "FILE", "Use TLS with this PEM certificate and its chain."),
     text("tls-key", "FILE", "Its private key, unless that is in the same file."),
@@ -19,16 +21,31 @@ CERTIFICATE_OPTIONS: Final = (
 TLS_OPTIONS: Final = (
     *CERTIFICATE_OPTIONS,
     text("tls-client-ca", "FILE", "Mutual TLS: clients need a certificate of these authorities."),
-    text("tls-client-certificate", "FILE",
-         "Present this to other servers instead of --tls-certificate."),
+    text(
+        "tls-client-certificate",
+        "FILE",
+        "Present this to other servers instead of --tls-certificate.",
+    ),
     text("tls-client-key", "FILE", "Its private key, unless that is in the same file."),
     option(
-        "tls-mode", TlsMode | None, None, case_sensitive=False,
-        help="With a certificate TLS is required; permissive also allows plain connections."),
+        "tls-mode",
+        TlsMode | None,
+        None,
+        case_sensitive=False,
+        help="With a certificate TLS is required; permissive also allows plain connections.",
+    ),
 )
 TLS_PORT: Final = option(
-    "tls-port", int | None, None, min=0, max=65535,
-    help="Serve TLS here instead of on --port, which stays open only in permissive mode.")
+    "tls-port",
+    int | None,
+    None,
+    min=0,
+    max=65535,
+    help="Serve TLS here instead of on --port, which stays open only in permissive mode.",
+)
 PLAIN_STORAGE: Final = option(
-    "plain-storage", bool, False,
-    help="Reach bookies and `magnetar metadata` without TLS, in a network that you trust.")
+    "plain-storage",
+    bool,
+    False,
+    help="Reach bookies and `magnetar metadata` without TLS, in a network that you trust.",
+)

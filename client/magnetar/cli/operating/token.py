@@ -24,17 +24,17 @@ SECRET_MODE: Final = 0o600
 
 KeyFile = Annotated[
     str,
-    typer.Option(
-        "--key", metavar="FILE", help="The key; env:NAME reads it from that variable."),
+    typer.Option("--key", metavar="FILE", help="The key; env:NAME reads it from that variable."),
 ]
 Algorithm = Annotated[
-    str,
-    typer.Option(help="HS256 for a secret; RS256, ES256 or EdDSA for a pair; and their kin."),
+    str, typer.Option(help="HS256 for a secret; RS256, ES256 or EdDSA for a pair; and their kin.")
 ]
 
 app = typer.Typer(
-    help="Make keys, and tokens that say who a client is.", no_args_is_help=True,
-    rich_markup_mode=None)
+    help="Make keys, and tokens that say who a client is.",
+    no_args_is_help=True,
+    rich_markup_mode=None,
+)
 
 
 @app.command("create-key")
@@ -67,7 +67,8 @@ def create(
     key: KeyFile,
     algorithm: Annotated[str, typer.Option(help="If the key is for several.")] = "",
     expires_in: Annotated[
-        str, typer.Option(metavar="SPAN", help="Such as 12h or 30d; else it never ends.")] = "",
+        str, typer.Option(metavar="SPAN", help="Such as 12h or 30d; else it never ends.")
+    ] = "",
     audience: Annotated[str, typer.Option(help="The cluster it is for, if that asks.")] = "",
     issuer: Annotated[str, typer.Option(help="Who made it, if the cluster asks.")] = "",
 ) -> None:
@@ -96,9 +97,12 @@ def create(
 @with_json_switch
 def show(
     file: Annotated[
-        str, typer.Argument(
-            metavar="[FILE]", help="Has the token; - is standard input. Else the one that commands"
-            " use: --token-file or MAGNETAR_TOKEN.")
+        str,
+        typer.Argument(
+            metavar="[FILE]",
+            help="Has the token; - is standard input. Else the one that commands"
+            " use: --token-file or MAGNETAR_TOKEN.",
+        ),
     ] = "",
     output: OutputFormat = Format.TABLE,
 ) -> None:
@@ -108,11 +112,14 @@ def show(
 
     try:
         token = token_in(file)
-        header, claims = jwt.get_unverified_header(token), jwt.decode(
-            token, options={"verify_signature": False})
+        header, claims = (
+            jwt.get_unverified_header(token),
+            jwt.decode(token, options={"verify_signature": False}),
+        )
     except jwt.InvalidTokenError:
-        raise InvalidArgument("this is no JSON Web Token; `magnetar token create` makes one"
-                              ) from None
+        raise InvalidArgument(
+            "this is no JSON Web Token; `magnetar token create` makes one"
+        ) from None
     if output.structured:
         dump(output, {"algorithm": header.get("alg"), **claims, "id": token_id(token)})
         return

@@ -19,8 +19,11 @@ File = Annotated[Path, typer.Option("--file", metavar="FILE", help="The brokers'
 Name = Annotated[str, typer.Argument(metavar="NAME", help="The user, which is also the role.")]
 
 app = typer.Typer(
-    help="Maintain a file of users and their passwords.", no_args_is_help=True,
-    rich_markup_mode=None, callback=lambda: require_libraries("argon2-cffi"))
+    help="Maintain a file of users and their passwords.",
+    no_args_is_help=True,
+    rich_markup_mode=None,
+    callback=lambda: require_libraries("argon2-cffi"),
+)
 
 
 @app.command("set")
@@ -38,7 +41,8 @@ def set_password(name: Name, file: File) -> None:
     if not name or name_in(name) != name or not name.isprintable():
         raise InvalidArgument(
             f"{name!r} cannot be a user name: use no colon, no # at the start and no space at"
-            " either end")
+            " either end"
+        )
     _replace(file, name, [f"{name}:{hash_of(_password())}"])
 
 

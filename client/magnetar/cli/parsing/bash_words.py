@@ -17,7 +17,7 @@ def whole_words() -> Iterator[None]:
     if os.environ.get("_MAGNETAR_COMPLETE") != "complete_bash":
         yield
         return
-    pieces = os.environ["COMP_WORDS"].split("\n")[:int(os.environ["COMP_CWORD"]) + 1]
+    pieces = os.environ["COMP_WORDS"].split("\n")[: int(os.environ["COMP_CWORD"]) + 1]
     words: list[str] = []
     for before, piece in zip(["", *pieces], pieces, strict=False):
         if words and (piece in _BREAKS or before in _BREAKS):

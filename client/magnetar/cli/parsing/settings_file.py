@@ -19,7 +19,12 @@ _HEADER: Final = re.compile(r"\s*\[\s*([^\[\]]+?)\s*\]\s*(?:#.*)?$")
 _PART: Final = re.compile(r"""[\w-]+|"[^"]*"|'[^']*'""")
 _KEY: Final = re.compile(rf"\s*((?:{_PART.pattern})(?:\s*\.\s*(?:{_PART.pattern}))*)\s*=")
 _OF_COMMAND_LINE: Final = (
-    "--config", "--context", "--set", "--help", "--version", "--install-completion",
+    "--config",
+    "--context",
+    "--set",
+    "--help",
+    "--version",
+    "--install-completion",
     "--show-completion",
 )
 """Options that a file cannot give."""
@@ -39,7 +44,8 @@ class SettingsFile:
         except tomllib.TOMLDecodeError as error:
             raise typer.BadParameter(
                 f"cannot read {path}: {error}; texts and values with a unit stand in quotes, as in"
-                ' "64 MiB"') from error
+                ' "64 MiB"'
+            ) from error
         except (OSError, ValueError) as error:
             raise typer.BadParameter(f"cannot read {path}: {error}") from error
         self._lines = dict(_places(text))
@@ -62,9 +68,7 @@ class SettingsFile:
     ) -> dict[str, Any]:
         """The values by the names of the commands and options."""
         parts = getattr(command, "commands", {})
-        options = {
-            one.name: one for one in command.params if not {*one.opts} & {*_OF_COMMAND_LINE}
-        }
+        options = {one.name: one for one in command.params if not {*one.opts} & {*_OF_COMMAND_LINE}}
         has_settings = any("--set" in one.opts for one in command.params)
         found: dict[str, Any] = {}
         for key, value in table.items():
@@ -106,7 +110,8 @@ def use_file(context: typer.Context, path: Path | None) -> None:
     file = SettingsFile(path, root.command)
     context.obj = file
     context.default_map = (
-        file.options if context is root else file.options.get(context.info_name or "", {}))
+        file.options if context is root else file.options.get(context.info_name or "", {})
+    )
 
 
 def _plain(key: str) -> str:
@@ -127,5 +132,5 @@ def _places(text: str) -> Iterator[tuple[tuple[str, ...], int]]:
 
 def _parts(dotted: str) -> tuple[str, ...]:
     return tuple(
-        _plain(part) for quoted in _PART.findall(dotted)
-        for part in quoted.strip("\"'").split("."))
+        _plain(part) for quoted in _PART.findall(dotted) for part in quoted.strip("\"'").split(".")
+    )

@@ -47,7 +47,8 @@ def time_ms(text: str, meant: str = POINT) -> int:
         number = int(text)
         if number in _SECONDS:
             raise InvalidArgument(
-                f"{text} looks like seconds since 1970: write milliseconds, {text}000")
+                f"{text} looks like seconds since 1970: write milliseconds, {text}000"
+            )
         return number
     try:
         return int(datetime.fromisoformat(text.strip()).timestamp() * 1000)

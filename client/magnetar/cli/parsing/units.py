@@ -27,7 +27,8 @@ def in_unit(
         if not minimum <= number <= maximum:
             most = "" if maximum == math.inf else f" to {maximum:g}"
             raise typer.BadParameter(
-                f"{value!r} is {number:g} {unit.plural}; it goes from {minimum:g}{most}")
+                f"{value!r} is {number:g} {unit.plural}; it goes from {minimum:g}{most}"
+            )
         return number
 
     return read

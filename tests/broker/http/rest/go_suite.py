@@ -32,10 +32,16 @@ def run(program: Path, source: Path, name: str) -> dict[str, object]:
     """In a process of its own, since a test that panics ends all later ones."""
     before = admin_calls()
     done = subprocess.run(
-        [program, "-test.v", "-test.timeout=90s", f"-test.run=^{name}$"], cwd=source, text=True,
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        [program, "-test.v", "-test.timeout=90s", f"-test.run=^{name}$"],
+        cwd=source,
+        text=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
     return {
-        "name": name, "output": done.stdout, "called": admin_calls() != before,
+        "name": name,
+        "output": done.stdout,
+        "called": admin_calls() != before,
         "passed": done.returncode == 0 and "--- SKIP" not in done.stdout,
     }
 
@@ -58,7 +64,8 @@ def main(build: Path, expected_failures: set[str]) -> None:
         # These mostly wait for their timeouts, and may leave policies behind.
         with ThreadPoolExecutor(32) as pool:
             results += pool.map(
-                lambda test: run(*test), [test for test in tests if test[2] in expected_failures])
+                lambda test: run(*test), [test for test in tests if test[2] in expected_failures]
+            )
     finally:
         server.kill()
     json.dump(results, sys.stdout)

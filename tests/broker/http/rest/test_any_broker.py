@@ -14,7 +14,9 @@ from tests.broker.machine import machine
 
 ABOUT_ONE_BROKER = "/admin/v2/broker-stats/topics"
 QUESTIONS = [
-    route.path for routes in ROUTES.values() for route in routes
+    route.path
+    for routes in ROUTES.values()
+    for route in routes
     if route.method == "GET" and route.path != ABOUT_ONE_BROKER
 ]
 
@@ -28,8 +30,11 @@ def without_rates(value: Any) -> Any:
 
 async def test_two_brokers_give_the_same_answers() -> None:
     async with (
-        machine() as made, made.broker("b1") as one, made.broker("b2") as other,
-        Client(f"magnetar://{one.address}") as client, aiohttp.ClientSession() as http,
+        machine() as made,
+        made.broker("b1") as one,
+        made.broker("b2") as other,
+        Client(f"magnetar://{one.address}") as client,
+        aiohttp.ClientSession() as http,
     ):
         first, second = Rest(one, http), Rest(other, http)
         await first("POST", "namespaces/public/default/messageTTL", 3_600)
@@ -44,9 +49,17 @@ async def test_two_brokers_give_the_same_answers() -> None:
             parted = "parted-partition-0" if question.startswith("/lookup") else "parted"
             for topic in ("plain", parted, "missing"):
                 path = question.format(
-                    cluster="standalone", domain="persistent", tenant="public", namespace="default",
-                    topic=topic, subscription=REDRIVE, ledger=sent.ledger_id, entry=sent.entry_id,
-                    number=1, milliseconds=1)
+                    cluster="standalone",
+                    domain="persistent",
+                    tenant="public",
+                    namespace="default",
+                    topic=topic,
+                    subscription=REDRIVE,
+                    ledger=sent.ledger_id,
+                    entry=sent.entry_id,
+                    number=1,
+                    milliseconds=1,
+                )
                 status, answer = await first("GET", path, allow_redirects=False)
                 again, repeated = await second("GET", path, allow_redirects=False)
 
@@ -54,7 +67,8 @@ async def test_two_brokers_give_the_same_answers() -> None:
                 assert status < (300 if topic == "plain" else 500), (path, answer)
 
         served = [
-            name for call in (first, second)
+            name
+            for call in (first, second)
             for bundles in (await call("GET", ABOUT_ONE_BROKER))[1].values()
             for name in bundles["0x00000000_0xffffffff"]["persistent"]
         ]

@@ -30,24 +30,33 @@ async def test_tenants_and_namespaces() -> None:
         assert await call("GET", "namespaces/shop") == (200, ["shop/orders"])
         status, told = await call("DELETE", "tenants/shop?force=false")
         assert (status, told) == (
-            409, {"reason": "tenant shop has namespaces; delete orders first"})
+            409,
+            {"reason": "tenant shop has namespaces; delete orders first"},
+        )
         assert (await call("DELETE", "tenants/shop?force=true"))[0] == 405
         assert (await call("DELETE", "namespaces/shop/orders"))[0] == 204
         assert (await call("GET", "namespaces/shop/orders"))[0] == 404
         assert (await call("DELETE", "tenants/shop"))[0] == 204
 
 
-@pytest.mark.parametrize("path, value", [
-    ("retention", {"retentionTimeInMinutes": 60, "retentionSizeInMB": 100}),
-    ("retention", {"retentionTimeInMinutes": -1, "retentionSizeInMB": -1}),
-    ("messageTTL", 60),
-    ("persistence", {
-        "bookkeeperEnsemble": 3, "bookkeeperWriteQuorum": 2, "bookkeeperAckQuorum": 2}),
-    ("deduplication", False),
-    ("autoTopicCreation", {
-        "allowAutoTopicCreation": True, "topicType": "partitioned", "defaultNumPartitions": 3}),
-    ("maxUnackedMessagesPerConsumer", 10),
-])
+@pytest.mark.parametrize(
+    "path, value",
+    [
+        ("retention", {"retentionTimeInMinutes": 60, "retentionSizeInMB": 100}),
+        ("retention", {"retentionTimeInMinutes": -1, "retentionSizeInMB": -1}),
+        ("messageTTL", 60),
+        (
+            "persistence",
+            {"bookkeeperEnsemble": 3, "bookkeeperWriteQuorum": 2, "bookkeeperAckQuorum": 2},
+        ),
+        ("deduplication", False),
+        (
+            "autoTopicCreation",
+            {"allowAutoTopicCreation": True, "topicType": "partitioned", "defaultNumPartitions": 3},
+        ),
+        ("maxUnackedMessagesPerConsumer", 10),
+    ],
+)
 async def test_policies_come_back_as_they_were_set(path: str, value: object) -> None:
     async with rest() as call:
         full = f"namespaces/public/default/{path}"
@@ -63,12 +72,21 @@ async def test_rates_and_bounds_become_our_policies() -> None:
     sent = {
         "publishRate": {"publishThrottlingRateInMsg": 1, "publishThrottlingRateInByte": 2},
         "dispatchRate": {
-            "dispatchThrottlingRateInMsg": 3, "dispatchThrottlingRateInByte": 4, **dispatch},
+            "dispatchThrottlingRateInMsg": 3,
+            "dispatchThrottlingRateInByte": 4,
+            **dispatch,
+        },
         "subscriptionDispatchRate": {
-            "dispatchThrottlingRateInMsg": 6, "dispatchThrottlingRateInByte": -1, **dispatch},
+            "dispatchThrottlingRateInMsg": 6,
+            "dispatchThrottlingRateInByte": -1,
+            **dispatch,
+        },
         "subscribeRate": {"subscribeThrottlingRatePerConsumer": 7, "ratePeriodInSecond": 8},
-        "maxProducersPerTopic": 9, "maxConsumersPerTopic": 10, "maxConsumersPerSubscription": 11,
-        "maxSubscriptionsPerTopic": 12, "maxTopicsPerNamespace": 13,
+        "maxProducersPerTopic": 9,
+        "maxConsumersPerTopic": 10,
+        "maxConsumersPerSubscription": 11,
+        "maxSubscriptionsPerTopic": 12,
+        "maxTopicsPerNamespace": 13,
     }
     async with rest() as call:
         for path, value in sent.items():
@@ -78,13 +96,21 @@ async def test_rates_and_bounds_become_our_policies() -> None:
         await call("PUT", "namespaces/public/copy", whole)
 
         assert (await call("GET", "namespaces/public/copy/policies"))[1] == {
-            "publish_rate_messages": 1, "publish_rate_bytes": 2, "dispatch_rate_messages": 3,
-            "dispatch_rate_bytes": 4, "dispatch_rate_period_s": 5,
-            "subscription_dispatch_rate_messages": 6, "subscription_dispatch_rate_bytes": -1,
-            "subscription_dispatch_rate_period_s": 5, "subscribe_rate": 7,
-            "subscribe_rate_period_s": 8, "max_producers_per_topic": 9,
-            "max_consumers_per_topic": 10, "max_consumers_per_subscription": 11,
-            "max_subscriptions_per_topic": 12, "max_topics_per_namespace": 13,
+            "publish_rate_messages": 1,
+            "publish_rate_bytes": 2,
+            "dispatch_rate_messages": 3,
+            "dispatch_rate_bytes": 4,
+            "dispatch_rate_period_s": 5,
+            "subscription_dispatch_rate_messages": 6,
+            "subscription_dispatch_rate_bytes": -1,
+            "subscription_dispatch_rate_period_s": 5,
+            "subscribe_rate": 7,
+            "subscribe_rate_period_s": 8,
+            "max_producers_per_topic": 9,
+            "max_consumers_per_topic": 10,
+            "max_consumers_per_subscription": 11,
+            "max_subscriptions_per_topic": 12,
+            "max_topics_per_namespace": 13,
         }
         assert await call("GET", "persistent/public/copy/a/maxProducers") == (204, "")
         assert await call("GET", "persistent/public/copy/a/maxProducers?applied=true") == (200, 9)
@@ -95,7 +121,9 @@ async def test_a_retention_by_size_alone_has_no_limit_in_time() -> None:
         await call("POST", "namespaces/public/default/policies", {"retention_bytes": "2 MiB"})
 
         assert await call("GET", "persistent/public/default/a/retention?applied=true") == (
-            200, {"retentionTimeInMinutes": -1, "retentionSizeInMB": 2})
+            200,
+            {"retentionTimeInMinutes": -1, "retentionSizeInMB": 2},
+        )
 
 
 async def test_a_namespace_is_created_with_its_grants() -> None:
@@ -104,12 +132,17 @@ async def test_a_namespace_is_created_with_its_grants() -> None:
         "destination_auth": {"persistent://public/new/a": {"app": ["consume"]}},
     }
     async with rest() as call:
-        await call("PUT", "namespaces/public/new", {
-            "auth_policies": grants, "bundles": {"boundaries": None, "numBundles": 4}})
+        await call(
+            "PUT",
+            "namespaces/public/new",
+            {"auth_policies": grants, "bundles": {"boundaries": None, "numBundles": 4}},
+        )
 
         assert (await call("GET", "namespaces/public/new"))[1]["auth_policies"] == grants
         assert await call("GET", "persistent/public/new/a/permissions") == (
-            200, {"app": ["produce", "consume"]})
+            200,
+            {"app": ["produce", "consume"]},
+        )
 
 
 async def test_a_message_within_a_batch_of_a_partition() -> None:
@@ -137,8 +170,10 @@ async def test_backlog_quotas_of_both_kinds() -> None:
         await call("POST", base, {"limit": 1024, "policy": "producer_exception"})
         assert (await call("GET", f"{base}Map"))[1]["destination_storage"].items() >= size.items()
         await call(
-            "POST", f"{base}?backlogQuotaType=message_age",
-            {"limitTime": 60, "policy": "producer_request_hold"})
+            "POST",
+            f"{base}?backlogQuotaType=message_age",
+            {"limitTime": 60, "policy": "producer_request_hold"},
+        )
         quotas = (await call("GET", f"{base}Map"))[1]
         assert quotas["message_age"]["limitTime"] == 60
         assert {one["policy"] for one in quotas.values()} == {"producer_request_hold"}
@@ -151,7 +186,9 @@ async def test_our_own_names_say_where_a_policy_comes_from() -> None:
         await call("POST", "namespaces/public/default/policies", {"retention_minutes": "1h"})
         await call("POST", "persistent/public/default/orders/messageTTL?messageTTL=60")
         assert await call("GET", "persistent/public/default/orders/policies") == (
-            200, {"message_ttl_ms": 60_000})
+            200,
+            {"message_ttl_ms": 60_000},
+        )
         effective = (await call("GET", "persistent/public/default/orders/effectivePolicies"))[1]
         found = {one["name"]: (one["value"], one["source"]) for one in effective}
         assert found["retention_minutes"] == (60, "namespace")
@@ -164,9 +201,14 @@ async def test_topics_with_and_without_partitions() -> None:
         topic = "persistent/public/default/orders"
         assert (await call("GET", f"{topic}/partitions"))[0] == 404
         vendor = "application/vnd.partitioned-topic-metadata+json"
-        assert (await call(
-            "PUT", f"{topic}/partitions", data=json.dumps({"partitions": 2, "properties": {}}),
-            headers={"Content-Type": vendor}))[0] == 204
+        assert (
+            await call(
+                "PUT",
+                f"{topic}/partitions",
+                data=json.dumps({"partitions": 2, "properties": {}}),
+                headers={"Content-Type": vendor},
+            )
+        )[0] == 204
         assert (await call("PUT", f"{topic}/partitions", 2))[0] == 409
         assert (await call("POST", f"{topic}/partitions", 3))[0] == 204
         assert (await call("POST", f"{topic}/partitions", 2))[0] == 409
@@ -176,9 +218,13 @@ async def test_topics_with_and_without_partitions() -> None:
         plain = "persistent://public/default/plain"
         assert await call("GET", "persistent/public/default") == (200, [*full, plain])
         assert await call("GET", "namespaces/public/default/topics?mode=PERSISTENT") == (
-            200, [*full, plain])
+            200,
+            [*full, plain],
+        )
         assert await call("GET", "persistent/public/default/partitioned") == (
-            200, ["persistent://public/default/orders"])
+            200,
+            ["persistent://public/default/orders"],
+        )
         assert (await call("GET", f"{topic}/lastMessageId"))[0] == 405
         assert (await call("GET", f"{topic}/partitioned-stats"))[1]["metadata"]["partitions"] == 3
         assert (await call("DELETE", f"{topic}/partitions?force=false&deleteSchema=true"))[0] == 204
@@ -187,8 +233,11 @@ async def test_topics_with_and_without_partitions() -> None:
 
 async def test_clients_have_a_missing_topic_made_by_asking_for_its_partitions() -> None:
     async with rest() as call:
-        await call("POST", "namespaces/public/default/autoTopicCreation", {
-            "allowAutoTopicCreation": True, "topicType": "partitioned", "defaultNumPartitions": 3})
+        await call(
+            "POST",
+            "namespaces/public/default/autoTopicCreation",
+            {"allowAutoTopicCreation": True, "topicType": "partitioned", "defaultNumPartitions": 3},
+        )
         path = "persistent/public/default/new/partitions?checkAllowAutoCreation=true"
         assert (await call("GET", path))[1]["partitions"] == 3
         status, found = await call("GET", "/lookup/v2/topic/persistent/public/default/one")
@@ -243,8 +292,9 @@ async def test_subscriptions_are_moved_and_looked_at() -> None:
 
         last_id = (await call("GET", f"{topic}/lastMessageId"))[1]
         assert (last_id["ledgerId"], last_id["entryId"]) == (last.ledger_id, last.entry_id)
-        assert (await call("POST", f"{subscription}/resetcursor", {**last_id, "excluded": False})
-                )[0] == 204
+        assert (await call("POST", f"{subscription}/resetcursor", {**last_id, "excluded": False}))[
+            0
+        ] == 204
         assert await backlog() == 1
         entry = f"{topic}/ledger/{last.ledger_id}/entry/{last.entry_id}"
         assert await call("GET", entry) == (200, "4")
@@ -258,8 +308,11 @@ async def test_subscriptions_are_moved_and_looked_at() -> None:
 
 async def test_any_broker_unloads_a_topic_and_its_clients_go_on() -> None:
     async with (
-        machine() as made, made.broker("b1") as owner, made.broker("b2") as other,
-        Client(f"magnetar://{owner.address}") as client, aiohttp.ClientSession() as http,
+        machine() as made,
+        made.broker("b1") as owner,
+        made.broker("b2") as other,
+        Client(f"magnetar://{owner.address}") as client,
+        aiohttp.ClientSession() as http,
     ):
         call = Rest(other, http)
         producer = await client.create_producer("orders")
@@ -317,7 +370,8 @@ async def test_dead_letters_say_why_they_failed() -> None:
     async with rest() as call, Client(f"magnetar://{call.node.address}") as client:
         await client.subscribe("dead", REDRIVE)
         sent = await (await client.create_producer("dead")).send(
-            b"1", properties=letter.properties())
+            b"1", properties=letter.properties()
+        )
 
         _, [found] = await call("GET", "persistent/public/default/dead/deadLetters")
 

@@ -16,13 +16,15 @@ from demo.ports import free_port
 from tests.broker.http.rest.world import enforced, rest, token_of
 from tests.programs import needs
 
-pytestmark = [
-    pytest.mark.slow,
-    needs("chromedriver"),
-]
+pytestmark = [pytest.mark.slow, needs("chromedriver")]
 FLAGS = [
-    "--headless", "--disable-gpu", "--disable-quic", "--disable-dev-shm-usage",
-    "--disable-background-networking", "--disable-component-update", "--no-proxy-server",
+    "--headless",
+    "--disable-gpu",
+    "--disable-quic",
+    "--disable-dev-shm-usage",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--no-proxy-server",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
     *(["--no-sandbox"] if os.geteuid() == 0 else []),
 ]
@@ -57,13 +59,21 @@ class Browser:
 async def browser() -> AsyncIterator[Browser]:
     port = free_port()
     driver = await asyncio.create_subprocess_exec(
-        "chromedriver", f"--port={port}", stdout=asyncio.subprocess.PIPE)
+        "chromedriver", f"--port={port}", stdout=asyncio.subprocess.PIPE
+    )
     try:
         await driver.stdout.readuntil(b"started successfully")
         async with aiohttp.ClientSession() as http:
             made = Browser(http, f"http://127.0.0.1:{port}/session")
-            session = await made.post("", capabilities={"alwaysMatch": {
-                "goog:chromeOptions": {"args": FLAGS}, "timeouts": {"implicit": 30_000}}})
+            session = await made.post(
+                "",
+                capabilities={
+                    "alwaysMatch": {
+                        "goog:chromeOptions": {"args": FLAGS},
+                        "timeouts": {"implicit": 30_000},
+                    }
+                },
+            )
             made.url += f"/{session['sessionId']}"
             yield made
             (await http.delete(made.url)).close()

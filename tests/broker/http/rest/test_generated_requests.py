@@ -23,20 +23,26 @@ KNOWN = """
 "path.subscription" = "billing"
 """
 CHECKS = (
-    "not_a_server_error", "status_code_conformance", "content_type_conformance",
-    "response_schema_conformance", "unsupported_method",
+    "not_a_server_error",
+    "status_code_conformance",
+    "content_type_conformance",
+    "response_schema_conformance",
+    "unsupported_method",
 )
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(500)
-@pytest.mark.parametrize("names, guarded, role", [
-    pytest.param("", False, "", id="open-any-names"),
-    pytest.param(KNOWN, False, "", id="open"),
-    pytest.param(KNOWN, True, "root", id="superuser"),
-    pytest.param(KNOWN, True, "app", id="consumer"),
-    pytest.param(KNOWN, True, "", id="generated-credentials"),
-])
+@pytest.mark.parametrize(
+    "names, guarded, role",
+    [
+        pytest.param("", False, "", id="open-any-names"),
+        pytest.param(KNOWN, False, "", id="open"),
+        pytest.param(KNOWN, True, "root", id="superuser"),
+        pytest.param(KNOWN, True, "app", id="consumer"),
+        pytest.param(KNOWN, True, "", id="generated-credentials"),
+    ],
+)
 async def test_every_answer_is_described(
     names: str, guarded: bool, role: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -52,11 +58,29 @@ async def test_every_answer_is_described(
             await client.subscribe("orders", "billing")
             await (await client.create_producer("orders")).send(b"x")
         run = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "schemathesis.cli", "run", f"{call.base}/openapi.json",
-            "--phases", "coverage,fuzzing", "--max-examples", "15", "--seed", "1", "--no-color",
-            "--continue-on-failure", "--generation-database", "none", "--checks", ",".join(CHECKS),
-            "--suppress-health-check", "filter_too_much", *credentials, cwd=tmp_path,
-            stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
+            sys.executable,
+            "-m",
+            "schemathesis.cli",
+            "run",
+            f"{call.base}/openapi.json",
+            "--phases",
+            "coverage,fuzzing",
+            "--max-examples",
+            "15",
+            "--seed",
+            "1",
+            "--no-color",
+            "--continue-on-failure",
+            "--generation-database",
+            "none",
+            "--checks",
+            ",".join(CHECKS),
+            "--suppress-health-check",
+            "filter_too_much",
+            *credentials,
+            cwd=tmp_path,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.STDOUT,
         )
         told, _ = await run.communicate()
 

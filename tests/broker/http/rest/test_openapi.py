@@ -35,8 +35,11 @@ async def test_document_and_routes_are_the_same() -> None:
 def test_no_route_is_hidden_by_an_earlier_one() -> None:
     for route in ALL:
         assert route is next(
-            one for one in ALL if one.method == route.method
-            and path_pattern(one.path).fullmatch(example_of(route.path)))
+            one
+            for one in ALL
+            if one.method == route.method
+            and path_pattern(one.path).fullmatch(example_of(route.path))
+        )
 
 
 def test_a_broker_starts_without_the_routes() -> None:

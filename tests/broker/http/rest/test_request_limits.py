@@ -112,7 +112,8 @@ async def test_a_namespace_with_a_refused_role_is_not_created() -> None:
 async def test_the_grants_of_a_new_namespace_are_written_at_once(monkeypatch) -> None:
     writes, update = [], NamespaceRepository.update
     monkeypatch.setattr(
-        NamespaceRepository, "update", lambda *given: writes.append(given) or update(*given))
+        NamespaceRepository, "update", lambda *given: writes.append(given) or update(*given)
+    )
     roles = {f"r{number}": ["produce", "consume"] for number in range(1_000)}
     async with rest() as call:
         await call("PUT", "namespaces/public/new", {"auth_policies": {"namespace_auth": roles}})
@@ -127,7 +128,8 @@ async def test_stored_roles_beyond_the_limits_can_be_changed_and_revoked() -> No
         session = (await made.broker()).session
         await TenantRepository(session).create(TenantRecord("old", roles))
         await NamespaceRepository(session).create(
-            NamespaceRecord("old", "a", {}, tuple(Grant(role, ("produce",)) for role in roles)))
+            NamespaceRecord("old", "a", {}, tuple(Grant(role, ("produce",)) for role in roles))
+        )
         permissions = PermissionAdministration(session)
 
         assert len(await permissions.grant("new", ["admin"], tenant="old")) == 3
@@ -156,10 +158,15 @@ async def test_a_peek_leaves_out_what_no_header_holds() -> None:
 async def test_parallel_changes_through_one_broker_do_not_conflict(monkeypatch) -> None:
     monkeypatch.setattr("tenants.administration.MAX_CONFLICTS", 1)
     async with rest() as call:
-        answers = await asyncio.gather(*chain.from_iterable((
-            call("POST", f"{NAMESPACE}/permissions/r{number}", ["produce"]),
-            call("POST", f"{NAMESPACE}/policies", {"message_ttl_ms": number}),
-        ) for number in range(20)))
+        answers = await asyncio.gather(
+            *chain.from_iterable(
+                (
+                    call("POST", f"{NAMESPACE}/permissions/r{number}", ["produce"]),
+                    call("POST", f"{NAMESPACE}/policies", {"message_ttl_ms": number}),
+                )
+                for number in range(20)
+            )
+        )
 
         assert {status for status, _ in answers} == {204}
         assert len((await call("GET", f"{NAMESPACE}/permissions"))[1]) == 20

@@ -60,9 +60,14 @@ async def test_the_audit_log_has_the_body_without_secrets(caplog) -> None:
     async with rest() as call:
         await call("POST", f"tenants/public?{'p' * 1_000}=", {"adminRoles": ["newcomer"]})
         await call("POST", f"{NAMESPACE}/policies", {"message_ttl_ms": 1, "deduplication": None})
-        await call("PUT", "clusters/west", {
-            "brokerServiceUrl": f"magnetar://{call.node.address}",
-            "authenticationParameters": "token:very-secret"})
+        await call(
+            "PUT",
+            "clusters/west",
+            {
+                "brokerServiceUrl": f"magnetar://{call.node.address}",
+                "authenticationParameters": "token:very-secret",
+            },
+        )
 
     tenant, policies, peer = (one.getMessage() for one in caplog.records if one.name == "audit")
     assert '{"adminRoles":["newcomer"]}' in tenant
@@ -74,9 +79,17 @@ async def test_dead_letter_calls_are_judged_by_their_subscription(tmp_path) -> N
     root, app = ({"Authorization": f"Bearer {token_of(role)}"} for role in ("root", "app"))
     topic = "persistent/public/bills/dead"
     async with rest(enforced(tmp_path)) as call:
-        await call("PUT", "namespaces/public/bills", {"auth_policies": {
-            "namespace_auth": {"app": ["consume"]}, "subscription_prefixes": {"": {"app": "bill-"}},
-        }}, headers=root)
+        await call(
+            "PUT",
+            "namespaces/public/bills",
+            {
+                "auth_policies": {
+                    "namespace_auth": {"app": ["consume"]},
+                    "subscription_prefixes": {"": {"app": "bill-"}},
+                }
+            },
+            headers=root,
+        )
         await call("PUT", topic, headers=root)
         await call("PUT", f"{topic}/subscription/bill-x", headers=root)
 

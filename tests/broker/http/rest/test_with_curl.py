@@ -24,7 +24,8 @@ def test_the_documented_calls_keep_a_backlog_and_drain_it(standalone: Standalone
     def run(command: str) -> str:
         command = command.replace("curl", "curl --silent --show-error --fail-with-body", 1)
         done = subprocess.run(
-            ["bash", "-c", f"{settings}\n{command}"], capture_output=True, text=True, timeout=60)
+            ["bash", "-c", f"{settings}\n{command}"], capture_output=True, text=True, timeout=60
+        )
         assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
         return done.stdout
 
@@ -40,12 +41,17 @@ def test_the_documented_calls_keep_a_backlog_and_drain_it(standalone: Standalone
     assert retention == {"retentionTimeInMinutes": 60, "retentionSizeInMB": 100}
 
     subprocess.run(
-        standalone.command("produce", "shop/orders/paid", "-m", "one", "-m", "two"), check=True,
-        timeout=60)
+        standalone.command("produce", "shop/orders/paid", "-m", "one", "-m", "two"),
+        check=True,
+        timeout=60,
+    )
     assert backlog() == 2
     subprocess.run(
         standalone.command("consume", "shop/orders/paid", "-s", "billing", "-n", "1"),
-        check=True, timeout=60, stdout=subprocess.DEVNULL)
+        check=True,
+        timeout=60,
+        stdout=subprocess.DEVNULL,
+    )
     assert backlog() == 1
     run(COMMANDS[-1])
     assert backlog() == 0

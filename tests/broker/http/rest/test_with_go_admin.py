@@ -37,18 +37,38 @@ def test_the_documented_tests_pass(tmp_path: Path) -> None:
     module = output_of("go", "mod", "download", "-json", f"{MODULE}@{VERSION}", cwd=tmp_path)
     source = json.loads(module)["Dir"]
     output_of("go", "test", "-c", "-vet=off", "-o", f"{tmp_path}/", PACKAGES, cwd=source)
-    (tmp_path / "packages").write_text(output_of(
-        "go", "list", "-f", "{{if or .TestGoFiles .XTestGoFiles}}{{.Dir}}{{end}}", PACKAGES,
-        cwd=source))
+    (tmp_path / "packages").write_text(
+        output_of(
+            "go",
+            "list",
+            "-f",
+            "{{if or .TestGoFiles .XTestGoFiles}}{{.Dir}}{{end}}",
+            PACKAGES,
+            cwd=source,
+        )
+    )
 
-    results = json.loads(output_of(
-        *ISOLATED, sys.executable, "-m", "tests.broker.http.rest.go_suite", tmp_path, *listed,
-        env={"HOME": str(tmp_path), **{name: os.environ[name] for name in ("PATH", "PYTHONPATH")}}))
+    results = json.loads(
+        output_of(
+            *ISOLATED,
+            sys.executable,
+            "-m",
+            "tests.broker.http.rest.go_suite",
+            tmp_path,
+            *listed,
+            env={
+                "HOME": str(tmp_path),
+                **{name: os.environ[name] for name in ("PATH", "PYTHONPATH")},
+            },
+        )
+    )
 
     failed = {one["name"]: one["output"] for one in results if not one["passed"]}
     assert sorted(failed) == sorted(listed), "\n".join(
-        output for name, output in failed.items() if name not in listed)
+        output for name, output in failed.items() if name not in listed
+    )
     calling = sum(one["passed"] and one["called"] for one in results)
     assert (
         f"{VERSION}: {len(results) - len(failed)} of its {len(results)} tests pass, and {calling}"
-        " of those call the broker") in page
+        " of those call the broker"
+    ) in page

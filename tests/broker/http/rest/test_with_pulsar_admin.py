@@ -14,11 +14,21 @@ from tests.programs import needs
 JAVA = Path(__file__).parent / "java"
 EXPECTED = (
     "retention: RetentionPolicies{retentionTimeInMinutes=60, retentionSizeInMB=100}",
-    "no retention: null", "ttl: 60", "stats: 3", "peek: two", "message properties: {n=one}",
-    "message by id: three", "properties: {a=b}", "partitioned topics: [persistent://java/space/parted]",
-    "publish rate: 1000", "same dispatch rate: true", "copied rate: true",
-    "copied permissions: {app=[produce]}", "inherited producers: 10",
-    "names of subscriptions: [a b/c, late, s]", "odd topic: persistent://public/default/a+b:c",
+    "no retention: null",
+    "ttl: 60",
+    "stats: 3",
+    "peek: two",
+    "message properties: {n=one}",
+    "message by id: three",
+    "properties: {a=b}",
+    "partitioned topics: [persistent://java/space/parted]",
+    "publish rate: 1000",
+    "same dispatch rate: true",
+    "copied rate: true",
+    "copied permissions: {app=[produce]}",
+    "inherited producers: 10",
+    "names of subscriptions: [a b/c, late, s]",
+    "odd topic: persistent://public/default/a+b:c",
     "internal stats of partitions: 3",
     "gone: tenant java does not exist; create it, or correct the name",
 )
@@ -26,7 +36,8 @@ EXPECTED = (
 
 async def _run(*command: str) -> str:
     process = await asyncio.create_subprocess_exec(
-        *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT)
+        *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
+    )
     told = (await process.communicate())[0].decode()
     assert process.returncode == 0, told
     return told
@@ -38,14 +49,25 @@ async def _run(*command: str) -> str:
 async def test_its_calls_are_answered(tmp_path: Path) -> None:
     libraries = tmp_path / "libraries"
     await _run(
-        "mvn", "--batch-mode", "--quiet", "--file", str(JAVA / "pom.xml"),
-        "dependency:build-classpath", f"-Dmdep.outputFile={libraries}")
+        "mvn",
+        "--batch-mode",
+        "--quiet",
+        "--file",
+        str(JAVA / "pom.xml"),
+        "dependency:build-classpath",
+        f"-Dmdep.outputFile={libraries}",
+    )
     async with rest() as call, Client(f"magnetar://{call.node.address}") as client:
         await (await client.subscribe("used", "s")).close()
         producer = await client.create_producer("used")
         for text in ("one", "two", "three"):
             await producer.send(text.encode(), properties={"n": text})
         told = await _run(
-            "java", "-cp", libraries.read_text().strip(), str(JAVA / "Calls.java"), call.base,
-            "persistent://public/default/used")
+            "java",
+            "-cp",
+            libraries.read_text().strip(),
+            str(JAVA / "Calls.java"),
+            call.base,
+            "persistent://public/default/used",
+        )
     assert [text for text in EXPECTED if f" {text}\n" not in told] == []

@@ -51,7 +51,8 @@ class Rest:
 @asynccontextmanager
 async def rest(access: AccessSettings | None = None) -> AsyncIterator[Rest]:
     async with (
-        machine() as made, made.broker("b1", access=access) as node,
+        machine() as made,
+        made.broker("b1", access=access) as node,
         aiohttp.ClientSession() as http,
     ):
         yield Rest(node, http)

@@ -22,20 +22,28 @@ TOLERANCE_S: Final = 60
 async def restart_with_own_clock(site: Site, node: LocalNode) -> None:
     _write(node, 0)
     node.environment = {
-        "LD_PRELOAD": str(libfaketime()), "FAKETIME_TIMESTAMP_FILE": str(node.folder / "clock"),
-        "FAKETIME_CACHE_DURATION": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-        "FAKETIME_FORCE_MONOTONIC_FIX": "0", "NO_FAKE_STAT": "1",
-        "PYTHONPATH": f"{importing(node.tree)['PYTHONPATH']}:{Path(__file__).parent}"}
+        "LD_PRELOAD": str(libfaketime()),
+        "FAKETIME_TIMESTAMP_FILE": str(node.folder / "clock"),
+        "FAKETIME_CACHE_DURATION": "1",
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",
+        "NO_FAKE_STAT": "1",
+        "PYTHONPATH": f"{importing(node.tree)['PYTHONPATH']}:{Path(__file__).parent}",
+    }
     await restart(site, node)
     node.environment = {}
 
 
 async def set_clock(node: LocalNode, offset_s: int) -> None:
     """Returns once the node's HTTP responses have the new time."""
+
     async def has_jumped() -> bool:
         date = re.search(r"^Date: (.*)$", await page(node, "/readyz"), re.M)
-        return bool(date) and abs(
-            parsedate_to_datetime(date[1]).timestamp() - time.time() - offset_s) < TOLERANCE_S
+        return (
+            bool(date)
+            and abs(parsedate_to_datetime(date[1]).timestamp() - time.time() - offset_s)
+            < TOLERANCE_S
+        )
 
     _write(node, offset_s)
     await until(f"the clock of {node.name} is off by {offset_s} s", has_jumped)

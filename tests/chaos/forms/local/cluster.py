@@ -24,7 +24,8 @@ from tests.zookeeper_server import CLASS_PATH, TICK_MS, missing_for_zookeeper
 def prepare_environment() -> None:
     if missing := missing_for_zookeeper():
         raise SystemExit(
-            f"missing: {', '.join(missing)}; run scripts/system-packages and `make zookeeper`")
+            f"missing: {', '.join(missing)}; run scripts/system-packages and `make zookeeper`"
+        )
     for name in list(os.environ):  # the developer's settings are for other clusters
         if name.startswith("MAGNETAR_") or name.lower().endswith("_proxy"):
             del os.environ[name]
@@ -61,18 +62,26 @@ class LocalCluster:
         servers = dict(enumerate((self._create(Role.ZOOKEEPER) for _ in range(count)), 1))
         peers = "".join(
             f"server.{number}={node.host}:{free_port()}:{free_port()}\n"
-            for number, node in servers.items())
+            for number, node in servers.items()
+        )
         for number, node in servers.items():
             (node.data / "myid").write_text(f"{number}\n")
             (node.folder / "zoo.cfg").write_text(
                 f"tickTime={TICK_MS}\ninitLimit=20\nsyncLimit=8\ndataDir={node.data}\n"
                 f"clientPort={node.port}\nclientPortAddress={node.host}\nmaxClientCnxns=0\n"
                 "admin.enableServer=false\n4lw.commands.whitelist=srvr\nforceSync=no\n"
-                f"preAllocSize=1024\n{peers}")
+                f"preAllocSize=1024\n{peers}"
+            )
             node.arguments = [
-                "-Xmx96m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData",
-                "-cp", CLASS_PATH,
-                "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(node.folder / "zoo.cfg")]
+                "-Xmx96m",
+                "-XX:+UseSerialGC",
+                "-XX:TieredStopAtLevel=1",
+                "-XX:-UsePerfData",
+                "-cp",
+                CLASS_PATH,
+                "org.apache.zookeeper.server.quorum.QuorumPeerMain",
+                str(node.folder / "zoo.cfg"),
+            ]
             await node.start()
         hosts = ",".join(f"{node.host}:{node.port}" for node in servers.values())
         self._metadata = f"--metadata=zk://{hosts}/chaos"
@@ -82,9 +91,14 @@ class LocalCluster:
         """Start one more bookie or broker."""
         node = self._create(role)
         node.arguments = [
-            role, self._metadata, f"--id={node.name}", f"--host={node.host}",
-            f"--port={node.port}", f"--admin-port={node.http_port}",
-            f"--session-timeout-s={SESSION_TIMEOUT_S}"]
+            role,
+            self._metadata,
+            f"--id={node.name}",
+            f"--host={node.host}",
+            f"--port={node.port}",
+            f"--admin-port={node.http_port}",
+            f"--session-timeout-s={SESSION_TIMEOUT_S}",
+        ]
         if role is Role.BOOKIE:
             node.arguments.append(f"--data={node.data}")
         await node.start()
@@ -104,9 +118,19 @@ async def _install(commit: str, folder: Path) -> Path:
     subprocess.run(["tar", "-x"], input=archive.stdout, cwd=folder, check=True)
     installed = folder / "installed"
     projects = [str(one) for one in (folder, folder / "client") if any(one.glob("pyproject.toml"))]
-    status, output = await execute([
-        sys.executable, "-m", "pip", "install", "--no-index", "--no-deps", "--no-build-isolation",
-        f"--target={installed}", *projects])
+    status, output = await execute(
+        [
+            sys.executable,
+            "-m",
+            "pip",
+            "install",
+            "--no-index",
+            "--no-deps",
+            "--no-build-isolation",
+            f"--target={installed}",
+            *projects,
+        ]
+    )
     require(status == 0, f"cannot build commit {commit}: {output}")
     return installed
 
@@ -119,7 +143,8 @@ async def local_clusters(
     tree = await _install(layout.release, release) if layout.release else ROOT
     clusters = [
         LocalCluster(node_type, folder / f"site-{number + 1}", tree)
-        for number in range(layout.sites)]
+        for number in range(layout.sites)
+    ]
     try:
         for cluster in clusters:
             await cluster.start(layout)

@@ -24,8 +24,12 @@ async def execute(
 ) -> tuple[int, str]:
     """The exit status and all output of a command."""
     process = await asyncio.create_subprocess_exec(
-        *command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-        env={**os.environ, **(environment or {})})
+        *command,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        env={**os.environ, **(environment or {})},
+    )
     try:
         output, _ = await process.communicate(script.encode())
     finally:
@@ -69,8 +73,11 @@ class LocalNode:
     async def start(self, *options: str) -> None:
         self._log_start = self._log.stat().st_size
         self.child = start(
-            self.name, [*self._wrapper, *self._command(), *options], self._log,
-            {**importing(self.tree), **self.environment})
+            self.name,
+            [*self._wrapper, *self._command(), *options],
+            self._log,
+            {**importing(self.tree), **self.environment},
+        )
 
     async def _end(self, number: int) -> None:
         if child := self.child:

@@ -1,6 +1,6 @@
 """Runs `magnetar` with an `os.fdatasync` that the runner can slow down, fail and observe.
 
-    python sync_hook.py FOLDER ARGUMENTS
+python sync_hook.py FOLDER ARGUMENTS
 """
 
 from __future__ import annotations
