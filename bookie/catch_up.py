@@ -7,7 +7,6 @@ like a certain "no" (R16).
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final
 
 from bookie.index import Index, IndexBatch
@@ -16,6 +15,7 @@ from bookie.log_files import LogFiles, file_name, is_run
 from bookie.record import LOG_START, Location, LogPosition, RecordKind
 from bookie.scan import Damage, FoundCommit, scan_file
 from magnetar.errors import CorruptRecord
+from magnetar.runtime.clock import yield_to_loop
 
 _BATCH_RECORDS: Final = 512
 
@@ -39,7 +39,7 @@ async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
             if len(batch.locations) >= _BATCH_RECORDS:
                 index.write(batch)
                 batch = IndexBatch(is_repeated=True)
-                await asyncio.sleep(0)
+                await yield_to_loop()
     batch.usage = {(file_id, ledger_id): 0 for file_id, ledger_id, _ in index.usage()}
     for file_id in files.ids():
         batch.usage.update(

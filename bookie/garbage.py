@@ -22,7 +22,7 @@ from bookie.compaction import CompactionResult, Compactor
 from bookie.storage import BookieStorage
 from magnetar.errors import MetadataError, StorageError
 from magnetar.ids import LedgerId
-from magnetar.runtime.clock import Clock
+from magnetar.runtime.clock import Clock, yield_to_loop
 
 TOMBSTONE_AGE_MS: Final = 24 * 3600 * 1000
 FOLDER_BITS: Final = 12
@@ -132,7 +132,7 @@ class GarbageCollector:
         deleted = 0
         try:
             for ledgers in lists:
-                await asyncio.sleep(0)  # metadata in the same process answers without yielding
+                await yield_to_loop()  # metadata in the same process answers without yielding
                 listed = await self._listed_beside(ledgers[0])
                 for ledger_id in self._absent_since_s.keys() & listed:
                     del self._absent_since_s[ledger_id]  # an outdated answer

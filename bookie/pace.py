@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from magnetar.runtime.clock import Clock
+from magnetar.runtime.clock import Clock, yield_to_loop
 
 SLICE_S: Final = 0.002
 PAUSE_PER_WORK: Final = 9
@@ -28,7 +27,7 @@ class Pace:
 
     async def step(self) -> None:
         """Call between short pieces of work."""
-        await asyncio.sleep(0)
+        await yield_to_loop()
         worked_s = self._clock.monotonic_s() - self._resumed_s
         if worked_s < SLICE_S:
             return

@@ -16,7 +16,6 @@ end. Nothing in the log itself shows that. The bookie is then in limbo as well (
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from dataclasses import dataclass, field
 from typing import Final
@@ -38,6 +37,7 @@ from bookie.record import (
 from bookie.scan import Damage, FoundCommit, FoundRecord, scan_file
 from magnetar.errors import CorruptRecord, InvalidFrame
 from magnetar.ids import EntryId, LedgerId
+from magnetar.runtime.clock import yield_to_loop
 
 _BATCH_RECORDS: Final = 512
 
@@ -114,7 +114,7 @@ class Replay:
                 if turn % 64 == 0:
                     end = found.end if isinstance(found, Damage) else found.header.end
                     self._files.replayed_bytes = before + end - first
-                    await asyncio.sleep(0)  # let sessions and health checks run meanwhile
+                    await yield_to_loop()  # let sessions and health checks run meanwhile
             before += self._files[file_id].size_bytes - first
             self._files.replayed_bytes = before
         self._end_of_logs(logs)
@@ -294,7 +294,7 @@ class Replay:
             for record in found.records:
                 if record.header.kind == RecordKind.ADD:
                     self._apply_add(file_id, record)
-            await asyncio.sleep(0)
+            await yield_to_loop()
 
     def _write(self) -> None:
         self._index.write(self._batch)

@@ -40,7 +40,7 @@ from bookie.turns import in_turns
 from ledger.wire import AddRequest, ReadLacReply, ReadLacRequest, ReadReply, ReadRequest, Status
 from magnetar.errors import CorruptRecord, DiskFailure, StorageError
 from magnetar.ids import EntryId, LedgerId
-from magnetar.runtime.clock import Clock
+from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.disk import Disk
 
 _NEW: Final = Status.NO_ENTRY  # answer of `_repeated` for an entry that is not here
@@ -339,7 +339,7 @@ class BookieStorage:
                     if location.file_id == file_id:
                         yield ledger_id, EntryId(entry_id), location
                 first += len(found) or 1
-                await asyncio.sleep(0)
+                await yield_to_loop()
 
     async def ledger_ids(self) -> list[LedgerId]:
         """Existing ledgers with entries or a state here, ascending."""

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Iterable
 from typing import TypeVar
+
+from magnetar.runtime.clock import yield_to_loop
 
 T = TypeVar("T")
 
@@ -14,4 +15,4 @@ async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
     for number, item in enumerate(items, 1):
         yield item
         if number % 256 == 0:
-            await asyncio.sleep(0)
+            await yield_to_loop()

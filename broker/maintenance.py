@@ -17,7 +17,7 @@ from broker.topic.topic import Topic
 from ledger.managed_log import LogPolicy
 from ledger.quorum import Quorums
 from magnetar.errors import MagnetarError
-from magnetar.runtime.clock import Clock
+from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.topic import TopicName
 from metadata.store import MetadataStore, SessionState
 from tenants.policies import TopicPolicies
@@ -135,7 +135,7 @@ class Maintenance:
                 if (number + turn) % stride == 0 or topic.in_use:
                     self._maintain_soon(topic)
                 if number % MAINTAINED_AT_ONCE == MAINTAINED_AT_ONCE - 1:
-                    await asyncio.sleep(0)
+                    await yield_to_loop()
 
     async def _reopen_gate_forever(self) -> None:
         was_open = True
@@ -153,7 +153,7 @@ class Maintenance:
             self._policies_stale = False
             for number, topic in enumerate(self._registry.all(), 1):
                 if number % MAINTAINED_AT_ONCE == 0:
-                    await asyncio.sleep(0)  # cached policies are resolved without yielding
+                    await yield_to_loop()  # cached policies are resolved without yielding
                 if not await self._memory.keep_or_drop(topic):
                     continue
                 try:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -15,6 +14,7 @@ from prometheus_client import Metric, ProcessCollector, generate_latest
 from prometheus_client.registry import Collector
 
 from magnetar import __version__
+from magnetar.runtime.clock import yield_to_loop
 
 _PAGE: Final = """<!doctype html>
 <html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">
@@ -49,7 +49,7 @@ def add_operator_pages(
         parts = []
         for family in chain(collector.collect(), process.collect()):
             parts.append(generate_latest(_One(family)))
-            await asyncio.sleep(0)  # messages must not wait for thousands of series
+            await yield_to_loop()  # messages must not wait for thousands of series
         return web.Response(body=b"".join(parts), content_type="text/plain", charset="utf-8")
 
     async def start(request: web.Request) -> web.Response:

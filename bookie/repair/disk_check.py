@@ -6,7 +6,6 @@ none while the log is intact. Each is repaired from the other before both are hi
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -23,6 +22,7 @@ from ledger.repair.plan import Copy
 from ledger.repair.throttle import Throttle
 from magnetar.errors import InvalidFrame, LedgerError
 from magnetar.ids import BookieId
+from magnetar.runtime.clock import yield_to_loop
 
 _log = logging.getLogger(__name__)
 
@@ -71,7 +71,7 @@ class DiskCheck:
             if isinstance(found, Damage) or not found.whole:
                 return True
             await throttle.spend(found.header.end - found.header.offset)
-            await asyncio.sleep(0)
+            await yield_to_loop()
             if file_id not in files:  # compacted meanwhile
                 break
         return False

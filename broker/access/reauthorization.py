@@ -11,7 +11,7 @@ from broker.access.control import AccessControl
 from broker.access.rules import Resource
 from broker.api import CredentialsEnded, NotPermitted, Principal
 from magnetar.errors import MagnetarError, Unauthorized
-from magnetar.runtime.clock import Clock
+from magnetar.runtime.clock import Clock, yield_to_loop
 
 AGAIN_S: Final = 1.0
 AT_ONCE: Final = 500
@@ -126,7 +126,7 @@ class Reauthorizer:
                     checked,
                     f"the credentials or roles of {checked.role} changed; connect again",
                 )
-            await asyncio.sleep(0)
+            await yield_to_loop()
 
     async def judge(self) -> None:
         """End what is no longer allowed."""
@@ -141,7 +141,7 @@ class Reauthorizer:
             if due and not one.session.closed:
                 await self._judge(one)
             if number % AT_ONCE == AT_ONCE - 1:
-                await asyncio.sleep(0)
+                await yield_to_loop()
         self._open = [one for one in self._open if not one.session.closed]
 
     async def _judge(self, one: _Admission) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import heapq
 from collections.abc import Sequence
 from typing import Final
@@ -11,7 +10,7 @@ from broker.settings import KIB, BalanceLimits
 from broker.state.producer_access import Seat
 from broker.topic.topic import Topic
 from magnetar.admin.values import BrokerLoad, TopicLoad
-from magnetar.runtime.clock import Clock
+from magnetar.runtime.clock import Clock, yield_to_loop
 
 MEASURED_AT_ONCE: Final = 500
 """Topics between two turns of the event loop."""
@@ -25,7 +24,7 @@ async def busy_topics(topics: Sequence[Topic], clock: Clock, window_s: float) ->
         for topic in topics[start : start + MEASURED_AT_ONCE]:
             if load := _load_of(topic, now_s, window_s):
                 loads[topic] = load
-        await asyncio.sleep(0)
+        await yield_to_loop()
     return loads
 
 

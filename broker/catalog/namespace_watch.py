@@ -19,7 +19,7 @@ from broker.catalog.topic_catalog import TopicCatalog
 from broker.catalog.topic_pattern import TopicPattern
 from broker.settings import BrokerLimits
 from magnetar.errors import ConnectionFailed, InvalidArgument, MetadataError
-from magnetar.runtime.clock import Clock
+from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.topic import TopicName
 from metadata.store import Cancel
 
@@ -246,7 +246,7 @@ class NamespaceWatch:
                     changed = True
                     matching.topics[name] = topics[name]
                 if count % MATCHED_A_TURN == 0:
-                    await asyncio.sleep(0)
+                    await yield_to_loop()
             matching.matched = True
             if changed:
                 self._changed |= matching.watchers

@@ -21,6 +21,7 @@ from broker.state.replication_records import Progress
 from ledger.log_entry import LogEntry
 from magnetar.entry import parse_header
 from magnetar.errors import OperationTimeout
+from magnetar.runtime.clock import yield_to_loop
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 
@@ -166,7 +167,7 @@ class Sender:
         while True:
             self._work.clear()
             if self._has_room() and await self._send_frame(link):
-                await asyncio.sleep(0)
+                await yield_to_loop()
                 continue
             wait_s = self._throttled_s()
             timer = asyncio.get_running_loop().call_later(wait_s, self.wake) if wait_s else None

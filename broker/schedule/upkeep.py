@@ -31,7 +31,7 @@ from ledger.schedule_runs import Covered
 from magnetar.entry import ScheduleMark, SchedulePlace
 from magnetar.errors import MagnetarError, NotOwner, SessionExpired
 from magnetar.ids import LedgerId
-from magnetar.runtime.clock import Clock
+from magnetar.runtime.clock import Clock, yield_to_loop
 
 RETRY_S: Final = 1.0
 
@@ -341,7 +341,7 @@ async def _put(writer: RunSink, block: bytes | None) -> None:
     """Write the block, if there is one, and yield to the event loop."""
     if block is not None:
         await writer.write(block)
-        await asyncio.sleep(0)
+        await yield_to_loop()
 
 
 def _live_bytes(run: Run) -> int:

@@ -68,7 +68,7 @@ from ledger.position import Position
 from magnetar.concurrency.together import all_done
 from magnetar.dead_letter import default_dead_letter_topic
 from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError, SubscriptionNotFound
-from magnetar.runtime.clock import Clock
+from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.topic import TopicName
 from metadata.subscriptions import SubscriptionSettings
 from tenants.policies import TopicPolicies
@@ -712,7 +712,7 @@ class Subscription:
         """Process the rest of a long list in chunks, yielding to the event loop between them."""
         most = self._limits.acknowledge_positions
         for start in range(0, len(positions), most):
-            await asyncio.sleep(0)
+            await yield_to_loop()
             if not session.closed:
                 self._failed(session, positions[start : start + most], failure)
 

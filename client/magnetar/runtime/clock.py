@@ -31,3 +31,8 @@ class SystemClock:
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+
+async def yield_to_loop() -> None:
+    """Let other ready tasks run. No time passes, so this needs no `Clock`."""
+    await asyncio.sleep(0)
