@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from broker.log.stored_entry import StoredEntry
 from magnetar.entry import (
@@ -16,11 +16,19 @@ from magnetar.entry import (
     encode_provenance,
     parse_prefix,
 )
-from magnetar.entry.layout import MAX_PROPERTIES, Flag
+from magnetar.entry.layout import MAX_PROPERTIES, Flag, columns_except
 from magnetar.errors import NotSupported
 
 OVERHEAD_BYTES = 64
-Value = TypeVar("Value")
+
+_COPIED_COLUMNS = columns_except(
+    Flag.CHECKSUMS,  # kept only if every message has one
+    Flag.SEQUENCE_IDS,  # moved into the provenance
+    Flag.DELIVER_AT,  # dropped, since the message is already due
+    Flag.EXPIRES,  # dropped, or a dead letter could expire before it is examined
+    Flag.PROVENANCE,  # kept without the position in the schedule
+    Flag.PROPERTIES,  # supplied by the labels
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,20 +37,15 @@ class Copy:
 
     payload: bytes
     checksum: int | None
-    partition_key: str | None
-    ordering_key: str | None
-    tag: str | None
-    event_time_ms: int
+    key: str | None
+    """The key that orders the message."""
+    values: list[object]
+    """The message's value in each of the columns that are copied unchanged."""
     properties: dict[str, str]
     origin: Provenance
     """The original producer, which consumers of the copy see."""
     codec: Codec
     """How the original is stored."""
-
-    @property
-    def key(self) -> str | None:
-        """The key that orders the message."""
-        return self.partition_key if self.ordering_key is None else self.ordering_key
 
     @property
     def size_bytes(self) -> int:
@@ -75,10 +78,8 @@ def copy_of(view: EntryView, entry: StoredEntry, index: int, labels: Labels) -> 
     return Copy(
         view.payload(index),
         view.checksum(index),
-        view.partition_key(index),
-        view.ordering_key(index),
-        view.tag(index),
-        view.event_time_ms(index),
+        view.key(index),
+        [view.value(column, index) for column in _COPIED_COLUMNS],
         properties,
         Provenance(name, sequence_id, time_ms),
         view.header.codec,
@@ -105,24 +106,22 @@ def encode_copies(
     if all copies have one."""
     checksums = [copy.checksum for copy in copies]
     known = [checksum for checksum in checksums if checksum is not None]
+    properties = [copy.properties for copy in copies]
+    columns = Columns(
+        checksums=known if len(known) == len(copies) else None,
+        provenance=[encode_provenance(copy.origin) for copy in copies],
+        properties=properties if any(properties) else None,
+    )
+    for number, column in enumerate(_COPIED_COLUMNS):
+        values = [copy.values[number] for copy in copies]
+        if values.count(column.default) < len(values):
+            setattr(columns, column.name, values)
     return encode_batch(
         producer_name,
         first_sequence_id,
         [copy.payload for copy in copies],
         publish_time_ms=now_ms,
         codec=max(copy.codec for copy in copies),
-        columns=Columns(
-            event_times_ms=_unless_all(0, [copy.event_time_ms for copy in copies]),
-            partition_keys=_unless_all(None, [copy.partition_key for copy in copies]),
-            ordering_keys=_unless_all(None, [copy.ordering_key for copy in copies]),
-            tags=_unless_all(None, [copy.tag for copy in copies]),
-            properties=_unless_all({}, [copy.properties for copy in copies]),
-            provenance=[encode_provenance(copy.origin) for copy in copies],
-            checksums=known if len(known) == len(copies) else None,
-        ),
+        columns=columns,
         derived=True,
     )
-
-
-def _unless_all(default: Value, column: list[Value]) -> list[Value] | None:
-    return None if all(value == default for value in column) else column

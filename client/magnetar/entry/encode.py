@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from crc32c import crc32c
 
@@ -13,13 +14,18 @@ from magnetar.entry.layout import (
     CRC_BYTES,
     FORMAT_VERSION,
     HEADER,
+    I64,
     MAX_MESSAGES_A_BATCH,
     MAX_PROPERTIES,
     MAX_UNCOMPRESSED_BYTES,
     NO_TEXT,
+    PAIRS,
+    TEXT,
+    U32,
     Codec,
     Flag,
     column_bytes,
+    columns_except,
 )
 from magnetar.errors import InvalidArgument, MessageTooLarge
 
@@ -63,29 +69,20 @@ def _properties_block(properties: Mapping[str, str] | None) -> bytes:
     return b"".join(parts)
 
 
-def _optional_columns(columns: Columns, parts: list[bytes]) -> int:
-    flags = 0
-    for flag, numbers in (
-        (Flag.SEQUENCE_IDS, columns.sequence_ids),
-        (Flag.EVENT_TIMES, columns.event_times_ms),
-        (Flag.DELIVER_AT, columns.deliver_at_ms),
-        (Flag.EXPIRES, columns.expires_after_ms),
-    ):
-        if numbers is not None:
-            flags |= flag
-            parts.append(column_bytes(array("q", numbers)))
-    for flag, texts in (
-        (Flag.PARTITION_KEYS, columns.partition_keys),
-        (Flag.ORDERING_KEYS, columns.ordering_keys),
-        (Flag.TAGS, columns.tags),
-        (Flag.PROVENANCE, columns.provenance),
-    ):
-        if texts is not None:
-            flags |= flag
-            parts.append(_text_column(texts))
-    return flags
+def _properties_section(properties: Properties) -> bytes:
+    blocks = [_properties_block(block) for block in properties]
+    return column_bytes(array(U32, map(len, blocks))) + b"".join(blocks)
 
 
+_ENCODERS: dict[str, Callable[[Any], bytes]] = {
+    U32: lambda numbers: column_bytes(array(U32, numbers)),
+    I64: lambda numbers: column_bytes(array(I64, numbers)),
+    TEXT: _text_column,
+    PAIRS: _properties_section,
+}
+_OPTIONAL_COLUMNS = tuple(
+    (column.name, column.flag, _ENCODERS[column.kind]) for column in columns_except(Flag.CHECKSUMS)
+)
 _NO_COLUMNS = Columns()
 
 
@@ -118,14 +115,15 @@ def encode_batch(
     parts.append(column_bytes(array("I", checksums)))
     last_sequence_id, properties = first_sequence_id + count - 1, b""
     if columns is not _NO_COLUMNS:
-        flags |= _optional_columns(columns, parts)
+        for field, flag, encode in _OPTIONAL_COLUMNS:
+            values = getattr(columns, field)
+            if values is not None:
+                flags |= flag
+                parts.append(encode(values))
         if columns.sequence_ids is not None:
             last_sequence_id = columns.sequence_ids[-1]
         if columns.properties is not None:
-            flags |= Flag.PROPERTIES
-            blocks = [_properties_block(block) for block in columns.properties]
-            properties = column_bytes(array("I", map(len, blocks))) + b"".join(blocks)
-            parts.append(properties)
+            properties = parts[-1]
     if derived:
         flags |= Flag.DERIVED
     stored = size

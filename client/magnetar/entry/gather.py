@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import TypeVar
+from collections.abc import Sequence
 
 from magnetar.entry.encode import Columns, encode_batch
-from magnetar.entry.layout import Codec, Flag
+from magnetar.entry.layout import Codec, Flag, columns_except
 from magnetar.entry.provenance import Provenance, SchedulePlace, encode_provenance
 from magnetar.entry.view import EntryView
 from magnetar.errors import InvalidArgument
 
-Value = TypeVar("Value")
+_COPIED_COLUMNS = columns_except(
+    Flag.CHECKSUMS,  # kept only if every message has one
+    Flag.SEQUENCE_IDS,  # moved into the provenance
+    Flag.DELIVER_AT,  # set by the caller
+    Flag.PROVENANCE,  # extended by the position in the schedule
+)
+
 Source = tuple[EntryView, int]
 """A message: its entry, and its index there."""
 
@@ -36,16 +41,20 @@ def gather(
     for view, _ in messages:
         flags |= view.header.flags
         codecs.add(view.header.codec)
-
-    def column(flag: int, read: Callable[[EntryView, int], Value]) -> list[Value] | None:
-        return [read(view, index) for view, index in messages] if flags & flag else None
-
     origins: list[str] = []
     for (view, index), place in zip(messages, places, strict=True):
         name, sequence_id, time_ms, known = view.origin(index)
         origins.append(encode_provenance(Provenance(name, sequence_id, time_ms, place or known)))
     checksums = [view.checksum(index) for view, index in messages]
     given = [crc for crc in checksums if crc is not None]
+    columns = Columns(
+        checksums=given if len(given) == len(checksums) else None,
+        deliver_at_ms=deliver_at_ms,
+        provenance=origins,
+    )
+    for column in _COPIED_COLUMNS:
+        if flags & column.flag:
+            setattr(columns, column.name, [view.value(column, index) for view, index in messages])
     view = messages[0][0]
     return encode_batch(
         "",
@@ -53,16 +62,6 @@ def gather(
         [view.payload(index) for view, index in messages],
         publish_time_ms=view.header.publish_time_ms,
         codec=codecs.pop() if len(codecs) == 1 else Codec.NONE,
-        columns=Columns(
-            event_times_ms=column(Flag.EVENT_TIMES, EntryView.event_time_ms),
-            deliver_at_ms=deliver_at_ms,
-            expires_after_ms=column(Flag.EXPIRES, EntryView.expires_after_ms),
-            partition_keys=column(Flag.PARTITION_KEYS, EntryView.partition_key),
-            ordering_keys=column(Flag.ORDERING_KEYS, EntryView.ordering_key),
-            tags=column(Flag.TAGS, EntryView.tag),
-            provenance=origins,
-            properties=column(Flag.PROPERTIES, EntryView.properties),
-            checksums=given if len(given) == len(checksums) else None,
-        ),
+        columns=columns,
         derived=True,
     )

@@ -27,7 +27,7 @@ import struct
 import sys
 from array import array
 from enum import IntEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from magnetar.errors import InvalidFrame
 
@@ -73,18 +73,56 @@ class Flag:
     """Where messages came from that a broker put together from several entries."""
 
 
-KNOWN_FLAGS: Final = 4095
+U32: Final = "I"
+I64: Final = "q"
+TEXT: Final = "text"
+PAIRS: Final = "pairs"
+ITEM_BYTES: Final = {U32: 4, I64: 8}
+
+
+class Column(NamedTuple):
+    """An optional column of a batch, with one value for each message."""
+
+    name: str
+    """The field of `Columns` that holds the values."""
+    flag: int
+    kind: str
+    """The type of the values: U32 or I64 (which are `array` typecodes), TEXT or PAIRS."""
+    default: int | None = None
+    """The value of each message in a batch that lacks the column."""
+
+
+COLUMNS: Final = (
+    Column("checksums", Flag.CHECKSUMS, U32),
+    Column("sequence_ids", Flag.SEQUENCE_IDS, I64),
+    Column("event_times_ms", Flag.EVENT_TIMES, I64, 0),
+    Column("deliver_at_ms", Flag.DELIVER_AT, I64, 0),
+    Column("expires_after_ms", Flag.EXPIRES, I64, 0),
+    Column("partition_keys", Flag.PARTITION_KEYS, TEXT),
+    Column("ordering_keys", Flag.ORDERING_KEYS, TEXT),
+    Column("tags", Flag.TAGS, TEXT),
+    Column("provenance", Flag.PROVENANCE, TEXT),
+    Column("properties", Flag.PROPERTIES, PAIRS),
+)
+"""All columns that follow the payload lengths, in stored order.
+
+Code that encodes, parses or copies messages iterates over this table and names only its
+exceptions. A new column is therefore copied everywhere unless it is excluded on purpose.
+"""
+
+
+def columns_except(*flags: int) -> tuple[Column, ...]:
+    """Return all columns but those with the given flags, in stored order."""
+    return tuple(column for column in COLUMNS if column.flag not in flags)
+
+
+KNOWN_FLAGS: Final = Flag.LENGTHS | Flag.DERIVED | sum(column.flag for column in COLUMNS)
 CODECS: Final = tuple(Codec)
 NUMERIC_COLUMNS: Final = (
-    (Flag.LENGTHS, "I"),
-    (Flag.CHECKSUMS, "I"),
-    (Flag.SEQUENCE_IDS, "q"),
-    (Flag.EVENT_TIMES, "q"),
-    (Flag.DELIVER_AT, "q"),
-    (Flag.EXPIRES, "q"),
+    (Flag.LENGTHS, U32),
+    *((column.flag, column.kind) for column in COLUMNS if column.kind in ITEM_BYTES),
 )
-TEXT_COLUMNS: Final = (Flag.PARTITION_KEYS, Flag.ORDERING_KEYS, Flag.TAGS, Flag.PROVENANCE)
-ITEM_BYTES: Final = {"I": 4, "q": 8}
+TEXT_COLUMNS: Final = tuple(column.flag for column in COLUMNS if column.kind == TEXT)
 
 if array("I").itemsize != 4 or array("q").itemsize != 8:  # pragma: no cover
     raise ImportError("this platform's integer arrays do not fit the entry format")

@@ -4,14 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import accumulate, pairwise
+from typing import Any
 
 from crc32c import crc32c
 
 from magnetar.entry.compression import decompress
 from magnetar.entry.header import Buffer, EntryHeader, check, check_columns, parse_header
-from magnetar.entry.layout import NO_TEXT, Codec, Flag, read_column
+from magnetar.entry.layout import (
+    NO_TEXT,
+    NUMERIC_COLUMNS,
+    PAIRS,
+    TEXT,
+    TEXT_COLUMNS,
+    Codec,
+    Column,
+    Flag,
+    read_column,
+)
 from magnetar.entry.provenance import Provenance, parse_provenance
 from magnetar.errors import InvalidFrame
+
+_TYPECODES = dict(NUMERIC_COLUMNS)
+_PRODUCER_TEXTS = tuple(flag for flag in TEXT_COLUMNS if flag != Flag.PROVENANCE)
 
 
 class EntryView:
@@ -64,7 +78,7 @@ class EntryView:
         if flags & Flag.PROPERTIES:
             first, last = self._properties_span(self._place(index))
             size += last - first
-        for flag in (Flag.PARTITION_KEYS, Flag.ORDERING_KEYS, Flag.TAGS):
+        for flag in _PRODUCER_TEXTS:
             if flags & flag:
                 size += len((self._text(flag, index) or "").encode())
         return size
@@ -176,7 +190,7 @@ class EntryView:
         self._open_payload()
         if self.header.codec is Codec.NONE:
             self._verify_payloads()
-        for flag in (Flag.PARTITION_KEYS, Flag.ORDERING_KEYS, Flag.TAGS, Flag.PROVENANCE):
+        for flag in TEXT_COLUMNS:
             if self.header.flags & flag:
                 self._read_texts(flag)
         if self.header.flags & Flag.PROPERTIES:
@@ -214,12 +228,28 @@ class EntryView:
             self._starts = check_columns(self._buffer, self.header)
         return self._starts[flag]
 
+    def value(self, column: Column, index: int) -> Any:
+        """Return a message's value in a column, or the default if the batch lacks the column."""
+        _, flag, kind, default = column
+        if not self.header.flags & flag:
+            return default
+        if kind == PAIRS:
+            return self.properties(index)
+        return (self.texts(flag) if kind == TEXT else self.numbers(flag))[self._place(index)]
+
+    def values(self, column: Column, indexes: Sequence[int]) -> list[Any]:
+        """Return several messages' values in a column that the batch has."""
+        _, flag, kind, _ = column
+        if kind == PAIRS:
+            return [self.properties(index) for index in indexes]
+        values = self.texts(flag) if kind == TEXT else self.numbers(flag)
+        return [values[place] for place in (map(self._place, indexes) if self.picked else indexes)]
+
     def numbers(self, flag: int) -> Sequence[int]:
         """A numeric column that is present."""
         column = self._columns.get(flag)
         if column is None:
-            typecode = "I" if flag in (Flag.LENGTHS, Flag.CHECKSUMS) else "q"
-            column = read_column(self._buffer, self._start(flag), typecode, self.count)
+            column = read_column(self._buffer, self._start(flag), _TYPECODES[flag], self.count)
             self._columns[flag] = column
         return column  # type: ignore[return-value]
 
