@@ -88,7 +88,7 @@ __all__ = [
     "__version__",
 ]
 
-_HOMES = {
+_MODULES = {
     "Acknowledgement": "receiving.acknowledgements",
     "AuthenticationBasic": "authentication",
     "AuthenticationOauth2": "authentication.oauth2",
@@ -128,10 +128,10 @@ _HOMES = {
 def __getattr__(name: str) -> Any:
     from importlib import import_module
 
-    home = _HOMES.get(name)
-    if home is None:
+    module = _MODULES.get(name)
+    if module is None:
         raise AttributeError(f"module 'magnetar' has no attribute {name!r}")
-    value = getattr(import_module(f"magnetar.{home}"), name)
+    value = getattr(import_module(f"magnetar.{module}"), name)
     globals()[name] = value
     return value
 

@@ -10,7 +10,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Final
 
-_ROOMS: Final = {
+_PACKAGES: Final = {
     "cli.messaging": (
         "consume",
         "dlq",
@@ -25,7 +25,7 @@ _ROOMS: Final = {
     ),
     "cli.parsing": ("places", "times"),
     "concurrency": ("closable", "together", "waiters"),
-    "handlers": ("handling", "inbox", "key_lanes", "listener", "listeners", "requests"),
+    "handlers": ("handling", "inbox", "listener", "listeners", "requests"),
     "links": ("attempts", "backoff", "connection", "owner_calls", "service_url", "topic_watch"),
     "many_topics": (
         "merged_receive",
@@ -54,7 +54,6 @@ _ROOMS: Final = {
     "sending": (
         "batch",
         "intercepted_producer",
-        "murmur3",
         "partitioned_producer",
         "partitioned_tickets",
         "producer",
@@ -66,18 +65,22 @@ _ROOMS: Final = {
         "topic_schedule",
     ),
 }
-_HOMES: Final = {
-    ".".join(["magnetar", *room.split(".")[:-1], module]): f"magnetar.{room}.{module}"
-    for room, modules in _ROOMS.items()
+_RENAMED: Final = {
+    "magnetar.key_lanes": "magnetar.handlers.key_queues",
+    "magnetar.handlers.key_lanes": "magnetar.handlers.key_queues",
+}
+_NEW_PATHS: Final = _RENAMED | {
+    ".".join(["magnetar", *package.split(".")[:-1], module]): f"magnetar.{package}.{module}"
+    for package, modules in _PACKAGES.items()
     for module in modules
 }
 
 
-class _Same(Loader):
+class _AliasLoader(Loader):
     """Gives the module that is meant, so that its classes exist once."""
 
-    def __init__(self, home: str) -> None:
-        self._module = import_module(home)
+    def __init__(self, new_path: str) -> None:
+        self._module = import_module(new_path)
         self._spec = self._module.__spec__
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
@@ -91,8 +94,8 @@ class _LegacyFinder(MetaPathFinder):
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        home = _HOMES.get(name)
-        return None if home is None else ModuleSpec(name, _Same(home))
+        new_path = _NEW_PATHS.get(name)
+        return None if new_path is None else ModuleSpec(name, _AliasLoader(new_path))
 
 
 def install_legacy_imports() -> None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from magnetar.errors import InvalidArgument
 
 
-def check_range(name: str, value: object, least: int, most: int) -> None:
+def check_range(name: str, value: object, minimum: int, maximum: int) -> None:
     """Raise InvalidArgument unless the value is an integer from `least` to `most`."""
-    if isinstance(value, bool) or not isinstance(value, int) or not least <= value <= most:
+    if isinstance(value, bool) or not isinstance(value, int) or not minimum <= value <= maximum:
         raise InvalidArgument(
-            f"{name} must be an integer from {least:,} to {most:,}, not {value!r}"
+            f"{name} must be an integer from {minimum:,} to {maximum:,}, not {value!r}"
         )

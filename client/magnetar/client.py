@@ -42,8 +42,8 @@ from magnetar.interceptors import (
     ConsumerInterceptor,
     Interceptor,
     ProducerInterceptor,
-    checked,
-    those_of,
+    check_interceptors,
+    select_interceptors,
 )
 from magnetar.links.backoff import LONGEST_MS
 from magnetar.links.connection import Connections, ConnectionSettings
@@ -67,7 +67,7 @@ from magnetar.runtime.clock import Clock, SystemClock
 from magnetar.sending.intercepted_producer import (
     InterceptedPartitionedProducer,
     InterceptedProducer,
-    observed,
+    with_interceptors,
 )
 from magnetar.sending.partitioned_producer import AnyProducer, PartitionedProducer, Routing
 from magnetar.sending.producer import Producer
@@ -81,8 +81,8 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-Part = TypeVar(
-    "Part",
+Resource = TypeVar(
+    "Resource",
     Producer,
     PartitionedProducer,
     TopicConsumer,
@@ -173,9 +173,9 @@ class Client(Handling, Closable):
         )
         self._clock = clock or SystemClock()
         self._connections = Connections(url, self._settings, self._clock, random or Random())
-        self._interceptors = checked(interceptors)
+        self._interceptors = check_interceptors(interceptors)
         self._watches = TopicWatches(self._connections)
-        self._parts: list[AnyProducer | Consumer | AnyReader | PullConsumer] = []
+        self._resources: list[AnyProducer | Consumer | AnyReader | PullConsumer] = []
         self._closing = self._closed = False
         self._closing_later: asyncio.Task[None] | None = None
         self._admin: Admin | None = None
@@ -233,7 +233,7 @@ class Client(Handling, Closable):
             max_pending_bytes,
         )
 
-        def make(topic: TopicName, kind: type[Producer] = Producer) -> Producer:
+        def make(topic: TopicName, producer_class: type[Producer] = Producer) -> Producer:
             core = ProducerCore(
                 self._clock,
                 limits,
@@ -242,13 +242,13 @@ class Client(Handling, Closable):
                 send_timeout_s=send_timeout_millis / 1000,
             )
             core.producer_name = producer_name
-            return kind(self._connections, topic, core, properties or {}, access_mode)
+            return producer_class(self._connections, topic, core, properties or {}, access_mode)
 
-        chain = those_of(ProducerInterceptor, self._interceptors, interceptors)
+        chain = select_interceptors(ProducerInterceptor, self._interceptors, interceptors)
         partitions = await self._partitions(name)
         if not partitions:
-            return await self._opened(
-                observed(make(name, InterceptedProducer if chain else Producer), chain)
+            return await self._open(
+                with_interceptors(make(name, InterceptedProducer if chain else Producer), chain)
             )
         routing = Routing(
             message_routing_mode,
@@ -256,14 +256,14 @@ class Client(Handling, Closable):
             message_router,
             batching=batching_enabled,
             repeatable=initial_sequence_id is not None,
-            one_first=access_mode is not ProducerAccessMode.Shared,
+            exclusive=access_mode is not ProducerAccessMode.Shared,
         )
-        several: type[PartitionedProducer] = (
+        producer_class: type[PartitionedProducer] = (
             InterceptedPartitionedProducer if chain else PartitionedProducer
         )
-        return await self._opened(
-            observed(
-                several(
+        return await self._open(
+            with_interceptors(
+                producer_class(
                     self._connections,
                     name,
                     partitions,
@@ -336,7 +336,7 @@ class Client(Handling, Closable):
 
         Interceptors see each message and its outcome; those of the client come first.
         """
-        chain = those_of(ConsumerInterceptor, self._interceptors, interceptors)
+        chain = select_interceptors(ConsumerInterceptor, self._interceptors, interceptors)
         paused = NEXT_IS_PAUSED.get()
         NEXT_IS_PAUSED.set(False)  # the consumer's tasks inherit the context
         return await self._subscribe(
@@ -376,8 +376,8 @@ class Client(Handling, Closable):
                     " that are not one by one"
                 )
             if len(choice) == 1 and not await self._partitions(choice[0]):
-                return await self._opened(topic_consumer(self._connections, choice[0], options))
-        return await self._opened(
+                return await self._open(topic_consumer(self._connections, choice[0], options))
+        return await self._open(
             MultiTopicConsumer(self._connections, self._watches, choice, options)
         )
 
@@ -417,8 +417,8 @@ class Client(Handling, Closable):
             )
 
         if not await self._partitions(name):
-            return await self._opened(make(name, single_start(start_message_id)))
-        return await self._opened(
+            return await self._open(make(name, single_start(start_message_id)))
+        return await self._open(
             MultiTopicReader(self._connections, self._watches, name, make, start_message_id)
         )
 
@@ -461,7 +461,7 @@ class Client(Handling, Closable):
             filter=filter,
             tags=tags,
         )
-        return await self._opened(
+        return await self._open(
             PullConsumer(
                 self._connections, name, lambda: self._partitions(name), options, lease_millis
             )
@@ -537,11 +537,11 @@ class Client(Handling, Closable):
             await self._stop_handling()
         finally:
             self._closed = True
-            await self._close_parts()
+            await self._close_resources()
 
-    async def _close_parts(self) -> None:
+    async def _close_resources(self) -> None:
         try:
-            await all_done(part.close() for part in self._parts)
+            await all_done(resource.close() for resource in self._resources)
         finally:
             await self._watches.close()
             await self._connections.close()
@@ -566,15 +566,15 @@ class Client(Handling, Closable):
         check_size(size)
         return ReceiveQueue(name.full, name.partition, fixed_window=size, holds=False)
 
-    async def _opened(self, part: Part) -> Part:
+    async def _open(self, resource: Resource) -> Resource:
         try:
-            await part.open(self._clock.monotonic_s() + self._settings.operation_timeout_s)
+            await resource.open(self._clock.monotonic_s() + self._settings.operation_timeout_s)
         except BaseException:
             with suppress(MagnetarError):
-                await part.close()
+                await resource.close()
             raise
-        self._parts = [*(known for known in self._parts if _needs_closing(known)), part]
-        return part
+        self._resources = [*(known for known in self._resources if _needs_closing(known)), resource]
+        return resource
 
 
 def _log_failed_close(task: asyncio.Task[None]) -> None:
@@ -582,8 +582,10 @@ def _log_failed_close(task: asyncio.Task[None]) -> None:
         _log.error("closing the client from a handler failed: %s", error)
 
 
-def _needs_closing(part: AnyProducer | Consumer | AnyReader | PullConsumer) -> bool:
-    return not part.closed or (isinstance(part, AnyProducer) and part._has_unreported_failure)
+def _needs_closing(resource: AnyProducer | Consumer | AnyReader | PullConsumer) -> bool:
+    return not resource.closed or (
+        isinstance(resource, AnyProducer) and resource._has_unreported_failure
+    )
 
 
 def _producer_limits(

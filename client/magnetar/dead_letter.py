@@ -96,7 +96,7 @@ def with_dead_letter(properties: Mapping[str, str], letter: DeadLetter) -> dict[
     own, levels = _levels(properties)
     if len(levels) >= MAX_LEVELS:
         del levels[MAX_LEVELS - 2 : -1]
-    return own | letter.properties() | _told(levels, 1)
+    return own | letter.properties() | _level_properties(levels, 1)
 
 
 def without_dead_letter(properties: Mapping[str, str], topic: str) -> dict[str, str]:
@@ -107,7 +107,7 @@ def without_dead_letter(properties: Mapping[str, str], topic: str) -> dict[str, 
     for number, level in enumerate(levels, start=1):
         try:
             if TopicName.parse(level.get(TOPIC, "")).base == base:
-                return own | _told(levels[number:], 0)
+                return own | _level_properties(levels[number:], 0)
         except InvalidTopicName:
             continue
     return own
@@ -129,7 +129,7 @@ def _levels(properties: Mapping[str, str]) -> tuple[dict[str, str], list[dict[st
     return own, [level for level in levels if level]
 
 
-def _told(levels: Sequence[Mapping[str, str]], first: int) -> dict[str, str]:
+def _level_properties(levels: Sequence[Mapping[str, str]], first: int) -> dict[str, str]:
     """The properties of these levels, where so many come before them."""
     return {
         PREFIX + BEFORE * number + key[len(PREFIX) :]: value
@@ -158,10 +158,10 @@ def default_dead_letter_topic(topic: str, subscription: str) -> str:
     local = "".join(
         "_" if one == "/" or one.isspace() or not one.isprintable() else one for one in wanted
     )
-    room = MAX_NAME_BYTES - len(DEAD_SUFFIX)
-    if local != wanted or len(local.encode()) > room:
+    max_bytes = MAX_NAME_BYTES - len(DEAD_SUFFIX)
+    if local != wanted or len(local.encode()) > max_bytes:
         digest = blake2b(wanted.encode(errors="replace"), digest_size=6).hexdigest()
-        cut = local.encode(errors="replace")[: room - len(digest) - 1].decode(errors="ignore")
+        cut = local.encode(errors="replace")[: max_bytes - len(digest) - 1].decode(errors="ignore")
         local = f"{cut}-{digest}"
     return TopicName(True, base.tenant, base.namespace, f"{local}{DEAD_SUFFIX}").full
 

@@ -72,7 +72,7 @@ class ProducerInterceptors:
             try:
                 changed = one.before_send(topic, message)
             except Exception:
-                _failed(one, "before_send")
+                _log_failure(one, "before_send")
                 continue
             if isinstance(changed, OutgoingMessage):
                 message = changed
@@ -92,7 +92,7 @@ class ProducerInterceptors:
             try:
                 one.on_acknowledged(topic, message, message_id, error)
             except Exception:
-                _failed(one, "on_acknowledged")
+                _log_failure(one, "on_acknowledged")
 
 
 class ConsumerInterceptors:
@@ -107,7 +107,7 @@ class ConsumerInterceptors:
             try:
                 changed = one.before_receive(consumer, message)
             except Exception:
-                _failed(one, "before_receive")
+                _log_failure(one, "before_receive")
                 continue
             if isinstance(changed, Message):
                 message = changed
@@ -123,7 +123,7 @@ class ConsumerInterceptors:
             try:
                 one.on_acknowledge(consumer, message, cumulative)
             except Exception:
-                _failed(one, "on_acknowledge")
+                _log_failure(one, "on_acknowledge")
 
     def on_negative_acknowledge(
         self, consumer: Consumer, message: Message | MessageId, reason: str
@@ -133,21 +133,21 @@ class ConsumerInterceptors:
             try:
                 one.on_negative_acknowledge(consumer, message, reason)
             except Exception:
-                _failed(one, "on_negative_acknowledge")
+                _log_failure(one, "on_negative_acknowledge")
 
 
 Kind = TypeVar("Kind", ProducerInterceptor, ConsumerInterceptor)
 
 
-def those_of(
+def select_interceptors(
     kind: type[Kind], general: Iterable[Interceptor], own: Iterable[Interceptor]
 ) -> tuple[Kind, ...]:
     """Those of the client and those given, as far as they are of the kind; raises
     InvalidArgument."""
-    return tuple(one for one in (*general, *checked(own)) if isinstance(one, kind))
+    return tuple(one for one in (*general, *check_interceptors(own)) if isinstance(one, kind))
 
 
-def checked(interceptors: Iterable[Interceptor]) -> tuple[Interceptor, ...]:
+def check_interceptors(interceptors: Iterable[Interceptor]) -> tuple[Interceptor, ...]:
     """Raises InvalidArgument for what is no interceptor."""
     chain = tuple(interceptors)
     for one in chain:
@@ -159,5 +159,5 @@ def checked(interceptors: Iterable[Interceptor]) -> tuple[Interceptor, ...]:
     return chain
 
 
-def _failed(interceptor: object, method: str) -> None:
+def _log_failure(interceptor: object, method: str) -> None:
     _log.exception("%r.%s failed; the message goes on without it", interceptor, method)

@@ -16,9 +16,9 @@ class ReceivedEntry:
         "cluster",
         "entry_id",
         "epoch",
+        "indexes",
         "last_chance",
         "ledger_id",
-        "meant",
         "next_index",
         "partition",
         "received_ms",
@@ -35,7 +35,7 @@ class ReceivedEntry:
         ledger_id: int,
         entry_id: int,
         view: EntryView,
-        meant: list[int] | range,
+        indexes: list[int] | range,
         redelivery_count: int,
         epoch: int,
         suspects: int = 0,
@@ -49,7 +49,7 @@ class ReceivedEntry:
         self.ledger_id = ledger_id
         self.entry_id = entry_id
         self.view = view
-        self.meant = meant
+        self.indexes = indexes
         """Batch indexes to hand out, growing."""
         self.next_index = 0
         """Into `meant`: those before it were handed out."""
@@ -146,9 +146,11 @@ class Message:
         return f"Message({self.message_id}, {len(self.data)} bytes)"
 
 
-def cluster_of(what: Message | MessageId) -> int:
+def cluster_of(message: Message | MessageId) -> int:
     """Where it was received. An id from anywhere else counts as one of the first cluster."""
-    return what.entry.cluster if isinstance(what, Message) else getattr(what, "_cluster", 0)
+    return (
+        message.entry.cluster if isinstance(message, Message) else getattr(message, "_cluster", 0)
+    )
 
 
 def epoch_of(message_id: MessageId) -> int | None:
@@ -156,19 +158,19 @@ def epoch_of(message_id: MessageId) -> int | None:
     return getattr(message_id, "_epoch", None)
 
 
-def check_topic(what: Message | MessageId, topic: str) -> None:
+def check_topic(message: Message | MessageId, topic: str) -> None:
     """Raises InvalidArgument for a message of another topic or partition."""
-    if isinstance(what, Message) and what.entry.topic_name != topic:
-        raise of_other_topic(what, topic)
+    if isinstance(message, Message) and message.entry.topic_name != topic:
+        raise wrong_topic_error(message, topic)
 
 
-def of_other_topic(message: Message, topic: str) -> InvalidArgument:
+def wrong_topic_error(message: Message, topic: str) -> InvalidArgument:
     return InvalidArgument(
         f"message {message.message_id} is from {message.topic_name}, not from {topic}; settle it"
         " with the consumer that received it"
     )
 
 
-def id_of(what: Message | MessageId) -> MessageId:
+def id_of(message: Message | MessageId) -> MessageId:
     """Raises InvalidArgument for what is neither, or the id of no stored message."""
-    return what.message_id if isinstance(what, Message) else stored_id(what)
+    return message.message_id if isinstance(message, Message) else stored_id(message)

@@ -60,15 +60,15 @@ MessageId.earliest = MessageId(-1, -1, -1, -1)
 MessageId.latest = MessageId(_MAX_I32, _MAX_I64, _MAX_I64, _MAX_I32)
 
 
-def stored_id(what: object) -> MessageId:
+def stored_id(value: object) -> MessageId:
     """The id of messages at a place of the log: one, or with a batch index of -1 a whole entry.
     Raises InvalidArgument for anything else, such as an end of the topic."""
-    if not isinstance(what, MessageId):
-        raise InvalidArgument(f"a Message or MessageId, not {what!r}")
+    if not isinstance(value, MessageId):
+        raise InvalidArgument(f"a Message or MessageId, not {value!r}")
     if not (
-        0 <= what.ledger_id <= _MAX_I64
-        and 0 <= what.entry_id <= _MAX_I64
-        and -1 <= what.batch_index < MAX_MESSAGES_A_BATCH
+        0 <= value.ledger_id <= _MAX_I64
+        and 0 <= value.entry_id <= _MAX_I64
+        and -1 <= value.batch_index < MAX_MESSAGES_A_BATCH
     ):
-        raise InvalidArgument(f"{what} is the id of no stored message")
-    return what
+        raise InvalidArgument(f"{value} is the id of no stored message")
+    return value

@@ -8,7 +8,7 @@ from datetime import timedelta
 
 from magnetar.errors import InvalidArgument
 
-LONGEST_DELAY_MS = (1 << 32) - 1
+MAX_DELAY_MS = (1 << 32) - 1
 """What the protocol can say; 49 days."""
 
 Delay = timedelta | float
@@ -69,6 +69,6 @@ def delay_ms_of(delay: Delay) -> int:
     seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
         raise InvalidArgument(f"a delay is a timedelta or seconds, not {delay!r}")
-    if not 0 <= seconds * 1000 <= LONGEST_DELAY_MS:
+    if not 0 <= seconds * 1000 <= MAX_DELAY_MS:
         raise InvalidArgument(f"a delay is between 0 and 49 days, not {delay!r}")
     return round(seconds * 1000)

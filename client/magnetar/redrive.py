@@ -65,7 +65,7 @@ class RedriveOptions:
     max_messages: int = 0
     filter: str = ""
     tags: str = "*"
-    patience_ms: int = 30_000
+    timeout_ms: int = 30_000
 
     def request(self, topic: str, max_messages: int, relay: bool) -> bytes:
         """As the wire has it."""
@@ -76,36 +76,36 @@ class RedriveOptions:
             filter=self.filter,
             tags=self.tags,
             max_messages=max_messages,
-            patience_ms=self.patience_ms,
+            patience_ms=self.timeout_ms,
             relay=relay,
         ).SerializeToString()
 
 
 async def redrive(
-    connections: Connections, topic: TopicName, options: RedriveOptions, told: OnProgress
+    connections: Connections, topic: TopicName, options: RedriveOptions, on_progress: OnProgress
 ) -> RedriveReport:
     """See `Client.redrive`."""
     if options.to and TopicName.parse(options.to).base == topic.base:
         raise InvalidArgument(f"{options.to} is where the dead letters are; name another topic")
-    if options.max_messages < 0 or options.patience_ms < 1:
+    if options.max_messages < 0 or options.timeout_ms < 1:
         raise InvalidArgument("max_messages is 0 or more, patience_ms above 0")
     if not connections.sites.several:
-        return await _at_site(connections, topic, options, RedriveReport(), told)
+        return await _redrive_site(connections, topic, options, RedriveReport(), on_progress)
     total = None
     with suppress(TopicNotFound):
-        total = await _at_site(connections, topic, options, RedriveReport(), told)
-    total = await _at_other_sites(connections, topic, options, total, told)
+        total = await _redrive_site(connections, topic, options, RedriveReport(), on_progress)
+    total = await _redrive_other_sites(connections, topic, options, total, on_progress)
     if total is None:
         raise TopicNotFound(f"{topic.full} does not exist at any site of the service URL")
     return total
 
 
-async def _at_other_sites(
+async def _redrive_other_sites(
     connections: Connections,
     topic: TopicName,
     options: RedriveOptions,
     total: RedriveReport | None,
-    told: OnProgress,
+    on_progress: OnProgress,
 ) -> RedriveReport | None:
     """`total` is None as long as no site had the topic. Other messages than dead letters are
     replicated, so they are moved only at the site that serves the namespace."""
@@ -121,7 +121,9 @@ async def _at_other_sites(
     for site in connections.to_each_site():
         try:
             if site.addresses != served:
-                total = await _at_site(site, topic, options, total or RedriveReport(), told)
+                total = await _redrive_site(
+                    site, topic, options, total or RedriveReport(), on_progress
+                )
         except TopicNotFound:
             continue
         except (ConnectionFailed, OperationTimeout) as error:
@@ -137,12 +139,12 @@ async def _at_other_sites(
     return total
 
 
-async def _at_site(
+async def _redrive_site(
     connections: Connections,
     topic: TopicName,
     options: RedriveOptions,
     total: RedriveReport,
-    told: OnProgress,
+    on_progress: OnProgress,
 ) -> RedriveReport:
     """The topic, or its partitions one after the other."""
     partitions = 0
@@ -153,35 +155,35 @@ async def _at_site(
         left = max(options.max_messages - total.moved, 0)
         if options.max_messages and not left:
             break
-        total = await _one(connections, one.full, options, left, total, told)
+        total = await _redrive_topic(connections, one.full, options, left, total, on_progress)
     return total
 
 
-async def _one(
+async def _redrive_topic(
     connections: Connections,
     topic: str,
     options: RedriveOptions,
     max_messages: int,
     before: RedriveReport,
-    told: OnProgress,
+    on_progress: OnProgress,
 ) -> RedriveReport:
     """Tries again as long as no broker has begun."""
     calls = OwnerCalls(connections, topic)
     attempts = connections.attempts_for()
     while True:
-        run = _Run(before)
+        attempt = _Attempt(before)
         try:
-            return await run.follow(calls, options, max_messages, told)
+            return await attempt.follow(calls, options, max_messages, on_progress)
         except RETRYABLE as error:
-            if run.so_far is not before:
+            if attempt.so_far is not before:
                 raise ConnectionFailed(
-                    f"{error}; at least {run.so_far.moved} messages were moved, redrive again to"
-                    " go on"
+                    f"{error}; at least {attempt.so_far.moved} messages were moved, redrive again"
+                    " to go on"
                 ) from error
             await attempts.failed(error)
 
 
-class _Run:
+class _Attempt:
     """One attempt at one topic; `so_far` is its report together with those before."""
 
     def __init__(self, before: RedriveReport) -> None:
@@ -189,7 +191,7 @@ class _Run:
         self.so_far = before
 
     async def follow(
-        self, calls: OwnerCalls, options: RedriveOptions, max_messages: int, told: OnProgress
+        self, calls: OwnerCalls, options: RedriveOptions, max_messages: int, on_progress: OnProgress
     ) -> RedriveReport:
         """Until it is done; raises what the broker says, ConnectionFailed when it says nothing."""
 
@@ -209,7 +211,7 @@ class _Run:
                     reply.problem,
                     dict(reply.targets),
                 )
-                told(self.so_far)
+                on_progress(self.so_far)
                 if reply.done:
                     return self.so_far
         raise ConnectionFailed(f"{calls.topic}: the broker ended the redrive")

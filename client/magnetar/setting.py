@@ -23,7 +23,7 @@ from magnetar.quantity import count_of, unit_of
 Number = int | float
 Settings = TypeVar("Settings")
 
-_LINE: Final = "setting"
+_SETTING: Final = "setting"
 _GROUP: Final = "group"
 _SPANS_MS: Final = (
     (24 * 3_600_000, "d"),
@@ -117,7 +117,7 @@ def setting(
 ) -> Any:
     """A field that an operator can set; `at_least` names a field beside it."""
     line = (minimum, maximum, meaning, at_least, section)
-    return dataclasses.field(default=default, metadata={_LINE: line})
+    return dataclasses.field(default=default, metadata={_SETTING: line})
 
 
 def group(kind: type[Any], name: str = "") -> Any:
@@ -128,9 +128,9 @@ def group(kind: type[Any], name: str = "") -> Any:
 def settings_of(kind: type[Any], prefix: str = "") -> Iterator[Setting]:
     """All settings of a class and its groups, in order."""
     for field in dataclasses.fields(kind):
-        if _LINE in field.metadata:
+        if _SETTING in field.metadata:
             default: Any = field.default
-            minimum, maximum, meaning, at_least, section = field.metadata[_LINE]
+            minimum, maximum, meaning, at_least, section = field.metadata[_SETTING]
             yield Setting(
                 prefix + field.name,
                 default,
@@ -148,7 +148,7 @@ def settings_of(kind: type[Any], prefix: str = "") -> Iterator[Setting]:
 def values_of(one: object, prefix: str = "") -> Iterator[tuple[str, Number]]:
     """Key and value of every setting of an instance, in order."""
     for field in dataclasses.fields(one):  # type: ignore[arg-type]
-        if _LINE in field.metadata:
+        if _SETTING in field.metadata:
             yield prefix + field.name, getattr(one, field.name)
         elif _GROUP in field.metadata:
             yield from values_of(
@@ -160,7 +160,7 @@ def with_settings(one: Settings, values: Mapping[str, Number], prefix: str = "")
     """A copy in which the settings named in `values` have these; other keys are passed over."""
     changes: dict[str, Any] = {}
     for field in dataclasses.fields(one):  # type: ignore[arg-type]
-        if _LINE in field.metadata and prefix + field.name in values:
+        if _SETTING in field.metadata and prefix + field.name in values:
             changes[field.name] = values[prefix + field.name]
         elif _GROUP in field.metadata:
             _, name = field.metadata[_GROUP]

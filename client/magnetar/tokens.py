@@ -41,7 +41,7 @@ _CLOCK_SKEW_S: Final = 30
 _SCOPE_CLAIMS: Final = ("scope", "scp")
 """Their names are separated by spaces."""
 
-_NO_SECRET: Final = re.compile(rb'BEGIN |"kty"|^(ssh-|ecdsa-sha2-|data:)')
+_KEY_MARKERS: Final = re.compile(rb'BEGIN |"kty"|^(ssh-|ecdsa-sha2-|data:)')
 _LOADERS: Final[tuple[Callable[[bytes], Any], ...]] = (
     serialization.load_pem_public_key,
     serialization.load_der_public_key,
@@ -67,8 +67,8 @@ class Key:
         """From a file, or with `env:NAME` from a variable. `algorithm` chooses among those that the
         key is for. Raises InvalidArgument, never with the key."""
         content = _content(where)
-        if (material := _key_pair_part(content, where)) is not None:
-            algorithm = _chosen(algorithm, *_algorithms_of(material, where))
+        if (material := _asymmetric_key(content, where)) is not None:
+            algorithm = _choose_algorithm(algorithm, *_algorithms_of(material, where))
             return cls(algorithm, material, hasattr(material, "sign"))
         if len(content) < LEAST_SECRET_BYTES:
             raise InvalidArgument(
@@ -81,7 +81,7 @@ class Key:
                 " copy without it, or in env:NAME, is another key",
                 where,
             )
-        return cls(_chosen(algorithm, SECRET_ALGORITHMS, f"{where} is a secret"), content)
+        return cls(_choose_algorithm(algorithm, SECRET_ALGORITHMS, f"{where} is a secret"), content)
 
     @classmethod
     def from_jwk(cls, fields: object) -> Key | None:
@@ -90,7 +90,9 @@ class Key:
             return None
         try:
             found = jwt.PyJWK(fields)
-            algorithm = _chosen(found.algorithm_name, *_algorithms_of(found.key, "the key"))
+            algorithm = _choose_algorithm(
+                found.algorithm_name, *_algorithms_of(found.key, "the key")
+            )
         except (jwt.PyJWTError, InvalidArgument, NotImplementedError):
             return None
         return cls(algorithm, found.key, private=False)
@@ -227,7 +229,7 @@ def _content(where: str) -> bytes:
     return content
 
 
-def _key_pair_part(content: bytes, where: str) -> Any:
+def _asymmetric_key(content: bytes, where: str) -> Any:
     """The private or public key in PEM, DER (as Pulsar writes it) or Base64; None for a secret.
 
     A public key must never pass for a secret, or everybody who has it could sign tokens."""
@@ -235,7 +237,7 @@ def _key_pair_part(content: bytes, where: str) -> Any:
         for unpack in (bytes, b64decode, as_ascii):
             with suppress(ValueError, TypeError, UnsupportedAlgorithm):
                 return load(unpack(content))
-    if _NO_SECRET.search(as_ascii(content)):
+    if _KEY_MARKERS.search(as_ascii(content)):
         raise InvalidArgument(
             f"{where} is no key that can be read: it must be in PEM or DER, without a password"
         )
@@ -257,7 +259,7 @@ def _algorithms_of(material: Any, where: str) -> tuple[tuple[str, ...], str]:
     )
 
 
-def _chosen(wanted: str, possible: tuple[str, ...], what: str) -> str:
+def _choose_algorithm(wanted: str, possible: tuple[str, ...], what: str) -> str:
     for one in possible:
         if one.lower() == (wanted or possible[0]).lower():
             return one

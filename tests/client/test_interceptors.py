@@ -32,7 +32,7 @@ class Stamp(ProducerInterceptor, ConsumerInterceptor):
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.told: list[Any] = []
+        self.calls: list[Any] = []
 
     def before_send(self, topic: str, message: OutgoingMessage) -> OutgoingMessage:
         by = (message.properties or {}).get("by", "")
@@ -41,21 +41,21 @@ class Stamp(ProducerInterceptor, ConsumerInterceptor):
     def on_acknowledged(
         self, topic: str, message: OutgoingMessage, message_id: Any, error: Exception | None
     ) -> None:
-        self.told.append((topic, message.content, message.properties, message_id, error))
+        self.calls.append((topic, message.content, message.properties, message_id, error))
 
     def before_receive(self, consumer: Consumer, message: Message) -> Message:
-        self.told.append(("receive", message.data))
+        self.calls.append(("receive", message.data))
         return message
 
     def on_acknowledge(
         self, consumer: Consumer, message: Message | MessageId, cumulative: bool
     ) -> None:
-        self.told.append(("acknowledge", data_of(message), cumulative))
+        self.calls.append(("acknowledge", data_of(message), cumulative))
 
     def on_negative_acknowledge(
         self, consumer: Consumer, message: Message | MessageId, reason: str
     ) -> None:
-        self.told.append(("negative", data_of(message), reason))
+        self.calls.append(("negative", data_of(message), reason))
 
 
 class Broken(ProducerInterceptor, ConsumerInterceptor):
@@ -109,9 +109,9 @@ async def test_producers_tell_of_each_message_and_of_its_end(cluster: MemoryClus
     assert [message.properties["by"] for message in messages] == ["me:ab", "ab", "ab"]
     assert messages[0].tag == "kept"
     assert {(one.ordering_key, one.event_timestamp) for one in messages[1:]} == {("k", 99)}
-    assert [content for _, content, _, _, _ in first.told] == [b"one", b"two", b"three"]
-    assert first.told[0] == ("persistent://public/default/t", b"one", {"by": "me:ab"}, one, None)
-    assert first.told == second.told
+    assert [content for _, content, _, _, _ in first.calls] == [b"one", b"two", b"three"]
+    assert first.calls[0] == ("persistent://public/default/t", b"one", {"by": "me:ab"}, one, None)
+    assert first.calls == second.calls
 
 
 async def test_a_message_that_failed_is_told_and_flush_still_raises(
@@ -125,7 +125,7 @@ async def test_a_message_that_failed_is_told_and_flush_still_raises(
         await producer.flush()
     cluster.hold_receipts.set()
 
-    [(_, content, _, message_id, error)] = stamp.told
+    [(_, content, _, message_id, error)] = stamp.calls
     assert (content, message_id) == (b"x", None)
     assert isinstance(error, OperationTimeout)
 
@@ -140,7 +140,7 @@ async def test_what_cannot_be_sent_is_told_to_the_caller_alone(
     with pytest.raises(MessageTooLarge):
         producer.send(b"x" * 1000)
 
-    assert stamp.told == []
+    assert stamp.calls == []
 
 
 async def test_consumers_tell_what_becomes_of_messages(client: Client) -> None:
@@ -166,11 +166,11 @@ async def test_consumers_tell_what_becomes_of_messages(client: Client) -> None:
     consumer.negative_acknowledge(rest[0], reason="why")
     await consumer.acknowledge_many(rest[2:])
     async with asyncio.timeout(5):
-        while stamp.told[-1][0] != "negative" or stamp.told[-1][1] != b"5":
+        while stamp.calls[-1][0] != "negative" or stamp.calls[-1][1] != b"5":
             await asyncio.sleep(0.005)
 
-    assert stamp.told[:8] == [("receive", b"%d" % number) for number in range(8)]
-    assert stamp.told[8:] == [
+    assert stamp.calls[:8] == [("receive", b"%d" % number) for number in range(8)]
+    assert stamp.calls[8:] == [
         ("acknowledge", b"0", False),
         ("acknowledge", b"1", False),
         ("acknowledge", b"2", False),
@@ -210,7 +210,7 @@ async def test_one_that_fails_is_passed_over_and_logged(
         consumer.negative_acknowledge(message)
 
     assert message.properties == {"by": "a"}
-    assert [told[0] for told in stamp.told] == [
+    assert [call[0] for call in stamp.calls] == [
         "persistent://public/default/t",
         "receive",
         "acknowledge",

@@ -86,10 +86,10 @@ def test_a_request_above_the_frame_size_is_not_sent(url, monkeypatch):
 def test_a_refused_consumer_waits_for_no_goodbye(url, monkeypatch):
     goodbyes = []
 
-    async def say_goodbye(consumer):
+    async def send_close(consumer):
         goodbyes.append(consumer)
 
-    monkeypatch.setattr(TopicConsumer, "_say_goodbye", say_goodbye)
+    monkeypatch.setattr(TopicConsumer, "_send_close", send_close)
 
     with Client(url) as client:
         with pytest.raises(InvalidArgument):

@@ -164,7 +164,7 @@ def test_names_and_arguments_of_the_sdk(release: Path):
     assert problems == []
 
 
-@pytest.mark.parametrize("name", MODULES_OF_0_1)
+@pytest.mark.parametrize("name", [*MODULES_OF_0_1, "handlers.key_lanes"])
 def test_modules_of_the_sdk(name: str):
     module = importlib.import_module(f"magnetar.{name}")
 

@@ -20,7 +20,7 @@ from magnetar.sending.partitioned_producer import AnyProducer
 
 Function = TypeVar("Function", bound=Handler)
 
-Answering = TypeVar("Answering", bound=Replier)
+ReplierFunction = TypeVar("ReplierFunction", bound=Replier)
 
 STOP_TIMEOUT_S = 30.0
 REQUEST_TIMEOUT_S = 10.0
@@ -127,7 +127,7 @@ class Handling:
         *,
         concurrency: int = 1,
         **options: Any,
-    ) -> Callable[[Answering], Answering]:
+    ) -> Callable[[ReplierFunction], ReplierFunction]:
         """Bind an `async def handler(message)` that returns the reply to each request: bytes, a
         Reply with properties, or None. The options are those of `on`. If the handler raises, or
         its reply cannot be sent, the requester gets the error, and the request is not handled
@@ -136,7 +136,7 @@ class Handling:
         consumer_type = options.pop("consumer_type", ConsumerType.Shared)
         stop_timeout_s = options.pop("stop_timeout_s", STOP_TIMEOUT_S)
 
-        def bind(handler: Answering) -> Answering:
+        def bind(handler: ReplierFunction) -> ReplierFunction:
             if not is_asynchronous(handler):
                 raise InvalidArgument(
                     "a handler is an `async def`; plain functions are for magnetar.sync"

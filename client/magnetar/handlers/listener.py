@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from magnetar.errors import EndOfTopic, MagnetarError
-from magnetar.handlers.key_lanes import KeyLanes
+from magnetar.handlers.key_queues import KeyQueues
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
 from magnetar.receiving.keyed_queue import key_of
@@ -21,11 +21,13 @@ from magnetar.runtime.clock import Clock
 
 WAITING_A_HANDLER = 16
 """Messages that may wait for another of the same key, for each concurrent handler."""
-CANCELLED_S = 5.0
+CANCEL_TIMEOUT_S = 5.0
 """Time for a cancelled handler to end."""
-DURABLE_S = 5.0
+ACKNOWLEDGE_TIMEOUT_S = 5.0
 """Time that a stop waits for outstanding acknowledgements before it gives messages back."""
-YIELDS = "the handler is a generator, so calling it runs none of its code; remove the `yield`"
+GENERATOR_ERROR = (
+    "the handler is a generator, so calling it runs none of its code; remove the `yield`"
+)
 
 Handler = Callable[[Message], Coroutine[Any, Any, object]]
 Subscribe = Callable[[], Awaitable[Consumer]]
@@ -79,17 +81,17 @@ class Listener:
         self._concurrency = concurrency
         self._holds_keys = holds_keys
         self._stop_timeout_s = stop_timeout_s
-        in_lanes = keeps_order and concurrency > 1
-        self._lanes = KeyLanes(_key_of if in_lanes else _no_key)
-        self._most_waiting = concurrency * WAITING_A_HANDLER if in_lanes else 0
+        ordered_by_key = keeps_order and concurrency > 1
+        self._queues = KeyQueues(_key_of if ordered_by_key else _no_key)
+        self._max_waiting = concurrency * WAITING_A_HANDLER if ordered_by_key else 0
         self._expiry_clock = expiry_clock
         self._context = Context()
         self._running: dict[asyncio.Task[None], _Call] = {}
-        self._room = asyncio.Event()
+        self._capacity_freed = asyncio.Event()
         self._consumer: Consumer | None = None
         self._fetching: asyncio.Task[None] | None = None
         self._stopping: asyncio.Task[None] | None = None
-        self._claim: Awaitable[None] | None = None
+        self._last_acknowledgement: Awaitable[None] | None = None
         self._failures: list[tuple[Message, str]] = []
         """Failed messages whose handlers ended during a stop."""
         self._interrupted: list[Message] = []
@@ -121,7 +123,7 @@ class Listener:
     async def start(self) -> None:
         """Subscribe, and handle what the consumer receives; raises what `subscribe` raises."""
         self._consumer = await self._subscribe()
-        self._consumer.poison_guard.singly = True
+        self._consumer.poison_guard.for_handlers = True
         self._context = copy_context()
         if skipped := self._consumer._skipped_messages:
             _log.warning(
@@ -165,7 +167,7 @@ class Listener:
             try:
                 await consumer.close()
             finally:
-                self._stopping = self._fetching = self._claim = None
+                self._stopping = self._fetching = self._last_acknowledgement = None
                 self._failures, self._interrupted = [], []
 
     async def _end_handlers(self, consumer: Consumer, fetching: asyncio.Task[None]) -> None:
@@ -179,38 +181,40 @@ class Listener:
             call.interrupted = True
             task.cancel()
         if self._running:
-            await asyncio.wait(self._running, timeout=CANCELLED_S)
+            await asyncio.wait(self._running, timeout=CANCEL_TIMEOUT_S)
         if self._running:
             _log.error(
                 "%d handlers of %s go on after they were cancelled", len(self._running), self.name
             )
             self._interrupted += [call.message for call in self._running.values()]
             self._running = {}
-        if self._claim is not None:
+        if self._last_acknowledgement is not None:
             # What is given back before could come here once more.
             with suppress(MagnetarError, TimeoutError):
-                async with asyncio.timeout(DURABLE_S):
-                    await self._claim
+                async with asyncio.timeout(ACKNOWLEDGE_TIMEOUT_S):
+                    await self._last_acknowledgement
         for message, failure in self._failures:
             with suppress(MagnetarError):
                 consumer.negative_acknowledge(message, reason=failure)
         with suppress(MagnetarError):
-            consumer.give_back([*self._interrupted, *self._lanes.drain()])
+            consumer.give_back([*self._interrupted, *self._queues.drain()])
 
     # Handling.
 
     async def _fetch(self, consumer: Consumer) -> None:
         while True:
-            room = self._concurrency - len(self._running) + self._most_waiting - self._lanes.count
+            capacity = (
+                self._concurrency - len(self._running) + self._max_waiting - self._queues.count
+            )
             if consumer.poison_guard.needed:
                 # What waits in a lane would count as handed out if this process ended now.
-                room = 1 if len(self._running) + self._lanes.count < self._concurrency else 0
-            if room <= 0:
-                self._room.clear()
-                await self._room.wait()
+                capacity = 1 if len(self._running) + self._queues.count < self._concurrency else 0
+            if capacity <= 0:
+                self._capacity_freed.clear()
+                await self._capacity_freed.wait()
                 continue
             try:
-                messages = await consumer.receive_many(room)
+                messages = await consumer.receive_many(capacity)
             except EndOfTopic:
                 if not self._running:
                     return
@@ -224,7 +228,7 @@ class Listener:
                 _log.error("%s: something is left out: %s", self.name, error)
                 continue
             for message in messages:
-                self._lanes.add(message)
+                self._queues.add(message)
             self._begin()
 
     def _log_error(self, task: asyncio.Task[None]) -> None:
@@ -236,7 +240,7 @@ class Listener:
         while (
             self._stopping is None
             and len(self._running) < self._concurrency
-            and (message := self._lanes.next()) is not None
+            and (message := self._queues.next()) is not None
         ):
             call, context = _Call(message), self._context.copy()
             task = loop.create_task(
@@ -259,7 +263,7 @@ class Listener:
             while inspect.iscoroutine(result):  # a decorator did not await it
                 result = await result
             if inspect.isgenerator(result) or inspect.isasyncgen(result):
-                raise TypeError(YIELDS)
+                raise TypeError(GENERATOR_ERROR)
 
     def _done(self, task: asyncio.Task[None]) -> None:
         call = self._running.pop(task, None)
@@ -282,32 +286,32 @@ class Listener:
             self._settle(call, failure)
         except MagnetarError as error:
             _log.warning("%s: a handled message may come again: %s", self.name, error)
-        self._room.set()
+        self._capacity_freed.set()
         self._begin()
 
     def _settle(self, call: _Call, failure: str | None) -> None:
         assert self._consumer is not None
         message = call.message
         if not call.started:
-            self._lanes.handled(message)
+            self._queues.handled(message)
             self._consumer.give_back([message])
             return
         if failure is None:
             self.handled += 1
-            self._lanes.handled(message)
-            self._claim = self._consumer.acknowledge(message)
+            self._queues.handled(message)
+            self._last_acknowledgement = self._consumer.acknowledge(message)
             return
         self.failed += 1
         if self._stopping is not None:
             self._failures.append((message, failure))
             return
-        behind: list[Message] = []
+        waiting: list[Message] = []
         if self._holds_keys:
-            behind = self._lanes.failed(message)
+            waiting = self._queues.failed(message)
         else:
-            self._lanes.handled(message)
+            self._queues.handled(message)
         self._consumer.negative_acknowledge(message, reason=failure)
-        self._consumer.give_back(behind)
+        self._consumer.give_back(waiting)
 
 
 def failure_text(error: BaseException) -> str:

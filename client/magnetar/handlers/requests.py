@@ -30,10 +30,10 @@ from magnetar.wire.errors import RETRYABLE
 
 REQUESTS_IN_FLIGHT: Final = 10_000
 """Maximum number of concurrent requests of a client; more requests wait for a free place."""
-PRODUCERS: Final = 500
+MAX_PRODUCERS: Final = 500
 """Number of producers that a client keeps open for requests and replies."""
 SUBSCRIPTION: Final = "replies"
-ERROR_TEXT: Final = 1000
+MAX_ERROR_CHARACTERS: Final = 1000
 """Maximum length of the exception text that is sent to the requester."""
 
 _log = logging.getLogger(__name__)
@@ -46,8 +46,8 @@ class Reply(NamedTuple):
     properties: Mapping[str, str] | None = None
 
 
-Answer = bytes | Reply | None
-Replier = Callable[[Message], Coroutine[Any, Any, Answer]]
+ReplyValue = bytes | Reply | None
+Replier = Callable[[Message], Coroutine[Any, Any, ReplyValue]]
 
 
 class Requests:
@@ -62,12 +62,12 @@ class Requests:
     ) -> None:
         self._authenticated = authenticated
         self._subscribe = subscribe
-        self._producers = ProducerCache(create_producer, PRODUCERS)
+        self._producers = ProducerCache(create_producer, MAX_PRODUCERS)
         self._random = random
         self._inboxes: dict[str, Inbox] = {}
         self._late_before = 0
         self._opening = asyncio.Lock()
-        self._room = asyncio.Semaphore(REQUESTS_IN_FLIGHT)
+        self._semaphore = asyncio.Semaphore(REQUESTS_IN_FLIGHT)
         self._closed = False
 
     @property
@@ -92,14 +92,16 @@ class Requests:
                 raise InvalidArgument(f"the property {name!r} is set by the request itself")
         try:
             deadline_s = asyncio.get_running_loop().time() + timeout_s
-            async with asyncio.timeout_at(deadline_s), self._room:
-                return await self._ask(topic, content, deadline_s, properties or {}, partition_key)
+            async with asyncio.timeout_at(deadline_s), self._semaphore:
+                return await self._send_request(
+                    topic, content, deadline_s, properties or {}, partition_key
+                )
         except TimeoutError as error:
             raise OperationTimeout(
                 f"no reply from {topic} within {timeout_s} s; the request may have been served"
             ) from error
 
-    async def _ask(
+    async def _send_request(
         self,
         topic: str,
         content: bytes,
@@ -182,8 +184,8 @@ class Requests:
                 )
                 return
             try:
-                answer = await handler(message)
-                reply = answer if isinstance(answer, Reply) else Reply(answer or b"")
+                result = await handler(message)
+                reply = result if isinstance(result, Reply) else Reply(result or b"")
             except Exception as error:
                 _log.warning(
                     "a request of %s failed: %s",
@@ -193,11 +195,11 @@ class Requests:
                 )
                 reply = _error_reply(failure_text(error))
             if REPLY_TO in message.properties:
-                await self._answer(message, reply)
+                await self._send_reply(message, reply)
 
         return handle
 
-    async def _answer(self, request: Message, reply: Reply) -> None:
+    async def _send_reply(self, request: Message, reply: Reply) -> None:
         """Send the reply, or else the reason why it cannot be sent. Raises, so that the request is
         handled again, only if nothing can be sent now and that may change."""
         try:
@@ -217,8 +219,11 @@ class Requests:
         self, request: Message, content: bytes, properties: Mapping[str, str] | None
     ) -> None:
         """See Handling.reply_to."""
-        asked = request.properties
-        reply_to, correlation_id = asked.get(REPLY_TO), asked.get(CORRELATION_ID)
+        request_properties = request.properties
+        reply_to, correlation_id = (
+            request_properties.get(REPLY_TO),
+            request_properties.get(CORRELATION_ID),
+        )
         if reply_to is None or correlation_id is None:
             raise InvalidArgument("the message asks for no reply: it has no property 'reply_to'")
         self._check_tenant(request)
@@ -249,4 +254,4 @@ class Requests:
 
 
 def _error_reply(text: str) -> Reply:
-    return Reply(b"", {REPLY_ERROR: text[:ERROR_TEXT]})
+    return Reply(b"", {REPLY_ERROR: text[:MAX_ERROR_CHARACTERS]})

@@ -20,11 +20,11 @@ from magnetar.receiving.consumer_link import ConsumerLink, check_bounds
 from magnetar.receiving.poison_guard import PoisonGuard
 
 TURN_MESSAGES: Final = 32
-UNTOLD_ERRORS: Final = 100
+MAX_PENDING_ERRORS: Final = 100
 """Maximum number of errors kept for the next `receive`; the oldest are dropped."""
 
 Link = TypeVar("Link", bound=ConsumerLink)
-Trouble = Callable[[Link, MagnetarError], MagnetarError | None]
+OnError = Callable[[Link, MagnetarError], MagnetarError | None]
 """Called when a link raises an error. Returns the error to report, if any, and removes the link if
 it has ended."""
 
@@ -36,8 +36,8 @@ def _ignore(*_: object) -> None:
 class MergedReceive(Generic[Link]):
     """Receives from any of its links, which may be added and removed."""
 
-    def __init__(self, trouble: Trouble[Link], enter: Callable[[], None] = lambda: None) -> None:
-        self._trouble = trouble
+    def __init__(self, on_error: OnError[Link], enter: Callable[[], None] = lambda: None) -> None:
+        self._on_error = on_error
         self._enter = enter
         """Raises WrongEventLoop outside the event loop of the links."""
         self.poison_guard: PoisonGuard | None = None
@@ -52,7 +52,7 @@ class MergedReceive(Generic[Link]):
         self._at_end: set[Link] = set()
         self._left = TURN_MESSAGES
         """Number of messages until the next link's turn."""
-        self._untold: deque[MagnetarError] = deque(maxlen=UNTOLD_ERRORS)
+        self._pending_errors: deque[MagnetarError] = deque(maxlen=MAX_PENDING_ERRORS)
         self._receivers = Waiters()
         self.end: MagnetarError | None = None
         """The error that ended it, raised when no message is left."""
@@ -60,8 +60,8 @@ class MergedReceive(Generic[Link]):
     def add(self, link: Link) -> None:
         """Add a link."""
         self._links[link] = None
-        link.on_ready = lambda: self._stand_in_line(link)
-        self._stand_in_line(link)
+        link.on_ready = lambda: self._enqueue(link)
+        self._enqueue(link)
 
     def remove(self, link: Link) -> None:
         """Remove a link, with its queued messages."""
@@ -81,7 +81,7 @@ class MergedReceive(Generic[Link]):
 
     def report(self, error: MagnetarError) -> None:
         """Raise it from the next `receive`."""
-        self._untold.append(error)
+        self._pending_errors.append(error)
         self._receivers.wake()
 
     def finish(self, error: MagnetarError) -> None:
@@ -97,18 +97,20 @@ class MergedReceive(Generic[Link]):
         return found[0]
 
     async def receive_many(
-        self, most: int, timeout_millis: int | None, most_bytes: int | None
+        self, max_messages: int, timeout_millis: int | None, max_bytes: int | None
     ) -> list[Message]:
         """Receive all available messages; waits for at least one. Returns none if there are
         suspects, which must be received through `poison_guard`. Raises what `receive` raises."""
-        check_bounds(most, most_bytes)
-        return self._take(most, most_bytes) or await self._wait(timeout_millis, most, most_bytes)
+        check_bounds(max_messages, max_bytes)
+        return self._take(max_messages, max_bytes) or await self._wait(
+            timeout_millis, max_messages, max_bytes
+        )
 
-    async def until_some(self) -> None:
+    async def wait_for_message(self) -> None:
         """Wait for a message; raises what `receive` raises."""
         while self._first_with_messages() is None:
             self.on_taken()
-            self._tell()
+            self._raise_pending()
             await self._receivers.wait()
 
     @property
@@ -133,12 +135,12 @@ class MergedReceive(Generic[Link]):
             except EndOfTopic:
                 self._at_end.add(link)
             except MagnetarError as error:
-                self._pass_on(link, error)
+                self._handle_error(link, error)
                 continue
-            self._step_aside()
+            self._dequeue()
         return None
 
-    async def until_enough(
+    async def wait_for_batch(
         self, timeout_millis: int | None, enough: int, enough_bytes: int | None
     ) -> None:
         """Wait until there are enough messages, a link's queue is full, or an error is pending.
@@ -151,23 +153,23 @@ class MergedReceive(Generic[Link]):
         except TimeoutError as error:
             raise OperationTimeout(f"no {enough} messages within {timeout_millis} ms") from error
 
-    def take(self, most: int, most_bytes: int | None) -> list[Message]:
+    def take(self, max_messages: int, max_bytes: int | None) -> list[Message]:
         """Take the available messages, possibly none. If there are none, raise the pending error,
         if any."""
-        found = self._take(most, most_bytes)
+        found = self._take(max_messages, max_bytes)
         if not found:
-            self._tell()
+            self._raise_pending()
         return found
 
     async def _wait(
-        self, timeout_millis: int | None, most: int, most_bytes: int | None
+        self, timeout_millis: int | None, max_messages: int, max_bytes: int | None
     ) -> list[Message]:
         """Wait for messages; none is lost if this is cancelled."""
         self._enter()
         try:
             async with asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000):
-                while not (found := self._take(most, most_bytes)):
-                    self._tell()
+                while not (found := self._take(max_messages, max_bytes)):
+                    self._raise_pending()
                     await self._receivers.wait()
                     if self.poison_guard is not None and self.poison_guard.needed:
                         return []
@@ -175,35 +177,35 @@ class MergedReceive(Generic[Link]):
         except TimeoutError as error:
             raise OperationTimeout(f"no message within {timeout_millis} ms") from error
 
-    def _take(self, most: int, most_bytes: int | None) -> list[Message]:
+    def _take(self, max_messages: int, max_bytes: int | None) -> list[Message]:
         """Take messages from each link in turn."""
         taken: list[Message] = []
-        while self._ready and most > 0:
+        while self._ready and max_messages > 0:
             link = self._ready[0]
             try:
-                found = link.take(min(most, self._left), most_bytes, at_least_one=not taken)
+                found = link.take(min(max_messages, self._left), max_bytes, at_least_one=not taken)
             except EndOfTopic:
                 self._at_end.add(link)
-                self._step_aside()
+                self._dequeue()
                 continue
             except MagnetarError as error:
-                self._pass_on(link, error)
-                if self._untold and not taken:
-                    raise self._untold.popleft() from error
+                self._handle_error(link, error)
+                if self._pending_errors and not taken:
+                    raise self._pending_errors.popleft() from error
                 continue
             if not found:
                 if link.ready_messages:
                     break  # too large for what is left
-                self._step_aside()
+                self._dequeue()
                 continue
             self._at_end.discard(link)
             taken += found
             if found[-1].entry.last_chance:
                 break
-            most -= len(found)
-            if most_bytes is not None:
-                most_bytes = max(
-                    most_bytes
+            max_messages -= len(found)
+            if max_bytes is not None:
+                max_bytes = max(
+                    max_bytes
                     - sum([message.entry.view.message_bytes(message.index) for message in found]),
                     0,
                 )
@@ -214,15 +216,15 @@ class MergedReceive(Generic[Link]):
         self.on_taken()  # also of nothing: what waited may be gone with its link
         return taken
 
-    def _pass_on(self, link: Link, error: MagnetarError) -> None:
-        told = self._trouble(link, error)
-        if told is not None:
-            self._untold.append(told)
+    def _handle_error(self, link: Link, error: MagnetarError) -> None:
+        to_report = self._on_error(link, error)
+        if to_report is not None:
+            self._pending_errors.append(to_report)
 
-    def _tell(self) -> None:
+    def _raise_pending(self) -> None:
         """Raise the pending error, if any."""
-        if self._untold:
-            raise self._untold.popleft()
+        if self._pending_errors:
+            raise self._pending_errors.popleft()
         if self.end is not None:
             raise self.end
         if self._all_at_end and self.has_all_links():
@@ -230,7 +232,7 @@ class MergedReceive(Generic[Link]):
 
     def _is_enough(self, enough: int, enough_bytes: int | None) -> bool:
         """Whether to stop waiting: there is enough, no more will come, or an error is pending."""
-        if self._untold or self.end is not None:
+        if self._pending_errors or self.end is not None:
             return True
         count = size_bytes = 0
         for link in self._ready:
@@ -255,13 +257,13 @@ class MergedReceive(Generic[Link]):
         self._at_end = {one for one in self._at_end if isinstance(one.trouble, EndOfTopic)}
         return len(self._at_end) == len(self._links)
 
-    def _stand_in_line(self, link: Link) -> None:
+    def _enqueue(self, link: Link) -> None:
         self.on_arrival(link)
         if link not in self._listed:
             self._listed.add(link)
             self._ready.append(link)
         self._receivers.wake()
 
-    def _step_aside(self) -> None:
+    def _dequeue(self) -> None:
         self._listed.discard(self._ready.popleft())
         self._left = TURN_MESSAGES

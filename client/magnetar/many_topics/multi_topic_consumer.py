@@ -19,7 +19,7 @@ from magnetar.many_topics.prefetch_limiter import PrefetchLimiter
 from magnetar.many_topics.stored_subscription import StoredSubscription
 from magnetar.many_topics.topic_choice import TopicPattern
 from magnetar.many_topics.topic_members import TopicMembers
-from magnetar.message import Message, of_other_topic
+from magnetar.message import Message, wrong_topic_error
 from magnetar.message_id import MessageId, stored_id
 from magnetar.receiving.acknowledgements import Acknowledgement, Acknowledgements
 from magnetar.receiving.consumer import TopicConsumer
@@ -62,7 +62,7 @@ class MultiTopicConsumer(Consumer):
         )
         self._merged = self._members.merged
         self.poison_guard = self._merged.poison_guard = PoisonGuard(connections.clock)
-        if options.shares_out and options.window is not None:
+        if options.is_shared and options.window is not None:
             limiter = PrefetchLimiter(options.window, self._members.links)
             self._merged.on_arrival, self._merged.on_taken = limiter.arrived, limiter.taken
         self._ledgers: dict[int, str] = {}
@@ -161,29 +161,29 @@ class MultiTopicConsumer(Consumer):
         return messages
 
     async def _received(
-        self, most: int, timeout_millis: int | None, most_bytes: int | None
+        self, limit: int, timeout_millis: int | None, max_bytes: int | None
     ) -> list[Message]:
         messages: list[Message] = []
         if not self.poison_guard.needed:
-            messages = await self._merged.receive_many(most, timeout_millis, most_bytes)
+            messages = await self._merged.receive_many(limit, timeout_millis, max_bytes)
         return messages or await self.poison_guard.receive(
-            _Topics(self._members), most, timeout_millis, most_bytes
+            _Topics(self._members), limit, timeout_millis, max_bytes
         )
 
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
         """See Consumer."""
         policy = policy or self._options.batch_receive_policy or BatchReceivePolicy()
-        most, most_bytes = policy.max_num_message, policy.max_num_bytes or None
+        limit, max_bytes = policy.max_num_message, policy.max_num_bytes or None
         with suppress(OperationTimeout):
-            await self._merged.until_enough(
-                policy.timeout_ms or None, most or BATCH_MESSAGES, most_bytes
+            await self._merged.wait_for_batch(
+                policy.timeout_ms or None, limit or BATCH_MESSAGES, max_bytes
             )
         if self.poison_guard.needed and self._merged.any_ready:
             messages = await self.poison_guard.receive(
-                _Topics(self._members), most or BATCH_MESSAGES, None, most_bytes
+                _Topics(self._members), limit or BATCH_MESSAGES, None, max_bytes
             )
         else:
-            messages = self._merged.take(most or BATCH_MESSAGES, most_bytes)
+            messages = self._merged.take(limit or BATCH_MESSAGES, max_bytes)
         self._remember_all(messages)
         return messages
 
@@ -296,7 +296,7 @@ class MultiTopicConsumer(Consumer):
             if self._members.takes_all(topic):
                 await self._stored.delete(topic)
         await self._members.for_all(lambda one: one.unsubscribe())
-        await self._members.open_no_more()
+        await self._members.stop_opening()
         await self._members.for_all(lambda one: one.unsubscribe())  # of what came meanwhile
         if isinstance(self._choice, TopicPattern):
             await self._stored.end(self._choice)
@@ -309,42 +309,42 @@ class MultiTopicConsumer(Consumer):
 
     # Whose a message is.
 
-    def _owner(self, what: Message | MessageId) -> TopicConsumer | None:
+    def _owner(self, message: Message | MessageId) -> TopicConsumer | None:
         """The consumer of the message's topic; None if the topic was deleted, so that the message
         is not delivered again. Raises the error that ended this consumer, and InvalidArgument if
         the id does not tell the topic."""
-        topic = self._topic_of(what)
+        topic = self._topic_of(message)
         owner = self._members.links.get(topic)
         if owner is None:
-            error = self._members.why_ended(topic)
+            error = self._members.end_reason(topic)
             if error is not None and not isinstance(error, TopicNotFound):
                 raise error
         return owner
 
-    def _topic_of(self, what: Message | MessageId) -> str:
+    def _topic_of(self, message: Message | MessageId) -> str:
         self._refuse_if_ended()
-        if isinstance(what, Message):
-            name_text = what.topic_name
+        if isinstance(message, Message):
+            name_text = message.topic_name
             if not (
                 name_text in self._members.links
-                or what.entry.ledger_id in self._ledgers
-                or self._members.why_ended(name_text)
+                or message.entry.ledger_id in self._ledgers
+                or self._members.end_reason(name_text)
             ):
-                raise of_other_topic(what, self.topic)
+                raise wrong_topic_error(message, self.topic)
             return name_text
-        what = stored_id(what)
+        message = stored_id(message)
         if len(self._members.bases) == 1:
             name = TopicName.parse(self._members.bases[0])
-            if what.partition >= 0 and name.partition < 0:
-                name = name.with_partition(what.partition)
-            known = name.full in self._members.links or self._members.why_ended(name.full)
+            if message.partition >= 0 and name.partition < 0:
+                name = name.with_partition(message.partition)
+            known = name.full in self._members.links or self._members.end_reason(name.full)
             if not known:
-                raise InvalidArgument(f"{what} belongs to no partition that is consumed here")
+                raise InvalidArgument(f"{message} belongs to no partition that is consumed here")
             return name.full
-        topic = self._ledgers.get(what.ledger_id)
+        topic = self._ledgers.get(message.ledger_id)
         if topic is None:
             raise InvalidArgument(
-                f"{what} may be of any topic: give the message itself, or an id received here"
+                f"{message} may be of any topic: give the message itself, or an id received here"
             )
         return topic
 
@@ -378,7 +378,7 @@ class _Topics:
 
     def __init__(self, members: TopicMembers[TopicConsumer]) -> None:
         self._members = members
-        self.until_some = members.merged.until_some
+        self.wait_for_message = members.merged.wait_for_message
 
     @property
     def on_last_chance(self) -> bool:
@@ -389,11 +389,11 @@ class _Topics:
         return any(one.has_suspects for one in self._members.links.values())
 
     @property
-    def anything_in_hand(self) -> bool:
+    def has_unacknowledged(self) -> bool:
         return any(one.anything_in_hand for one in self._members.links.values())
 
-    def pop_some(self, most: int, most_bytes: int | None) -> list[Message]:
-        return self._members.merged.take(most, most_bytes)
+    def pop_many(self, limit: int, max_bytes: int | None) -> list[Message]:
+        return self._members.merged.take(limit, max_bytes)
 
     async def begin(self, messages: Iterable[Message]) -> None:
         await all_done([one.begin(own) for one, own in self._by_topic(messages)])

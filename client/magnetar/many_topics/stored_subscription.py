@@ -21,7 +21,7 @@ from magnetar.errors import (
 )
 from magnetar.links.connection import Connections
 from magnetar.many_topics.topic_choice import TopicPattern
-from magnetar.many_topics.topic_members import OPENED_AT_ONCE
+from magnetar.many_topics.topic_members import MAX_CONCURRENT_OPENS
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.topic import TopicName
 from magnetar.wire import admin_pb2 as pb
@@ -36,7 +36,7 @@ class StoredSubscription:
         self._name = options.subscription_name
         is_member = options.consumer_type is ConsumerType.Broadcast
         self._member = options.consumer_name if is_member else ""
-        self._checks = asyncio.Semaphore(OPENED_AT_ONCE)
+        self._checks = asyncio.Semaphore(MAX_CONCURRENT_OPENS)
 
     async def begin(self, pattern: TopicPattern) -> int:
         """Return when the pattern subscription began; 0 if that is not recorded."""

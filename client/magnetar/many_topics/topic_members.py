@@ -21,8 +21,8 @@ from magnetar.many_topics.topic_choice import TopicPattern, expanded
 from magnetar.receiving.consumer_link import ConsumerLink
 from magnetar.topic import TopicName
 
-OPENED_AT_ONCE: Final = 16
-REOPEN_MOST_S: Final = 10.0
+MAX_CONCURRENT_OPENS: Final = 16
+MAX_REOPEN_BACKOFF_S: Final = 10.0
 """Longest wait before retrying a later topic that could not be opened."""
 
 _log = logging.getLogger(__name__)
@@ -52,7 +52,7 @@ class TopicMembers(Generic[Link]):
         self._close = close
         self._joined = joined
         """Called when a link is open, before it delivers anything."""
-        self.merged: MergedReceive[Link] = MergedReceive(self._trouble, connections.enter)
+        self.merged: MergedReceive[Link] = MergedReceive(self._on_link_error, connections.enter)
         self.merged.has_all_links = self._has_all_links
         self.links: dict[str, Link] = {}
         """Links by the full name of the topic or partition. Properties that other threads may read,
@@ -61,7 +61,7 @@ class TopicMembers(Generic[Link]):
         self._partitions: dict[str, int] = {}
         self._ended: dict[str, MagnetarError] = {}
         """Topics that are not opened again, with the reason."""
-        self._told: set[str] = set()
+        self._reported: set[str] = set()
         """Topics whose failure to open was reported."""
         self._at_end = False
         """Whether all links have reached their end, and the partitions must be counted again."""
@@ -82,7 +82,7 @@ class TopicMembers(Generic[Link]):
         """Whether the topic is partitioned, and all its partitions are wanted."""
         return bool(self._partitions.get(topic.full))
 
-    def why_ended(self, topic: str) -> MagnetarError | None:
+    def end_reason(self, topic: str) -> MagnetarError | None:
         """Why the topic has no link any more, if that was reported."""
         return self._ended.get(topic)
 
@@ -138,7 +138,7 @@ class TopicMembers(Generic[Link]):
         finally:
             await asyncio.gather(*self._closing, return_exceptions=True)
 
-    async def open_no_more(self) -> None:
+    async def stop_opening(self) -> None:
         """Wait until no link is being opened."""
         async with self._opening:
             self._stop_following()
@@ -155,12 +155,12 @@ class TopicMembers(Generic[Link]):
     # What there is.
 
     async def _find_named(self, names: Iterable[TopicName], deadline_s: float) -> None:
-        room = asyncio.Semaphore(OPENED_AT_ONCE)
+        semaphore = asyncio.Semaphore(MAX_CONCURRENT_OPENS)
 
         async def find(name: TopicName) -> int:
             if name.partition >= 0 or not name.persistent:
                 return 0
-            async with room:
+            async with semaphore:
                 return await self._connections.partitions_of(name.full, deadline_s)
 
         counts = await asyncio.gather(*map(find, names))
@@ -170,10 +170,10 @@ class TopicMembers(Generic[Link]):
                 self._unwatch.append(self._watches.by_name(name, partial(self._grown, name)))
 
     async def _count_partitions(self) -> None:
-        room = asyncio.Semaphore(OPENED_AT_ONCE)
+        semaphore = asyncio.Semaphore(MAX_CONCURRENT_OPENS)
 
         async def count(full: str) -> None:
-            async with room:
+            async with semaphore:
                 with suppress(TopicNotFound):  # its links report that
                     found = await self._connections.partitions_of(
                         full, self._deadline_s(), must_exist=True
@@ -204,7 +204,7 @@ class TopicMembers(Generic[Link]):
     async def _find_matching(self, pattern: TopicPattern, deadline_s: float) -> None:
         first: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-        def told(topics: dict[str, int]) -> None:
+        def on_topics(topics: dict[str, int]) -> None:
             self._partitions = pattern.wanted(topics)
             self._changed.set()
             if not first.done():
@@ -217,7 +217,7 @@ class TopicMembers(Generic[Link]):
                 self.merged.report(error)
 
         self._unwatch.append(
-            self._watches.by_pattern(pattern.namespace, pattern.expression, told, failed)
+            self._watches.by_pattern(pattern.namespace, pattern.expression, on_topics, failed)
         )
         try:
             async with asyncio.timeout(deadline_s - self._connections.clock.monotonic_s()):
@@ -230,7 +230,7 @@ class TopicMembers(Generic[Link]):
     # Coming and going.
 
     async def _follow(self) -> None:
-        backoff = Backoff(self._connections.random, most_s=REOPEN_MOST_S)
+        backoff = Backoff(self._connections.random, most_s=MAX_REOPEN_BACKOFF_S)
         wait_s: float | None = None
         while True:
             try:
@@ -252,11 +252,11 @@ class TopicMembers(Generic[Link]):
             for full, error in errors.items():
                 if self._is_gone(error):
                     continue  # until its end, or its new beginning, is told
-                if full not in self._told:
-                    self._told.add(full)
+                if full not in self._reported:
+                    self._reported.add(full)
                     self.merged.report(error)
                 _log.warning("a topic cannot be opened now, trying again: %s", error)
-            self._told &= errors.keys()
+            self._reported &= errors.keys()
             if errors:
                 wait_s = backoff.next_s()
             else:
@@ -282,7 +282,7 @@ class TopicMembers(Generic[Link]):
         self, names: list[TopicName], deadline_s: float, *, later: bool
     ) -> dict[str, MagnetarError]:
         """Open links to these topics; returns the errors of those that could not be opened."""
-        room = asyncio.Semaphore(OPENED_AT_ONCE)
+        semaphore = asyncio.Semaphore(MAX_CONCURRENT_OPENS)
         errors: dict[str, MagnetarError] = {}
         count = len(self.links) + len(names)
 
@@ -291,7 +291,7 @@ class TopicMembers(Generic[Link]):
             link.must_exist = isinstance(self._choice, TopicPattern)
             link.share_window(count)
             try:
-                async with room:
+                async with semaphore:
                     await link.open(deadline_s)
             except MagnetarError as error:
                 await self._close_quietly(link)
@@ -325,7 +325,7 @@ class TopicMembers(Generic[Link]):
         except MagnetarError as error:
             _log.debug("%s is given up, and its link ended with: %s", link.topic, error)
 
-    def _trouble(self, link: Link, error: MagnetarError) -> MagnetarError | None:
+    def _on_link_error(self, link: Link, error: MagnetarError) -> MagnetarError | None:
         """Handle the error of a link, and return what to report. A link that has ended is
         removed."""
         if not link.closed:

@@ -14,10 +14,12 @@ from magnetar.runtime.clock import Clock
 class AcknowledgementTimer(AcknowledgementTimeouts):
     """Calls `give_up` with each overdue message."""
 
-    def __init__(self, timeout_s: float, clock: Clock, give_up: Callable[[Message], None]) -> None:
+    def __init__(
+        self, timeout_s: float, clock: Clock, on_timeout: Callable[[Message], None]
+    ) -> None:
         super().__init__(timeout_s)
         self._clock = clock
-        self._give_up = give_up
+        self._on_timeout = on_timeout
         self._timer: asyncio.TimerHandle | None = None
         self._stopped = False
 
@@ -45,5 +47,5 @@ class AcknowledgementTimer(AcknowledgementTimeouts):
         now_s = self._clock.monotonic_s()
         for entry, bits in self.overdue(now_s):
             for index in indexes_of(bits):
-                self._give_up(Message(entry, index))
+                self._on_timeout(Message(entry, index))
         self._arm(now_s)

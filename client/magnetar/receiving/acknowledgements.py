@@ -17,7 +17,7 @@ from magnetar.message_id import MessageId, stored_id
 from magnetar.receiving.receive_queue import Position, ReceiveQueue, bits_of
 from magnetar.wire import broker_pb2 as pb
 
-POSITIONS_A_REQUEST = 10_000
+MAX_POSITIONS_PER_REQUEST = 10_000
 """Maximum number of entries in one request; brokers refuse much larger requests."""
 
 
@@ -74,9 +74,9 @@ class Acknowledgement:
             position = entry.position
             before = found.get(position, 0)
             count = entry.view.count  # of a cut entry's messages only, never of the whole
-            whole = len(indexes) >= count == len(entry.meant) and not entry.view.picked
+            whole = len(indexes) >= count == len(entry.indexes) and not entry.view.picked
             bits = bits_of(indexes)
-            if before is None or (whole and bits == bits_of(entry.meant)):
+            if before is None or (whole and bits == bits_of(entry.indexes)):
                 found[position] = None
             else:
                 found[position] = before | bits
@@ -116,40 +116,40 @@ class Acknowledger:
         self._bitmaps: dict[Position, int | None] = {}
         self._request_id = 0
 
-    def add(self, what: Message | MessageId) -> Acknowledgement:
+    def add(self, message: Message | MessageId) -> Acknowledgement:
         """Acknowledge one message; raises InvalidArgument."""
-        if not isinstance(what, Message):
-            return self._add_id(stored_id(what))
-        group = self._group(what.entry.epoch)
-        indexes = group.entries.get(what.entry)
+        if not isinstance(message, Message):
+            return self._add_id(stored_id(message))
+        group = self._group(message.entry.epoch)
+        indexes = group.entries.get(message.entry)
         if indexes is not None:
-            indexes.append(what.index)
+            indexes.append(message.index)
         else:
-            check_topic(what, self._queue.topic_name)
-            if len(group.entries) >= POSITIONS_A_REQUEST:
+            check_topic(message, self._queue.topic_name)
+            if len(group.entries) >= MAX_POSITIONS_PER_REQUEST:
                 group = self._begin(group.epoch)
-            group.entries[what.entry] = [what.index]
+            group.entries[message.entry] = [message.index]
         return group
 
-    def add_many(self, several: Iterable[Message | MessageId]) -> Iterator[Acknowledgement]:
+    def add_many(self, messages: Iterable[Message | MessageId]) -> Iterator[Acknowledgement]:
         """Acknowledge messages and return their groups, with repetitions. Raises what `add` raises,
         after adding the messages before."""
         entry: ReceivedEntry | None = None
         indexes: list[int] = []
-        for what in several:
-            if isinstance(what, Message):
-                if what.entry is entry:  # most are of the entry of the one before
-                    indexes.append(what.index)
+        for message in messages:
+            if isinstance(message, Message):
+                if message.entry is entry:  # most are of the entry of the one before
+                    indexes.append(message.index)
                     continue
-                group, entry = self.add(what), what.entry
+                group, entry = self.add(message), message.entry
                 indexes = group.entries[entry]
                 yield group
             else:
-                yield self.add(what)
+                yield self.add(message)
 
     def _add_id(self, message_id: MessageId) -> Acknowledgement:
         group = self._group(epoch_of(message_id))
-        if len(group.ids) >= POSITIONS_A_REQUEST:
+        if len(group.ids) >= MAX_POSITIONS_PER_REQUEST:
             group = self._begin(group.epoch)
         group.add_id(message_id)
         return group
@@ -157,7 +157,7 @@ class Acknowledger:
     def add_cumulative(self, message_id: MessageId) -> Acknowledgement:
         """Acknowledge all messages up to and including this one."""
         group = self._group(epoch_of(message_id))
-        if group.cumulative is None or _reach(message_id) > _reach(group.cumulative):
+        if group.cumulative is None or _sort_key(message_id) > _sort_key(group.cumulative):
             group.cumulative = message_id
         return group
 
@@ -238,7 +238,7 @@ class Acknowledger:
         return request
 
 
-def _reach(message_id: MessageId) -> tuple[int, int, float]:
+def _sort_key(message_id: MessageId) -> tuple[int, int, float]:
     """How far a cumulative acknowledgement goes; the whole entry is beyond all its messages."""
     index = message_id.batch_index if message_id.batch_index >= 0 else inf
     return message_id.ledger_id, message_id.entry_id, index

@@ -9,14 +9,14 @@ from math import inf
 from magnetar.runtime.clock import Clock
 
 
-class Collecting:
+class AcknowledgementGrouper:
     """Keeps one consumer's requests `interval_s` apart, since each costs the broker a write to its
     bookies. Calls `go` when held acknowledgements must be sent."""
 
-    def __init__(self, clock: Clock, interval_s: float, go: Callable[[], None]) -> None:
+    def __init__(self, clock: Clock, interval_s: float, flush: Callable[[], None]) -> None:
         self._clock = clock
         self._interval_s = interval_s
-        self._go = go
+        self._flush = flush
         self._sent_s = -inf
         self._timer: asyncio.TimerHandle | None = None
 
@@ -31,7 +31,7 @@ class Collecting:
             left_s = self._sent_s + self._interval_s - self._clock.monotonic_s()
             if left_s <= 0:
                 return False
-            self._timer = asyncio.get_running_loop().call_later(left_s, self._over)
+            self._timer = asyncio.get_running_loop().call_later(left_s, self._on_timer)
         return True
 
     def sent(self) -> None:
@@ -45,7 +45,7 @@ class Collecting:
             self._timer.cancel()
             self._timer = None
 
-    def _over(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         self._sent_s = -inf
-        self._go()
+        self._flush()

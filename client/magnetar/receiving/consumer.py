@@ -30,12 +30,12 @@ from magnetar.receiving.acknowledgements import (
     dropped,
     position_of,
 )
-from magnetar.receiving.collecting import Collecting
-from magnetar.receiving.consumer_link import SHARED_LEAST, ConsumerLink, check_bounds
+from magnetar.receiving.collecting import AcknowledgementGrouper
+from magnetar.receiving.consumer_link import MIN_SHARED_WINDOW, ConsumerLink, check_bounds
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.consuming import Consumer
 from magnetar.receiving.keyed_queue import KeyedQueue
-from magnetar.receiving.negative_acknowledgements import UNTRIED, Terms
+from magnetar.receiving.negative_acknowledgements import UNPROCESSED, Terms
 from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
 from magnetar.receiving.returns import Returns
@@ -67,15 +67,17 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._backoff = options.backoff
         self._returns = Returns(self.topic, queue, self._return)
         self._acknowledger = Acknowledger(queue, self._awaited)
-        self._collecting = Collecting(
+        self._grouper = AcknowledgementGrouper(
             connections.clock, options.ack_grouping_time_ms / 1000, self._wake
         )
-        self._said_in_hand: dict[Position, int] = {}
+        self._reported_unacknowledged: dict[Position, int] = {}
         """The messages in hand as told to the broker on reconnecting; it does not deliver them
         again."""
         timeout_ms = options.unacked_messages_timeout_ms
         self._timeouts = (
-            AcknowledgementTimer(timeout_ms / 1000, connections.clock, self._give_up_waiting)
+            AcknowledgementTimer(
+                timeout_ms / 1000, connections.clock, self._on_acknowledgement_timeout
+            )
             if timeout_ms
             else None
         )
@@ -85,7 +87,7 @@ class TopicConsumer(ConsumerLink, Consumer):
     def share_poison_guard(self, poison_guard: PoisonGuard) -> None:
         """Share one `PoisonGuard` with the consumers of other topics."""
         self.poison_guard = poison_guard
-        self._queue.on_suspects = poison_guard.look
+        self._queue.on_suspects = poison_guard.on_suspects
 
     @property
     def subscription_name(self) -> str:
@@ -93,7 +95,7 @@ class TopicConsumer(ConsumerLink, Consumer):
 
     @property
     def consumer_name(self) -> str:
-        return self._options.consumer_name or self._given_name
+        return self._options.consumer_name or self._assigned_name
 
     @property
     def is_active(self) -> bool:
@@ -116,14 +118,16 @@ class TopicConsumer(ConsumerLink, Consumer):
         return await super()._receive(timeout_millis)
 
     async def _receive_many(
-        self, most: int, timeout_millis: int | None, most_bytes: int | None = None
+        self, max_messages: int, timeout_millis: int | None, max_bytes: int | None = None
     ) -> list[Message]:
-        check_bounds(most, most_bytes)
+        check_bounds(max_messages, max_bytes)
         if not self._queue.count:
             await self._wait_for_message(timeout_millis)
         if self.poison_guard.needed:
-            return await self.poison_guard.receive(_Topic(self), most, timeout_millis, most_bytes)
-        return await super()._receive_many(most, timeout_millis, most_bytes)
+            return await self.poison_guard.receive(
+                _Topic(self), max_messages, timeout_millis, max_bytes
+            )
+        return await super()._receive_many(max_messages, timeout_millis, max_bytes)
 
     async def begin(self, messages: Iterable[Message]) -> None:
         """Tell the broker that the application is about to receive these messages, and wait until
@@ -134,7 +138,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             bits[position] = bits.get(position, 0) | 1 << message.index
         positions = [position_of(*one) for one in bits.items()]
         with suppress(SiteChanged):
-            await self._ask(
+            await self._request(
                 lambda request, request_id: request.begin.CopyFrom(
                     pb.Begin(request_id=request_id, positions=positions)
                 )
@@ -155,7 +159,7 @@ class TopicConsumer(ConsumerLink, Consumer):
     ) -> list[Message]:
         """See Consumer."""
         messages = await self._receive_many(max_messages, timeout_millis, max_bytes)
-        if self._timeouts is not None and not self.poison_guard.singly:
+        if self._timeouts is not None and not self.poison_guard.for_handlers:
             self._timeouts.received(messages)
         return messages
 
@@ -164,7 +168,7 @@ class TopicConsumer(ConsumerLink, Consumer):
     ) -> list[Message]:
         """See ConsumerLink."""
         messages = super().take(most, most_bytes, at_least_one=at_least_one)
-        if self._timeouts is not None and not self.poison_guard.singly:
+        if self._timeouts is not None and not self.poison_guard.for_handlers:
             self._timeouts.received(messages)
         return messages
 
@@ -180,7 +184,7 @@ class TopicConsumer(ConsumerLink, Consumer):
     def share_window(self, links: int) -> None:
         """See ConsumerLink."""
         chosen = self._options.receiver_queue_size is not None
-        self._queue.share_window(links, 1 if chosen else SHARED_LEAST)
+        self._queue.share_window(links, 1 if chosen else MIN_SHARED_WINDOW)
 
     def hold_back(self, held_back: bool) -> None:
         """Stop or resume requesting messages; see `PrefetchLimiter`."""
@@ -188,27 +192,27 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._queue.held_back = held_back
             self._wake()
 
-    def give_back_waiting(self) -> None:
+    def give_back_prefetched(self) -> None:
         """Give back prefetched messages, for other consumers."""
         self._give_back_queued()
 
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
         """See Consumer."""
         policy = policy or self._options.batch_receive_policy or BatchReceivePolicy()
-        most = policy.max_num_message or self._queue.full_at
+        max_messages = policy.max_num_message or self._queue.full_at
         try:
             await self._wait_for_message(
-                policy.timeout_ms or None, most, policy.max_num_bytes or None
+                policy.timeout_ms or None, max_messages, policy.max_num_bytes or None
             )
         except OperationTimeout:
             if not self._queue.count:
                 return []
         if self.poison_guard.needed:
             messages = await self.poison_guard.receive(
-                _Topic(self), most, None, policy.max_num_bytes or None
+                _Topic(self), max_messages, None, policy.max_num_bytes or None
             )
         else:
-            messages = self._pop_many(most, policy.max_num_bytes or None)
+            messages = self._pop_many(max_messages, policy.max_num_bytes or None)
         if self._timeouts is not None:
             self._timeouts.received(messages)
         return messages
@@ -231,7 +235,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         if self._cluster and self._is_foreign(message):
             return dropped()
         group = self._acknowledger.add(message)
-        if self._waker is not None and not self._collecting.holds:
+        if self._waker is not None and not self._grouper.holds:
             self._send_acknowledgements()
         if self._timeouts is not None:
             self._timeouts.settled(*_place(message))
@@ -252,7 +256,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         """See Consumer."""
         if self._end is not None:
             raise self._end
-        if self._options.shares_out:
+        if self._options.is_shared:
             raise InvalidArgument(
                 "cumulative acknowledgement is not possible if several consumers share the"
                 " messages; acknowledge each message"
@@ -296,14 +300,14 @@ class TopicConsumer(ConsumerLink, Consumer):
         for message in messages:
             check_topic(message, self.topic)
             if not self._is_foreign(message):
-                self._returns.add(*_place(message), UNTRIED)
+                self._returns.add(*_place(message), UNPROCESSED)
 
     def redeliver_unacknowledged_messages(self) -> None:
         """See Consumer."""
         if self._end is not None:
             raise self._end
         self._give_back_queued()
-        for position, bits in self._queue.in_hand().items():
+        for position, bits in self._queue.unacknowledged().items():
             self._returns.add(position, bits, Terms())
 
     # The subscription.
@@ -315,14 +319,14 @@ class TopicConsumer(ConsumerLink, Consumer):
         seek = seek_request(where, start_message_id_inclusive)
         await self._acknowledged()
         self._refuse_foreign(where)
-        await self._ask(lambda request, request_id: put_seek(request, request_id, seek))
+        await self._request(lambda request, request_id: put_seek(request, request_id, seek))
         self._returns.forget()
         if self._timeouts is not None:
             self._timeouts.clear()
 
     async def last_message_id(self) -> MessageId | None:
         """See Consumer."""
-        reply = await self._ask(
+        reply = await self._request(
             lambda request, request_id: setattr(request, "last_message_id_request", request_id)
         )
         last = reply.last_message_id
@@ -333,7 +337,9 @@ class TopicConsumer(ConsumerLink, Consumer):
         deadline_s = (
             self._connections.clock.monotonic_s() + self._connections.settings.operation_timeout_s
         )
-        while not await self._say(lambda request: setattr(request, "unsubscribe", True)):
+        while not await self._send_last_frame(
+            lambda request: setattr(request, "unsubscribe", True)
+        ):
             if isinstance(self._end, SubscriptionNotFound):
                 break  # the answer was lost, or another partition's came first
             if self._end is not None:
@@ -354,38 +360,38 @@ class TopicConsumer(ConsumerLink, Consumer):
         finally:
             if self._end is None and self._task is not None:  # without a task it never opened
                 self._give_back_queued()
-                self._tell_active(False)
-                await self._say_goodbye()
+                self._set_active(False)
+                await self._send_close()
             await self._stop()
 
-    async def _say_goodbye(self) -> None:
+    async def _send_close(self) -> None:
         """Best effort: otherwise the broker waits for this consumer to come back."""
-        if await self._say(self._put_goodbye):
+        if await self._send_last_frame(self._put_close):
             return
         with suppress(MagnetarError, TimeoutError):
             async with asyncio.timeout(CLOSE_GRACE_S):
-                await self._ask(lambda request, _: self._put_goodbye(request))
+                await self._request(lambda request, _: self._put_close(request))
 
-    def _put_goodbye(self, request: pb.ConsumeRequest) -> None:
+    def _put_close(self, request: pb.ConsumeRequest) -> None:
         request.close = True
-        request.in_hand.extend(position_of(*one) for one in self._queue.in_hand().items())
+        request.in_hand.extend(position_of(*one) for one in self._queue.unacknowledged().items())
 
     async def _leave(self) -> None:
         await self._acknowledged()
-        await self._say_goodbye()
+        await self._send_close()
 
     def _awaited(self) -> None:
         if self._acknowledger.sendable:
             self._wake()
 
     def _send_acknowledgements(self) -> None:
-        if self._acknowledger.sendable and not self._collects():
+        if self._acknowledger.sendable and not self._delays_acknowledgements():
             self._wake()
 
-    def _collects(self) -> bool:
+    def _delays_acknowledgements(self) -> bool:
         """Whether acknowledgements wait for more of them."""
         at_once = self._acknowledger.urgent or self.poison_guard.needed
-        return self._acknowledgements_may_wait and not at_once and self._collecting.hold()
+        return self._acknowledgements_may_wait and not at_once and self._grouper.hold()
 
     async def _acknowledged(self) -> None:
         """Wait until all acknowledgements so far are durable; raises OperationTimeout."""
@@ -405,8 +411,10 @@ class TopicConsumer(ConsumerLink, Consumer):
         opening.site_changed = self._site_changed and not self._return_token
         if self._return_token:
             opening.return_token = self._return_token
-            self._said_in_hand = self._queue.in_hand()
-            opening.in_hand.extend(position_of(*one) for one in self._said_in_hand.items())
+            self._reported_unacknowledged = self._queue.unacknowledged()
+            opening.in_hand.extend(
+                position_of(*one) for one in self._reported_unacknowledged.items()
+            )
         return opening
 
     def _moved(self, error: SiteChanged) -> None:
@@ -420,8 +428,8 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._timeouts.clear()
         self.poison_guard.settled.wake()
 
-    def _linked_again(self) -> None:
-        self._returns.send_again(self._said_in_hand if self._came_back else {})
+    def _on_reconnected(self) -> None:
+        self._returns.send_again(self._reported_unacknowledged if self._resumed else {})
         again = self._acknowledger.resend(self._next_request_id())
         if again is not None:
             self._unsent.insert(0, lambda request: request.acknowledge.append(again))
@@ -434,10 +442,10 @@ class TopicConsumer(ConsumerLink, Consumer):
     def _returning(self) -> bool:
         return self._returns.pending
 
-    def _unlinked(self) -> None:
+    def _on_disconnected(self) -> None:
         self._returns.link_lost()
-        self._collecting.stop()
-        self._tell_active(False)
+        self._grouper.stop()
+        self._set_active(False)
 
     def _fill(self, request: pb.ConsumeRequest) -> bool:
         anything = False
@@ -445,20 +453,20 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._returns.sendable
             or self._unsent
             or self._queue.permits_due
-            or not self._collects()
+            or not self._delays_acknowledgements()
         ):
             group = self._acknowledger.next_request(self._next_request_id())
             assert group is not None
             request.acknowledge.append(group)
-            self._collecting.sent()
+            self._grouper.sent()
             anything = True
         if self._returns.sendable:
             self._returns.fill(request, self._next_request_id())
             anything = True
         return anything
 
-    def _answered(self, done: pb.RequestDone) -> None:
-        self._returns.answered(done.request_id)
+    def _on_request_done(self, done: pb.RequestDone) -> None:
+        self._returns.confirmed(done.request_id)
         error = to_exception(done.error) if done.HasField("error") else None
         if self._acknowledger.settled(done.request_id, error):
             self._send_acknowledgements()
@@ -468,15 +476,15 @@ class TopicConsumer(ConsumerLink, Consumer):
     def _active_changed(self, active: bool) -> None:
         if not active:
             self._give_back_queued()
-        self._tell_active(active)
+        self._set_active(active)
 
     def _ended(self, error: MagnetarError) -> None:
         self._returns.forget()
-        self._collecting.stop()
+        self._grouper.stop()
         if self._timeouts is not None:
             self._timeouts.stop()
         self._acknowledger.fail(error)
-        self._tell_active(False)
+        self._set_active(False)
 
     def _return(self, position: Position, bits: int | None) -> None:
         """Called when messages are given back, which may come again."""
@@ -491,10 +499,10 @@ class TopicConsumer(ConsumerLink, Consumer):
         self._returns.add_queued()
         self._wake()
 
-    def _give_up_waiting(self, message: Message) -> None:
+    def _on_acknowledgement_timeout(self, message: Message) -> None:
         self.negative_acknowledge(message, reason=TIMED_OUT)
 
-    def _tell_active(self, active: bool) -> None:
+    def _set_active(self, active: bool) -> None:
         if active == self._active:
             return
         self._active = active
@@ -513,7 +521,7 @@ class _Topic:
         self.begin = consumer.begin
         self.give_back = consumer.give_back
 
-    async def until_some(self) -> None:
+    async def wait_for_message(self) -> None:
         await self._consumer._wait_for_message(None)
 
     @property
@@ -525,11 +533,11 @@ class _Topic:
         return self._consumer.has_suspects
 
     @property
-    def anything_in_hand(self) -> bool:
+    def has_unacknowledged(self) -> bool:
         return self._consumer.anything_in_hand
 
-    def pop_some(self, most: int, most_bytes: int | None) -> list[Message]:
-        return self._consumer._pop_many(most, most_bytes)
+    def pop_many(self, max_messages: int, max_bytes: int | None) -> list[Message]:
+        return self._consumer._pop_many(max_messages, max_bytes)
 
 
 def _place(message: Message | MessageId) -> tuple[Position, int | None]:

@@ -34,7 +34,7 @@ from magnetar.wire.frames import Delivered, decode_deliveries
 RETRYABLE_LATER = (*RETRYABLE, ConsumerBusy)
 """When reconnecting: the broker may not have noticed yet that the old connection was lost."""
 
-SHARED_LEAST = 16
+MIN_SHARED_WINDOW = 16
 """Minimum number of messages to prefetch for each of many topics."""
 DAMAGED_ENTRIES = 1_000
 """Maximum number of damaged entries to remember."""
@@ -63,11 +63,11 @@ class ConsumerLink(KeptLink):
         self._damage: list[MagnetarError] = []
         self._closed_by_broker = False
         self._link_error: MagnetarError | None = None
-        self._given_name = ""
+        self._assigned_name = ""
         """The name that the broker gave this consumer."""
         self._return_token = ""
         """Identifies this consumer to the broker when it reconnects."""
-        self._came_back = False
+        self._resumed = False
         """Whether the broker recognised the consumer when it reconnected."""
         self._at_end_of_topic = False
         self._acknowledgements_may_wait = False
@@ -96,18 +96,18 @@ class ConsumerLink(KeptLink):
         """Add pending data to a frame; returns whether there was any."""
 
     @abstractmethod
-    def _answered(self, done: pb.RequestDone) -> None:
+    def _on_request_done(self, done: pb.RequestDone) -> None:
         """Handle the answer to a request that was not made with `_ask`."""
 
     def _moved(self, error: SiteChanged) -> None:
         """Called before a stream to another cluster is opened; raise the error to end."""
         raise error
 
-    def _linked_again(self) -> None:
+    def _on_reconnected(self) -> None:
         """Called when a new stream is open."""
         return
 
-    def _unlinked(self) -> None:
+    def _on_disconnected(self) -> None:
         """Called when the stream was lost."""
         return
 
@@ -132,7 +132,7 @@ class ConsumerLink(KeptLink):
         """Called when the consumer has ended."""
         return
 
-    def _not_above(self) -> tuple[int, int, int] | None:
+    def _skip_through(self) -> tuple[int, int, int] | None:
         """Ignore messages up to and including this one."""
         return None
 
@@ -160,7 +160,7 @@ class ConsumerLink(KeptLink):
             return self._damage[0]
         if self._end is not None:
             return self._end
-        return self._past_the_end() if self._no_more else None
+        return self._end_of_topic_error() if self._no_more else None
 
     @property
     def on_last_chance(self) -> bool:
@@ -175,7 +175,7 @@ class ConsumerLink(KeptLink):
     @property
     def anything_in_hand(self) -> bool:
         """Whether the application has messages that are not durably settled."""
-        return self._queue.anything_in_hand
+        return self._queue.has_unacknowledged
 
     def take(
         self, most: int, most_bytes: int | None = None, *, at_least_one: bool = True
@@ -192,7 +192,7 @@ class ConsumerLink(KeptLink):
 
     def share_window(self, links: int) -> None:
         """Share the prefetch window among this many topics."""
-        self._queue.share_window(links, SHARED_LEAST)
+        self._queue.share_window(links, MIN_SHARED_WINDOW)
 
     # Receiving.
 
@@ -207,17 +207,17 @@ class ConsumerLink(KeptLink):
         return message
 
     async def _receive_many(
-        self, most: int, timeout_millis: int | None, most_bytes: int | None = None
+        self, max_messages: int, timeout_millis: int | None, max_bytes: int | None = None
     ) -> list[Message]:
-        check_bounds(most, most_bytes)
+        check_bounds(max_messages, max_bytes)
         if not self._queue.count:
             await self._wait_for_message(timeout_millis)
-        return self._pop_many(most, most_bytes)
+        return self._pop_many(max_messages, max_bytes)
 
     def _pop_many(
-        self, most: int, most_bytes: int | None, *, at_least_one: bool = True
+        self, max_messages: int, max_bytes: int | None, *, at_least_one: bool = True
     ) -> list[Message]:
-        messages = self._queue.pop_many(most, most_bytes, at_least_one=at_least_one)
+        messages = self._queue.pop_many(max_messages, max_bytes, at_least_one=at_least_one)
         if self._waker is not None and self._queue.permits_due:
             self._wake()
         return messages
@@ -242,7 +242,7 @@ class ConsumerLink(KeptLink):
                     if self._end is not None:
                         raise self._end
                     if self._no_more:
-                        raise self._past_the_end()
+                        raise self._end_of_topic_error()
                     await self._receivers.wait()
         except TimeoutError as error:
             why = f": {self._held_up}" if self._held_up else ""
@@ -253,12 +253,12 @@ class ConsumerLink(KeptLink):
         """Whether an error or the end of the topic comes before the next message."""
         return bool(self._damage) or self._end is not None or (self._at_end_of_topic)
 
-    def _past_the_end(self) -> EndOfTopic:
+    def _end_of_topic_error(self) -> EndOfTopic:
         return EndOfTopic(f"{self.topic} was terminated and all of it was received")
 
     # Requests with an answer.
 
-    async def _ask(self, fill: Callable[[pb.ConsumeRequest, int], None]) -> pb.ConsumeReply:
+    async def _request(self, fill: Callable[[pb.ConsumeRequest, int], None]) -> pb.ConsumeReply:
         """Send a request and wait for its answer; repeat it after reconnecting.
 
         Raises OperationTimeout after the client's operation timeout, or the broker's error.
@@ -340,7 +340,7 @@ class ConsumerLink(KeptLink):
         reply = _parsed(frame)
         if not reply.HasField("opened"):
             raise ConnectionFailed("the broker did not answer the opening of the consumer")
-        self._given_name = reply.opened.consumer_name
+        self._assigned_name = reply.opened.consumer_name
         self._skipped += reply.opened.skipped_messages
         if reply.opened.missed_messages:
             _log.warning(
@@ -350,7 +350,7 @@ class ConsumerLink(KeptLink):
                 reply.opened.missed_messages,
             )
         before, self._return_token = self._return_token, reply.opened.return_token
-        self._came_back = bool(before) and before == self._return_token
+        self._resumed = bool(before) and before == self._return_token
         self._keep_alive.agreed(reply.opened.keep_alive_ms)
         self._acknowledgements_may_wait = reply.opened.acknowledgements_may_wait
         return True
@@ -358,7 +358,7 @@ class ConsumerLink(KeptLink):
     async def _reconnect(self) -> Stream:
         stream = await self._connect_again()
         self._unsent = [fill for fill, _ in self._requests.values()]
-        self._linked_again()
+        self._on_reconnected()
         return stream
 
     async def _connect_again(self) -> Stream:
@@ -393,7 +393,7 @@ class ConsumerLink(KeptLink):
         self._stream.close()
         self._stream = None
         self._at_end_of_topic = False
-        self._unlinked()
+        self._on_disconnected()
         self._parted.set()
         if not self._closed_by_broker:
             self._queue.new_link()
@@ -433,7 +433,7 @@ class ConsumerLink(KeptLink):
                     )
                     for delivery in reply.deliveries
                 ]
-                self._take_answers(reply)
+                self._handle_reply(reply)
             if deliveries:
                 self._held_up = ""
             for delivered in deliveries:
@@ -447,17 +447,17 @@ class ConsumerLink(KeptLink):
         """Queue a delivery. If an entry is damaged, first replace the connection; if it is damaged
         again, skip it and tell the user once."""
         try:
-            self._queue.add(delivered, self._not_above())
+            self._queue.add(delivered, self._skip_through())
         except InvalidFrame as error:
             position = (delivered.ledger_id, delivered.entry_id)
-            told = self._damaged.get(position)
-            if told is None:
+            reported = self._damaged.get(position)
+            if reported is None:
                 if len(self._damaged) >= DAMAGED_ENTRIES:
                     del self._damaged[next(iter(self._damaged))]
                 self._damaged[position] = False
                 raise ConnectionFailed(f"{error}; the link is replaced") from error
-            self._queue.pass_over(delivered)
-            if not told:
+            self._queue.skip_damaged(delivered)
+            if not reported:
                 self._damaged[position] = True
                 self._damage.append(
                     InvalidFrame(
@@ -467,7 +467,7 @@ class ConsumerLink(KeptLink):
                 )
                 self._wake_receivers()
 
-    def _take_answers(self, reply: pb.ConsumeReply) -> None:
+    def _handle_reply(self, reply: pb.ConsumeReply) -> None:
         for done in reply.done:
             if done.HasField("error") and isinstance(to_exception(done.error), RETRYABLE):
                 raise to_exception(done.error)  # the request is sent again on the next link
@@ -475,7 +475,7 @@ class ConsumerLink(KeptLink):
                 self._queue.begin_epoch(reply.epoch)
                 self._at_end_of_topic = False
             if not self._resolve(done.request_id, reply, done):
-                self._answered(done)
+                self._on_request_done(done)
         if reply.epoch and not reply.done:
             self._queue.begin_epoch(reply.epoch)
             self._at_end_of_topic = False
@@ -502,14 +502,14 @@ class ConsumerLink(KeptLink):
     def _resolve(
         self, request_id: int, reply: pb.ConsumeReply, done: pb.RequestDone | None
     ) -> bool:
-        asked = self._requests.get(request_id)
-        if asked is None:
+        pending = self._requests.get(request_id)
+        if pending is None:
             return False
-        if not asked[1].done():
+        if not pending[1].done():
             if done is not None and done.HasField("error"):
-                asked[1].set_exception(to_exception(done.error))
+                pending[1].set_exception(to_exception(done.error))
             else:
-                asked[1].set_result(reply)
+                pending[1].set_result(reply)
         return True
 
     def _wake(self) -> None:
@@ -521,7 +521,7 @@ class ConsumerLink(KeptLink):
         if self.on_ready is not None:
             self.on_ready()
 
-    async def _say(self, fill: Fill) -> bool:
+    async def _send_last_frame(self, fill: Fill) -> bool:
         """Send a last frame and wait for the broker's `closed`; returns whether it came."""
         if self._stream is None:
             return self._closed_by_broker
@@ -547,9 +547,9 @@ class ConsumerLink(KeptLink):
         self._requests.clear()
 
 
-def check_bounds(most: int, most_bytes: int | None) -> None:
+def check_bounds(max_messages: int, max_bytes: int | None) -> None:
     """Check the limits of a `receive_many`; raises InvalidArgument."""
-    if most < 1 or (most_bytes is not None and most_bytes < 1):
+    if max_messages < 1 or (max_bytes is not None and max_bytes < 1):
         raise InvalidArgument("max_messages and max_bytes must be at least 1")
 
 

@@ -20,7 +20,7 @@ from magnetar.wire import broker_pb2 as pb
 
 SHARED_QUEUE_SIZE = 1000
 """Messages to prefetch if other consumers could receive them instead."""
-LONGEST_ACK_GROUPING_MS = 3_600_000
+MAX_ACK_GROUPING_MS = 3_600_000
 NEXT_IS_PAUSED: ContextVar[bool] = ContextVar("magnetar next consumer is paused", default=False)
 """Set for one call of `Client.subscribe`, whose consumer then requests nothing before `resume`."""
 
@@ -74,7 +74,7 @@ class ConsumerOptions:
                 "a broadcast consumer needs a consumer_name: its position is kept under it"
             )
         check_size(self.receiver_queue_size)
-        check_range("ack_grouping_time_ms", self.ack_grouping_time_ms, 0, LONGEST_ACK_GROUPING_MS)
+        check_range("ack_grouping_time_ms", self.ack_grouping_time_ms, 0, MAX_ACK_GROUPING_MS)
         if self.unacked_messages_timeout_ms < 0:
             raise InvalidArgument("unacked_messages_timeout_ms is 0 (never) or more")
         if self.on_active_changed and self.consumer_type is not ConsumerType.Failover:
@@ -94,14 +94,14 @@ class ConsumerOptions:
         return self.hold_failed_keys
 
     @property
-    def shares_out(self) -> bool:
+    def is_shared(self) -> bool:
         """Whether each message goes to only one of several consumers."""
         return self.consumer_type in (ConsumerType.Shared, ConsumerType.KeyShared)
 
     @property
     def window(self) -> int | None:
         """Messages to prefetch; None: depends on their size."""
-        if self.receiver_queue_size is None and self.shares_out:
+        if self.receiver_queue_size is None and self.is_shared:
             return SHARED_QUEUE_SIZE
         return self.receiver_queue_size
 

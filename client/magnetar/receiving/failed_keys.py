@@ -14,12 +14,12 @@ Place = tuple[int, int, int]
 class FailedKeys:
     """Positions of failed messages by key, without I/O."""
 
-    __slots__ = ("_asked", "_failed", "_untold")
+    __slots__ = ("_failed", "_sent", "_unsent")
 
     def __init__(self) -> None:
         self._failed: dict[str, set[Place]] = {}
-        self._untold: list[tuple[str, Place]] = []
-        self._asked: dict[int, list[tuple[str, Place]]] = {}
+        self._unsent: list[tuple[str, Place]] = []
+        self._sent: dict[int, list[tuple[str, Place]]] = {}
 
     def __bool__(self) -> bool:
         return bool(self._failed)
@@ -27,16 +27,16 @@ class FailedKeys:
     def add(self, key: str, place: Place) -> None:
         """Record that a message with this key failed."""
         self._failed.setdefault(key, set()).add(place)
-        self._untold.append((key, place))
+        self._unsent.append((key, place))
 
-    def told(self, request_id: int) -> None:
+    def sent(self, request_id: int) -> None:
         """Record that this request tells the broker about all failures so far."""
-        if self._untold:
-            self._asked[request_id], self._untold = self._untold, []
+        if self._unsent:
+            self._sent[request_id], self._unsent = self._unsent, []
 
-    def answered(self, request_id: int) -> None:
+    def confirmed(self, request_id: int) -> None:
         """Forget the failures that the broker now knows about."""
-        for key, place in self._asked.pop(request_id, ()):
+        for key, place in self._sent.pop(request_id, ()):
             self._forget(key, place)
 
     def refuses(self, key: str | None, place: Place) -> bool:
@@ -52,8 +52,8 @@ class FailedKeys:
     def clear(self) -> None:
         """Forget all failures, since a new connection delivers everything in order."""
         self._failed.clear()
-        self._untold.clear()
-        self._asked.clear()
+        self._unsent.clear()
+        self._sent.clear()
 
     def _forget(self, key: str, place: Place) -> None:
         failed = self._failed.get(key)

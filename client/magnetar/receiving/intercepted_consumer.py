@@ -35,7 +35,7 @@ class InterceptedConsumer(TopicConsumer):
 
     async def receive(self, timeout_millis: int | None = None) -> Message:
         """See Consumer."""
-        return self._changed(await super().receive(timeout_millis))
+        return self._intercept(await super().receive(timeout_millis))
 
     async def receive_many(
         self,
@@ -45,25 +45,27 @@ class InterceptedConsumer(TopicConsumer):
     ) -> list[Message]:
         """See Consumer."""
         return list(
-            map(self._changed, await super().receive_many(max_messages, timeout_millis, max_bytes))
+            map(
+                self._intercept, await super().receive_many(max_messages, timeout_millis, max_bytes)
+            )
         )
 
     async def batch_receive(self, policy: BatchReceivePolicy | None = None) -> list[Message]:
         """See Consumer."""
-        return list(map(self._changed, await super().batch_receive(policy)))
+        return list(map(self._intercept, await super().batch_receive(policy)))
 
     def take(
         self, most: int, most_bytes: int | None = None, *, at_least_one: bool = True
     ) -> list[Message]:
         """See ConsumerLink."""
         taken = super().take(most, most_bytes, at_least_one=at_least_one)
-        return list(map(self._changed, taken))
+        return list(map(self._intercept, taken))
 
     def acknowledge(self, message: Message | MessageId) -> Acknowledgement:
         """See Consumer."""
-        claim = super().acknowledge(message)
+        acknowledgement = super().acknowledge(message)
         self._interceptors.on_acknowledge(self, message, False)
-        return claim
+        return acknowledgement
 
     def acknowledge_many(self, messages: Iterable[Message | MessageId]) -> Acknowledgements:
         """See Consumer."""
@@ -71,9 +73,9 @@ class InterceptedConsumer(TopicConsumer):
 
     def acknowledge_cumulative(self, message: Message | MessageId) -> Acknowledgement:
         """See Consumer."""
-        claim = super().acknowledge_cumulative(message)
+        acknowledgement = super().acknowledge_cumulative(message)
         self._interceptors.on_acknowledge(self, message, True)
-        return claim
+        return acknowledgement
 
     def negative_acknowledge(
         self, message: Message | MessageId, delay: Delay | None = None, reason: str = ""
@@ -85,7 +87,7 @@ class InterceptedConsumer(TopicConsumer):
     def _start_handling(self, message: Message) -> Message:
         return self._interceptors.before_receive(self, super()._start_handling(message))
 
-    def _changed(self, message: Message) -> Message:
-        if self.poison_guard.singly:
+    def _intercept(self, message: Message) -> Message:
+        if self.poison_guard.for_handlers:
             return message
         return self._interceptors.before_receive(self, message)

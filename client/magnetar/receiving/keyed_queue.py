@@ -27,24 +27,24 @@ class KeyedQueue(ReceiveQueue):
         super().__init__(topic_name, partition, fixed_window=fixed_window)
         self._of_key: dict[str, deque[tuple[ReceivedEntry, int]]] = {}
 
-    def withdraw_behind(self, message: Message) -> dict[Position, int]:
+    def withdraw_after(self, message: Message) -> dict[Position, int]:
         """Remove and return the queued messages with the same key that come after this one."""
         key = key_of(message.entry.view, message.index)
         place = (*message.entry.position, message.index)
         waiting = self._of_key.pop(key, None) if key is not None else None
         if key is None or waiting is None:
             return {}
-        behind: dict[ReceivedEntry, int] = {}
+        later: dict[ReceivedEntry, int] = {}
         kept: deque[tuple[ReceivedEntry, int]] = deque()
         for entry, index in waiting:
             if (*entry.position, index) > place:
-                behind[entry] = behind.get(entry, 0) | 1 << index
+                later[entry] = later.get(entry, 0) | 1 << index
             else:
                 kept.append((entry, index))
         if kept:
             self._of_key[key] = kept
         found: dict[Position, int] = {}
-        for entry, bits in behind.items():
+        for entry, bits in later.items():
             withdrawn = self.withdraw(entry, bits)
             found[entry.position] = found.get(entry.position, 0) | withdrawn
         return found
@@ -57,10 +57,10 @@ class KeyedQueue(ReceiveQueue):
         return message
 
     def pop_many(
-        self, most: int, most_bytes: int | None = None, *, at_least_one: bool = True
+        self, max_messages: int, max_bytes: int | None = None, *, at_least_one: bool = True
     ) -> list[Message]:
         """See ReceiveQueue."""
-        messages = super().pop_many(most, most_bytes, at_least_one=at_least_one)
+        messages = super().pop_many(max_messages, max_bytes, at_least_one=at_least_one)
         for message in messages:
             self._forget(message)
         return messages
@@ -70,7 +70,7 @@ class KeyedQueue(ReceiveQueue):
         self._list(entry)
 
     def _list(self, entry: ReceivedEntry) -> None:
-        for index in entry.meant[entry.next_index :]:
+        for index in entry.indexes[entry.next_index :]:
             if (key := key_of(entry.view, index)) is not None:
                 self._of_key.setdefault(key, deque()).append((entry, index))
 

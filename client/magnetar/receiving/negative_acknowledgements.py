@@ -7,11 +7,11 @@ from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import NamedTuple
 
-from magnetar.receiving.acknowledgements import POSITIONS_A_REQUEST, position_of
+from magnetar.receiving.acknowledgements import MAX_POSITIONS_PER_REQUEST, position_of
 from magnetar.receiving.receive_queue import Position
 from magnetar.wire import broker_pb2 as pb
 
-REASONS_A_REQUEST = 1000
+MAX_REASONS_PER_REQUEST = 1000
 KEPT_ENTRIES = 10_000
 """Maximum number of entries given back while disconnected; the oldest lose their delay."""
 
@@ -26,7 +26,7 @@ class Terms(NamedTuple):
     uncounted: bool = False
 
 
-UNTRIED = Terms(uncounted=True)
+UNPROCESSED = Terms(uncounted=True)
 
 
 class NegativeAcknowledger:
@@ -50,18 +50,18 @@ class NegativeAcknowledger:
     def fill(self, request: pb.ConsumeRequest, request_id: int) -> None:
         """Put as many messages into the request as it may contain; there must be some. The answer
         to `request_id` confirms all of them."""
-        room = POSITIONS_A_REQUEST
-        for terms in list(islice(self._groups, REASONS_A_REQUEST)):
+        capacity = MAX_POSITIONS_PER_REQUEST
+        for terms in list(islice(self._groups, MAX_REASONS_PER_REQUEST)):
             group = self._groups[terms]
             negative = request.negative.add(
                 delay_ms=terms.delay_ms, reason=terms.reason, uncounted=terms.uncounted
             )
-            for position in list(islice(group, room)):
+            for position in list(islice(group, capacity)):
                 negative.positions.append(position_of(position, group.pop(position)))
-            room -= len(negative.positions)
+            capacity -= len(negative.positions)
             if not group:
                 del self._groups[terms]
-            if not room:
+            if not capacity:
                 break
         request.negative[-1].request_id = request_id
 
@@ -69,7 +69,7 @@ class NegativeAcknowledger:
     def sendable(self) -> bool:
         return bool(self._groups)
 
-    def link_lost(self, left_here: Mapping[Position, int]) -> None:
+    def link_lost(self, not_redelivered: Mapping[Position, int]) -> None:
         """Keep messages that were not sent, until the broker delivers them again on a new
         connection. Those it `left_here` it does not deliver again; they must still be given
         back."""
@@ -77,7 +77,7 @@ class NegativeAcknowledger:
         dropped = 0
         for terms, group in groups.items():
             for position, bits in group.items():
-                left = left_here.get(position, 0)
+                left = not_redelivered.get(position, 0)
                 if found := left if bits is None else bits & left:
                     self.add(position, found, terms)
                     bits = ~left if bits is None else bits & ~left

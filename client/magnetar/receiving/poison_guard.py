@@ -18,7 +18,7 @@ from magnetar.errors import OperationTimeout
 from magnetar.message import Message
 from magnetar.runtime.clock import Clock
 
-ALONE_S: Final = 30.0
+ISOLATION_TIMEOUT_S: Final = 30.0
 """How long a message on its last chance waits for others to be settled, and others for it. After
 that the application seems to collect messages before it settles any, and gets them together."""
 
@@ -26,7 +26,7 @@ that the application seems to collect messages before it settles any, and gets t
 class Source(Protocol):
     """Where messages come from: one topic, or several."""
 
-    async def until_some(self) -> None:
+    async def wait_for_message(self) -> None:
         """Wait for a message; raises the pending error, if any."""
 
     @property
@@ -38,10 +38,10 @@ class Source(Protocol):
         """Whether any suspects are queued."""
 
     @property
-    def anything_in_hand(self) -> bool:
+    def has_unacknowledged(self) -> bool:
         """Whether the application has messages that are not durably settled."""
 
-    def pop_some(self, most: int, most_bytes: int | None) -> list[Message]: ...
+    def pop_many(self, max_messages: int, max_bytes: int | None) -> list[Message]: ...
 
     async def begin(self, messages: Iterable[Message]) -> None:
         """Tell the broker that the application is about to receive these messages."""
@@ -54,51 +54,57 @@ class PoisonGuard:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._one_by_one = asyncio.Lock()
-        self._alone = self._gathers = False
+        self._lock = asyncio.Lock()
+        self._isolating = self._isolation_disabled = False
         self._waits_since_s: float | None = None
         """When it began to wait for other messages; this can span several calls that timed out."""
         self.needed = False
         """Whether there are suspects, or the application has one on its last chance."""
-        self.singly = False
+        self.for_handlers = False
         """Whether received messages wait for a handler. Suspects are then handed out one by one,
         and timeouts and interceptors wait for `Consumer._start_handling`."""
         self.settled = Waiters()
         """Woken when a message is settled."""
 
-    def look(self) -> None:
+    def on_suspects(self) -> None:
         """Record that suspects have arrived."""
         self.needed = True
 
     async def receive(
-        self, source: Source, most: int, timeout_millis: int | None, most_bytes: int | None = None
+        self,
+        source: Source,
+        max_messages: int,
+        timeout_millis: int | None,
+        max_bytes: int | None = None,
     ) -> list[Message]:
         """Wait for at least one message. Raises OperationTimeout or the source's pending error. No
         message is lost if this is cancelled."""
         try:
             async with (
                 asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000) as limit,
-                self._one_by_one,
+                self._lock,
             ):
-                messages = await self._next(source, most, most_bytes)
+                messages = await self._next(source, max_messages, max_bytes)
                 limit.reschedule(None)  # or who never waits would never get a suspect
-                return await self._begun(source, messages)
+                return await self._report_suspects(source, messages)
         except TimeoutError as error:
             raise OperationTimeout(f"no message within {timeout_millis} ms") from error
 
-    async def _next(self, source: Source, most: int, most_bytes: int | None) -> list[Message]:
+    async def _next(
+        self, source: Source, max_messages: int, max_bytes: int | None
+    ) -> list[Message]:
         while True:
-            await source.until_some()
-            if self._alone or source.on_last_chance:
-                await self._until_nothing_is_in_hand(source)
-            messages = source.pop_some(1 if self.singly else most, most_bytes)
+            await source.wait_for_message()
+            if self._isolating or source.on_last_chance:
+                await self._wait_until_settled(source)
+            messages = source.pop_many(1 if self.for_handlers else max_messages, max_bytes)
             if messages:
                 break
-        self._alone = messages[-1].entry.last_chance
-        self.needed = self._alone or source.has_suspects
+        self._isolating = messages[-1].entry.last_chance
+        self.needed = self._isolating or source.has_suspects
         return messages
 
-    async def _begun(self, source: Source, messages: list[Message]) -> list[Message]:
+    async def _report_suspects(self, source: Source, messages: list[Message]) -> list[Message]:
         suspects = [one for one in messages if one.entry.suspects >> one.index & 1]
         if suspects:
             try:
@@ -108,14 +114,14 @@ class PoisonGuard:
                 raise
         return messages
 
-    async def _until_nothing_is_in_hand(self, source: Source) -> None:
-        while source.anything_in_hand and not self._gathers:
+    async def _wait_until_settled(self, source: Source) -> None:
+        while source.has_unacknowledged and not self._isolation_disabled:
             now_s = self._clock.monotonic_s()
             if self._waits_since_s is None:
                 self._waits_since_s = now_s
-            left_s = self._waits_since_s + ALONE_S - now_s
+            left_s = self._waits_since_s + ISOLATION_TIMEOUT_S - now_s
             if left_s <= 0:
-                self._gathers = True
+                self._isolation_disabled = True
                 break
             try:
                 async with asyncio.timeout(left_s):

@@ -22,14 +22,14 @@ from magnetar.receiving.pull_log import PullLog, Settlement, Subscribed
 from magnetar.redelivery_backoff import Delay, delay_ms_of
 from magnetar.topic import TopicName
 
-MOST_MESSAGES = 10_000
-LONGEST_WAIT_MS = 60_000
-LOOK_S = 10.0
+MAX_MESSAGES = 10_000
+MAX_WAIT_MS = 60_000
+PARTITION_CHECK_INTERVAL_S = 10.0
 """Minimum time between two checks for new partitions."""
-LONGEST_LEASE_MS = 12 * 3_600_000
+MAX_LEASE_MS = 12 * 3_600_000
 
 Messages = Message | MessageId | Sequence[Message | MessageId]
-Tell = Callable[[Settlement, Message | MessageId], None]
+AddMessage = Callable[[Settlement, Message | MessageId], None]
 
 
 class PullConsumer(Closable):
@@ -51,7 +51,7 @@ class PullConsumer(Closable):
         self._options = options
         self._lease_ms = lease_ms
         self._partitions = partitions
-        self._asked_s = connections.clock.monotonic_s()
+        self._checked_s = connections.clock.monotonic_s()
         self._logs: dict[int, PullLog] = {}
         self._subscribed = Subscribed()
         self._next = 0
@@ -92,11 +92,11 @@ class PullConsumer(Closable):
                     self._connections, name, options, self._lease_ms, self._subscribed
                 )
 
-    async def _look_for_partitions(self, every_s: float = LOOK_S) -> None:
+    async def _refresh_partitions(self, every_s: float = PARTITION_CHECK_INTERVAL_S) -> None:
         """There may be more of them by now."""
         now_s = self._connections.clock.monotonic_s()
-        if self._topic.partition not in self._logs and now_s - self._asked_s >= every_s:
-            self._asked_s = now_s
+        if self._topic.partition not in self._logs and now_s - self._checked_s >= every_s:
+            self._checked_s = now_s
             self._add(await self._partitions())
 
     async def pull(
@@ -111,10 +111,10 @@ class PullConsumer(Closable):
         subscription has another consumer, AlreadyClosed when it is closed meanwhile.
         """
         self._check_open()
-        if not 1 <= max_messages <= MOST_MESSAGES:
-            raise InvalidArgument(f"max_messages is 1 to {MOST_MESSAGES}")
-        if not 0 <= wait_millis <= LONGEST_WAIT_MS or not 0 <= max_bytes < 1 << 32:
-            raise InvalidArgument(f"wait_millis is 0 to {LONGEST_WAIT_MS}, max_bytes 0 or more")
+        if not 1 <= max_messages <= MAX_MESSAGES:
+            raise InvalidArgument(f"max_messages is 1 to {MAX_MESSAGES}")
+        if not 0 <= wait_millis <= MAX_WAIT_MS or not 0 <= max_bytes < 1 << 32:
+            raise InvalidArgument(f"wait_millis is 0 to {MAX_WAIT_MS}, max_bytes 0 or more")
         pulling = asyncio.get_running_loop().create_task(
             self._pull(max_messages, wait_millis, max_bytes)
         )
@@ -130,14 +130,14 @@ class PullConsumer(Closable):
             self._pulling.discard(pulling)
 
     async def _pull(self, max_messages: int, wait_millis: int, max_bytes: int) -> list[Message]:
-        await self._look_for_partitions()
+        await self._refresh_partitions()
         logs = self._in_turn()
         if len(logs) == 1:
             found = await logs[0].receive(max_messages, max_bytes, wait_millis)
         else:
             found = await self._first(logs, max_messages, max_bytes, wait_millis)
         if not found and all(log.at_end for log in self._logs.values()):
-            await self._look_for_partitions(0)
+            await self._refresh_partitions(0)
             if not all(log.at_end for log in self._logs.values()):
                 return await self._pull(max_messages, wait_millis, max_bytes)
             raise EndOfTopic(f"{self.topic} is terminated, and all its messages are acknowledged")
@@ -146,7 +146,9 @@ class PullConsumer(Closable):
     async def acknowledge(self, messages: Messages) -> None:
         """Acknowledge messages; returns when this is durable. This also works after the lease, with
         ids that were stored elsewhere, and for messages that another puller received."""
-        await self._settle(messages, lambda told, one: told.acknowledge.append(id_of(one)))
+        await self._settle(
+            messages, lambda settlement, one: settlement.acknowledge.append(id_of(one))
+        )
 
     async def acknowledge_cumulative(self, message: Message | MessageId) -> None:
         """Acknowledge this message and all before it in the same partition."""
@@ -163,21 +165,21 @@ class PullConsumer(Closable):
         Message tells. `reason` is kept with a dead letter, up to 1 KiB.
         """
 
-        def tell(told: Settlement, one: Message | MessageId) -> None:
+        def add(settlement: Settlement, one: Message | MessageId) -> None:
             if delay is not None:
                 delay_ms = delay_ms_of(delay)
             else:
                 count = one.redelivery_count if isinstance(one, Message) else 0
                 delay_ms = self._options.backoff.delay_ms(count)
-            told.negative.setdefault(delay_ms, []).append(id_of(one))
-            told.reason = short_reason(reason)
+            settlement.negative.setdefault(delay_ms, []).append(id_of(one))
+            settlement.reason = short_reason(reason)
 
-        await self._settle(messages, tell)
+        await self._settle(messages, add)
 
     async def give_back(self, messages: Messages) -> None:
         """Return unprocessed messages. They are delivered again in their original order, and this
         does not count as a failure."""
-        await self._settle(messages, lambda told, one: told.unused.append(id_of(one)))
+        await self._settle(messages, lambda settlement, one: settlement.unused.append(id_of(one)))
 
     async def extend_lease(self, messages: Messages, lease_millis: int | None = None) -> None:
         """Renew the leases. Raises InvalidArgument if one has expired; its message is then
@@ -185,11 +187,11 @@ class PullConsumer(Closable):
         lease_ms = self._lease_ms if lease_millis is None else lease_millis
         check_lease(lease_ms)
 
-        def tell(told: Settlement, one: Message | MessageId) -> None:
-            told.extend.append(id_of(one))
-            told.lease_ms = lease_ms
+        def add(settlement: Settlement, one: Message | MessageId) -> None:
+            settlement.extend.append(id_of(one))
+            settlement.lease_ms = lease_ms
 
-        await self._settle(messages, tell)
+        await self._settle(messages, add)
 
     @where_it_lives
     async def close(self) -> None:
@@ -225,16 +227,16 @@ class PullConsumer(Closable):
     ) -> list[Message]:
         """Ask the partitions in turn; if all are empty, wait for any of them."""
         deadline_s = self._connections.clock.monotonic_s() + wait_ms / 1000
-        asked = logs
-        while asked:
-            for log in asked:
+        candidates = logs
+        while candidates:
+            for log in candidates:
                 found = await log.receive(max_messages, max_bytes, 0)
                 if found:
                     return found
             left_ms = round((deadline_s - self._connections.clock.monotonic_s()) * 1000)
             if left_ms <= 0:
                 break
-            found, asked = await self._wait_for_any(logs, max_messages, max_bytes, left_ms)
+            found, candidates = await self._wait_for_any(logs, max_messages, max_bytes, left_ms)
             if found:
                 return found
         return []
@@ -281,7 +283,7 @@ class PullConsumer(Closable):
     async def _log_of(self, message: Message | MessageId) -> PullLog:
         message_id = id_of(message)
         if message_id.partition >= 0 and message_id.partition not in self._logs:
-            await self._look_for_partitions(0)
+            await self._refresh_partitions(0)
         log = self._logs.get(message_id.partition)
         if log is None and len(self._logs) == 1:
             [log] = self._logs.values()
@@ -290,16 +292,16 @@ class PullConsumer(Closable):
         check_topic(message, log.topic)
         return log
 
-    async def _settle(self, messages: Messages, tell: Tell) -> None:
+    async def _settle(self, messages: Messages, add: AddMessage) -> None:
         self._check_open()
-        told: dict[PullLog, Settlement] = {}
+        settlement: dict[PullLog, Settlement] = {}
         given = [messages] if isinstance(messages, Message | MessageId) else messages
         for message in given:
-            tell(told.setdefault(await self._log_of(message), Settlement()), message)
-        await all_done(log.settle(one) for log, one in told.items())
+            add(settlement.setdefault(await self._log_of(message), Settlement()), message)
+        await all_done(log.settle(one) for log, one in settlement.items())
 
 
 def check_lease(lease_ms: int) -> None:
     """Raises InvalidArgument."""
-    if not 1 <= lease_ms <= LONGEST_LEASE_MS:
-        raise InvalidArgument(f"a lease is 1 to {LONGEST_LEASE_MS} ms")
+    if not 1 <= lease_ms <= MAX_LEASE_MS:
+        raise InvalidArgument(f"a lease is 1 to {MAX_LEASE_MS} ms")

@@ -15,7 +15,7 @@ from magnetar.message import Message, ReceivedEntry, cluster_of, epoch_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.acknowledgements import cumulative_position, position_of
 from magnetar.receiving.consumer_options import ConsumerOptions
-from magnetar.receiving.receive_queue import opened_delivery
+from magnetar.receiving.receive_queue import parse_delivery
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
@@ -23,7 +23,7 @@ from magnetar.wire.frames import Delivered
 
 SLACK_S = 5.0
 """How much longer than the requested wait an answer may take."""
-LONGEST_ANSWER_MS = 20_000
+MAX_CALL_WAIT_MS = 20_000
 """Longest wait of one call, since proxies cut calls that are silent for a minute."""
 
 
@@ -102,9 +102,9 @@ class PullLog:
         """Pull messages; see `PullConsumer.pull`. With `wait_only`, set `available` instead,
         unless the broker is of an earlier release."""
         while True:
-            asked_ms = min(wait_ms, LONGEST_ANSWER_MS)
-            wait_ms -= asked_ms
-            found = await self._receive(max_messages, max_bytes, asked_ms, wait_only)
+            call_wait_ms = min(wait_ms, MAX_CALL_WAIT_MS)
+            wait_ms -= call_wait_ms
+            found = await self._receive(max_messages, max_bytes, call_wait_ms, wait_only)
             if found or self.available or self.at_end or wait_ms <= 0:
                 return found
 
@@ -151,7 +151,7 @@ class PullLog:
 
     def _messages(self, delivery: pb.Delivery, cluster: int) -> Iterable[Message]:
         _, client_part = parse_prefix(memoryview(delivery.entry))
-        view, meant = opened_delivery(
+        view, indexes = parse_delivery(
             client_part,
             Delivered(
                 delivery.ledger_id,
@@ -169,19 +169,19 @@ class PullLog:
             delivery.ledger_id,
             delivery.entry_id,
             view,
-            meant,
+            indexes,
             delivery.redelivery_count,
             delivery.epoch,
             cluster=cluster,
         )
-        return [Message(entry, index) for index in meant]
+        return [Message(entry, index) for index in indexes]
 
-    async def settle(self, told: Settlement) -> None:
+    async def settle(self, settlement: Settlement) -> None:
         """Settle messages; returns when acknowledgements are durable. Raises the broker's error."""
         try:
             await self._calls.call(
                 "Settle",
-                partial(self._settle_request, told),
+                partial(self._settle_request, settlement),
                 _settled,
                 answer_s=SLACK_S,
                 patience_s=self._connections.settings.operation_timeout_s,
@@ -191,7 +191,7 @@ class PullLog:
             if self._pulled_at in (None, self._connections.sites.cluster_of(self._topic.full)):
                 raise
 
-    def _settle_request(self, told: Settlement, relay: bool) -> bytes:
+    def _settle_request(self, settlement: Settlement, relay: bool) -> bytes:
         """Leaves out the ids of other clusters, which belong to other messages in this one."""
         cluster = self._connections.sites.cluster_of(self._topic.full)
 
@@ -203,18 +203,20 @@ class PullLog:
             subscription=self._options.subscription_name,
             type=self._options.open_request().type,
             consumer_name=self._options.consumer_name,
-            individual=positions(told.acknowledge),
-            extend=positions(told.extend),
-            lease_ms=told.lease_ms,
-            close=told.close,
+            individual=positions(settlement.acknowledge),
+            extend=positions(settlement.extend),
+            lease_ms=settlement.lease_ms,
+            close=settlement.close,
             relay=relay,
         )
-        if (last := told.cumulative) is not None and cluster_of(last) == cluster:
+        if (last := settlement.cumulative) is not None and cluster_of(last) == cluster:
             request.cumulative.CopyFrom(cumulative_position(last))
-        for delay_ms, failed in told.negative.items():
-            request.negative.add(positions=positions(failed), delay_ms=delay_ms, reason=told.reason)
-        if told.unused:
-            request.negative.add(positions=positions(told.unused), uncounted=True)
+        for delay_ms, failed in settlement.negative.items():
+            request.negative.add(
+                positions=positions(failed), delay_ms=delay_ms, reason=settlement.reason
+            )
+        if settlement.unused:
+            request.negative.add(positions=positions(settlement.unused), uncounted=True)
         return request.SerializeToString()
 
     async def leave(self) -> None:

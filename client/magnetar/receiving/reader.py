@@ -70,7 +70,7 @@ class Reader(ConsumerLink, Closable):
 
     async def last_message_id(self) -> MessageId | None:
         """The id of the topic's last message; None if the topic is empty."""
-        reply = await self._ask(
+        reply = await self._request(
             lambda request, request_id: setattr(request, "last_message_id_request", request_id)
         )
         last = reply.last_message_id
@@ -131,7 +131,7 @@ class Reader(ConsumerLink, Closable):
         self._time_seek = seek if seek.publish_time_ms else None
         self._start, self._start_inclusive = _start_of(where), inclusive
         try:
-            await self._ask(lambda request, request_id: put_seek(request, request_id, seek))
+            await self._request(lambda request, request_id: put_seek(request, request_id, seek))
         except MagnetarError:
             self._start, self._start_inclusive, self._time_seek = before
             raise
@@ -142,7 +142,7 @@ class Reader(ConsumerLink, Closable):
     async def close(self) -> None:
         """Stop reading; closing twice is fine."""
         if self._end is None:
-            await self._say(lambda request: setattr(request, "close", True))
+            await self._send_last_frame(lambda request: setattr(request, "close", True))
         await self._stop()
 
     def __aiter__(self) -> Reader:
@@ -188,17 +188,17 @@ class Reader(ConsumerLink, Closable):
             opening.initial_position = initial_position_of(self._start)
         return opening
 
-    def _not_above(self) -> tuple[int, int, int] | None:
-        return self._queue.last_handed_out or self._begins_behind()
+    def _skip_through(self) -> tuple[int, int, int] | None:
+        return self._queue.last_handed_out or self._start_after()
 
-    def _begins_behind(self) -> tuple[int, int, int] | None:
+    def _start_after(self) -> tuple[int, int, int] | None:
         start = self._start
         if not isinstance(start, MessageId) or start.batch_index < 0:
             return None
         index = start.batch_index - (1 if self._start_inclusive else 0)
         return start.ledger_id, start.entry_id, index
 
-    def _linked_again(self) -> None:
+    def _on_reconnected(self) -> None:
         # A link cannot be opened at a time: seek again unless something was read since.
         seek = self._time_seek
         if seek is not None and self._queue.last_handed_out is None:
@@ -208,7 +208,7 @@ class Reader(ConsumerLink, Closable):
     def _fill(self, request: pb.ConsumeRequest) -> bool:
         return False
 
-    def _answered(self, done: pb.RequestDone) -> None:
+    def _on_request_done(self, done: pb.RequestDone) -> None:
         """Readers acknowledge nothing."""
 
 

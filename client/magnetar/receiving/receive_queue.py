@@ -23,7 +23,7 @@ Position = tuple[int, int]
 FIRST_WINDOW = 1_000
 """Messages to request before their size is known."""
 WINDOW_BYTES = 8 << 20
-LARGEST_WINDOW = 50_000
+MAX_WINDOW = 50_000
 SHARED_WINDOW_BYTES = 64 << 10
 """Minimum prefetch size of each of many queues that share a window."""
 SHARED_WINDOW = 256
@@ -31,13 +31,13 @@ SHARED_WINDOW = 256
 HELD_ENTRIES = 100_000
 """Maximum number of entries to remember. Messages of older ones may be received twice after a
 reconnect."""
-MOST_MESSAGES = (1 << 31) - 1
+MAX_PERMITS = (1 << 31) - 1
 """Maximum number of permits that a broker accepts."""
 
 
-Meant = list[int] | range
+Indexes = list[int] | range
 """Batch indexes in ascending order."""
-Refuse = Callable[[Position, EntryView, Meant], Meant]
+Refuse = Callable[[Position, EntryView, Indexes], Indexes]
 """Called with each delivery; returns the messages that may be handed out."""
 
 
@@ -45,13 +45,13 @@ Refuse = Callable[[Position, EntryView, Meant], Meant]
 class Held:
     """Bits over an entry's batch indexes."""
 
-    meant: int
+    indexes: int
     handed_out: int = 0
     given_back: int = 0
     acknowledged: int = 0
 
 
-def bits_of(indexes: Meant) -> int:
+def bits_of(indexes: Indexes) -> int:
     """The bitmap with these bits set."""
     if isinstance(indexes, range):
         return ((1 << len(indexes)) - 1) << indexes.start
@@ -61,7 +61,7 @@ def bits_of(indexes: Meant) -> int:
     return bits
 
 
-def opened_delivery(client_part: memoryview, delivered: Delivered) -> tuple[EntryView, Meant]:
+def parse_delivery(client_part: memoryview, delivered: Delivered) -> tuple[EntryView, Indexes]:
     """The entry, read by the batch indexes of its messages' ids, and which of them are meant."""
     if delivered.picked:
         cut = PickedView(client_part, delivered.picked)
@@ -76,9 +76,9 @@ def opened_delivery(client_part: memoryview, delivered: Delivered) -> tuple[Entr
 
 def check_size(messages: int | None) -> None:
     """Check a `receiver_queue_size`; raises InvalidArgument."""
-    if messages is not None and not (isinstance(messages, int) and 1 <= messages <= MOST_MESSAGES):
+    if messages is not None and not (isinstance(messages, int) and 1 <= messages <= MAX_PERMITS):
         raise InvalidArgument(
-            f"receiver_queue_size is a number from 1 to {MOST_MESSAGES}, not {messages!r}"
+            f"receiver_queue_size is a number from 1 to {MAX_PERMITS}, not {messages!r}"
         )
 
 
@@ -127,14 +127,14 @@ class ReceiveQueue:
         self.first_delivered: Position | None = None
         """Where delivery began, until something is handed out."""
 
-    def add(self, delivered: Delivered, not_above: tuple[int, int, int] | None = None) -> None:
+    def add(self, delivered: Delivered, skip_through: tuple[int, int, int] | None = None) -> None:
         """Queue a delivery; raises InvalidFrame if it is damaged.
 
         Messages up to `not_above` (ledger, entry, index) were handed out before.
         """
         prefix, client_part = parse_prefix(delivered.entry)
-        view, meant = opened_delivery(client_part, delivered)
-        self._granted -= len(meant)
+        view, indexes = parse_delivery(client_part, delivered)
+        self._granted -= len(indexes)
         if delivered.epoch > self.epoch:
             self.begin_epoch(delivered.epoch)
         elif self._new_link:
@@ -143,25 +143,25 @@ class ReceiveQueue:
         if delivered.epoch < self.epoch:
             return
         position = (delivered.ledger_id, delivered.entry_id)
-        if not_above is not None and (*position, 0) <= not_above:
-            if position < not_above[:2]:
+        if skip_through is not None and (*position, 0) <= skip_through:
+            if position < skip_through[:2]:
                 return
-            meant = [index for index in meant if index > not_above[2]]
+            indexes = [index for index in indexes if index > skip_through[2]]
         if self._holds:
-            meant = self._hold(position, meant)
+            indexes = self._hold(position, indexes)
         if self.refuse is not None:
-            meant = self.refuse(position, view, meant)
-        if not meant:
+            indexes = self.refuse(position, view, indexes)
+        if not indexes:
             return
         if self.first_delivered is None:
             self.first_delivered = position
-        self._follow_size(view)
+        self._adapt_window(view)
         entry = ReceivedEntry(
             self.topic_name,
             self._partition,
             *position,
             view,
-            meant,
+            indexes,
             delivered.redelivery_count,
             delivered.epoch,
             int.from_bytes(delivered.suspects, "little"),
@@ -176,10 +176,10 @@ class ReceiveQueue:
 
     def _append(self, entry: ReceivedEntry) -> None:
         self._entries.append(entry)
-        self.count += len(entry.meant)
+        self.count += len(entry.indexes)
         self.queued_bytes += entry.view.header.uncompressed_bytes
 
-    def pass_over(self, delivered: Delivered) -> None:
+    def skip_damaged(self, delivered: Delivered) -> None:
         """An entry that cannot be read used up permits all the same: those its header tells of,
         or, when not even that can be read, all there were."""
         try:
@@ -195,46 +195,46 @@ class ReceiveQueue:
         if not self.count:
             return None
         entry = self._entries[0]
-        if entry.next_index == len(entry.meant):
+        if entry.next_index == len(entry.indexes):
             entry = self._first()
         at = entry.next_index
         entry.next_index = at + 1
         self.count -= 1
-        if entry.next_index == len(entry.meant):
+        if entry.next_index == len(entry.indexes):
             self._hand_out_rest(self._entries.popleft())
-        return Message(entry, entry.meant[at])
+        return Message(entry, entry.indexes[at])
 
     def pop_many(
-        self, most: int, most_bytes: int | None = None, *, at_least_one: bool = True
+        self, max_messages: int, max_bytes: int | None = None, *, at_least_one: bool = True
     ) -> list[Message]:
         """Up to `most` messages. With a limit in bytes, one message is returned in any case."""
         found: list[Message] = []
-        while self.count and most > 0:
+        while self.count and max_messages > 0:
             entry = self._first()
             if entry.last_chance:
                 if found or not at_least_one:
                     break
-                most = 1
-            at, stop = entry.next_index, min(len(entry.meant), entry.next_index + most)
-            if most_bytes is not None:
-                fitting, most_bytes = _fitting(
-                    entry, at, stop, most_bytes, at_least_one and not found
+                max_messages = 1
+            at, stop = entry.next_index, min(len(entry.indexes), entry.next_index + max_messages)
+            if max_bytes is not None:
+                fitting, max_bytes = _fitting(
+                    entry, at, stop, max_bytes, at_least_one and not found
                 )
                 if fitting == at:
                     break
                 stop = fitting
-            found += [Message(entry, index) for index in entry.meant[at:stop]]
+            found += [Message(entry, index) for index in entry.indexes[at:stop]]
             entry.next_index = stop
             self.count -= stop - at
-            most -= stop - at
-            if stop == len(entry.meant):
+            max_messages -= stop - at
+            if stop == len(entry.indexes):
                 self._hand_out_rest(self._entries.popleft())
         return found
 
     def _first(self) -> ReceivedEntry:
         """The entry with the next message; there is one."""
         entry = self._entries[0]
-        while entry.next_index == len(entry.meant):  # the rest of it was withdrawn
+        while entry.next_index == len(entry.indexes):  # the rest of it was withdrawn
             self._hand_out_rest(self._entries.popleft())
             entry = self._entries[0]
         return entry
@@ -242,10 +242,10 @@ class ReceiveQueue:
     def withdraw(self, entry: ReceivedEntry, bits: int) -> int:
         """Remove these messages from the queue; returns those that were still queued."""
         at = entry.next_index
-        left = [index for index in entry.meant[at:] if not bits >> index & 1]
-        found = bits_of(entry.meant[at:]) & bits
+        left = [index for index in entry.indexes[at:] if not bits >> index & 1]
+        found = bits_of(entry.indexes[at:]) & bits
         if found:
-            entry.meant = [*entry.meant[:at], *left]
+            entry.indexes = [*entry.indexes[:at], *left]
             self.count -= found.bit_count()
             self.given_back(entry.position, found)
         return found
@@ -266,11 +266,11 @@ class ReceiveQueue:
             if entry.position <= position:
                 bits = self.withdraw(entry, -1 if entry.position < position else (2 << index) - 1)
                 self.acknowledged(entry.position, bits)
-            if entry.next_index == len(entry.meant):
+            if entry.next_index == len(entry.indexes):
                 self._hand_out_rest(entry)
-        self._drop(lambda entry: entry.next_index == len(entry.meant))
+        self._drop(lambda entry: entry.next_index == len(entry.indexes))
 
-    def in_hand(self) -> dict[Position, int]:
+    def unacknowledged(self) -> dict[Position, int]:
         """What was handed out and is neither durably acknowledged nor given back, once
         everything queued was withdrawn."""
         return {
@@ -285,7 +285,7 @@ class ReceiveQueue:
         return self.count > 0 and self._first().last_chance
 
     @property
-    def anything_in_hand(self) -> bool:
+    def has_unacknowledged(self) -> bool:
         """Whether the user has messages that are neither durably acknowledged nor given back."""
         if self._entries:
             self._mark_handed_out(self._entries[0])
@@ -297,13 +297,13 @@ class ReceiveQueue:
             del self._out[position]
         return False
 
-    def share_window(self, queues: int, least: int) -> None:
+    def share_window(self, queues: int, min_window: int) -> None:
         """This is one of so many queues that together fetch ahead what one would, but each has
         a window of at least so many messages."""
         if self._fixed_window is not None:
-            self._window = max(self._fixed_window // queues, min(least, self._fixed_window))
+            self._window = max(self._fixed_window // queues, min(min_window, self._fixed_window))
         elif queues > self._queues:
-            self._window = max(self._window * self._queues // queues, least)
+            self._window = max(self._window * self._queues // queues, min_window)
         self._queues = queues
 
     def due_permits(self) -> int:
@@ -331,8 +331,8 @@ class ReceiveQueue:
         held = self._held.get(position)
         if held is None:
             return
-        held.acknowledged |= held.meant if bits is None else bits
-        if not held.meant & ~held.acknowledged:
+        held.acknowledged |= held.indexes if bits is None else bits
+        if not held.indexes & ~held.acknowledged:
             del self._held[position]
             self._out.pop(position, None)
 
@@ -369,7 +369,7 @@ class ReceiveQueue:
             self._mark_handed_out(entry)
         for entry in self._entries:
             if (held := self._held.get(entry.position)) is not None:
-                held.handed_out &= ~bits_of(entry.meant[entry.next_index :])
+                held.handed_out &= ~bits_of(entry.indexes[entry.next_index :])
         self.last_handed_out = self.resume_after
         self._drop(lambda _: True)
         for held in self._held.values():
@@ -383,7 +383,7 @@ class ReceiveQueue:
         """The last message handed out, for readers; partly read entries included."""
         if self._entries and self._entries[0].next_index:
             entry = self._entries[0]
-            return (*entry.position, entry.meant[entry.next_index - 1])
+            return (*entry.position, entry.indexes[entry.next_index - 1])
         return self.last_handed_out
 
     def _drop(self, unwanted: Callable[[ReceivedEntry], bool]) -> None:
@@ -391,10 +391,10 @@ class ReceiveQueue:
         if not self._entries:
             self._last_suspects = None
         self.queued_bytes = sum(entry.view.header.uncompressed_bytes for entry in self._entries)
-        self.count = sum(len(entry.meant) - entry.next_index for entry in self._entries)
+        self.count = sum(len(entry.indexes) - entry.next_index for entry in self._entries)
 
-    def _hold(self, position: Position, meant: Meant) -> Meant:
-        bits = bits_of(meant)
+    def _hold(self, position: Position, indexes: Indexes) -> Indexes:
+        bits = bits_of(indexes)
         held = self._held.get(position)
         if held is None:
             if len(self._held) >= HELD_ENTRIES:
@@ -402,14 +402,14 @@ class ReceiveQueue:
                 del self._held[oldest]
                 self._out.pop(oldest, None)
             self._held[position] = Held(bits)
-            return meant
-        in_hand = held.handed_out & ~held.given_back
+            return indexes
+        unacknowledged = held.handed_out & ~held.given_back
         held.given_back &= ~bits
-        held.handed_out &= ~bits | in_hand
-        held.meant |= bits
-        if bits & in_hand:
-            return [index for index in meant if not in_hand >> index & 1]
-        return meant
+        held.handed_out &= ~bits | unacknowledged
+        held.indexes |= bits
+        if bits & unacknowledged:
+            return [index for index in indexes if not unacknowledged >> index & 1]
+        return indexes
 
     @property
     def has_suspects(self) -> bool:
@@ -421,20 +421,20 @@ class ReceiveQueue:
             self._last_suspects = None
         self.queued_bytes -= entry.view.header.uncompressed_bytes
         if entry.next_index:
-            self.last_handed_out = (*entry.position, entry.meant[entry.next_index - 1])
+            self.last_handed_out = (*entry.position, entry.indexes[entry.next_index - 1])
         self._mark_handed_out(entry)
 
     def _mark_handed_out(self, entry: ReceivedEntry) -> None:
         held = self._held.get(entry.position)
         if held is not None:
-            held.handed_out |= bits_of(entry.meant[: entry.next_index])
+            held.handed_out |= bits_of(entry.indexes[: entry.next_index])
             self._out[entry.position] = None
 
-    def _follow_size(self, view: EntryView) -> None:
+    def _adapt_window(self, view: EntryView) -> None:
         if self._fixed_window is None:
             size = (view.header.uncompressed_bytes + view.header.properties_bytes) // view.count
             window_bytes = max(WINDOW_BYTES // self._queues, SHARED_WINDOW_BYTES)
-            largest = max(LARGEST_WINDOW // self._queues, SHARED_WINDOW)
+            largest = max(MAX_WINDOW // self._queues, SHARED_WINDOW)
             window = min(max(window_bytes // (size + 32), 1), largest)
             self._window = (self._window + window + 1) // 2
 
@@ -444,12 +444,12 @@ def _ignore() -> None:
 
 
 def _fitting(
-    entry: ReceivedEntry, at: int, stop: int, most_bytes: int, one_in_any_case: bool
+    entry: ReceivedEntry, at: int, stop: int, max_bytes: int, at_least_one: bool
 ) -> tuple[int, int]:
     """Where to stop between `at` and `stop`, and how many bytes are left then."""
     for place in range(at, stop):
-        size = entry.view.message_bytes(entry.meant[place])
-        if size > most_bytes and not (one_in_any_case and place == at):
-            return place, most_bytes
-        most_bytes = max(most_bytes - size, 0)
-    return stop, most_bytes
+        size = entry.view.message_bytes(entry.indexes[place])
+        if size > max_bytes and not (at_least_one and place == at):
+            return place, max_bytes
+        max_bytes = max(max_bytes - size, 0)
+    return stop, max_bytes

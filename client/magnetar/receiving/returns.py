@@ -12,8 +12,8 @@ from magnetar.entry import EntryView
 from magnetar.message import Message
 from magnetar.receiving.failed_keys import FailedKeys
 from magnetar.receiving.keyed_queue import KeyedQueue, key_of
-from magnetar.receiving.negative_acknowledgements import UNTRIED, NegativeAcknowledger, Terms
-from magnetar.receiving.receive_queue import Meant, Position, ReceiveQueue, bits_of
+from magnetar.receiving.negative_acknowledgements import UNPROCESSED, NegativeAcknowledger, Terms
+from magnetar.receiving.receive_queue import Indexes, Position, ReceiveQueue, bits_of
 from magnetar.wire import broker_pb2 as pb
 
 
@@ -60,62 +60,62 @@ class Returns:
         if key is not None:
             self._failed_keys.add(key, (*message.entry.position, message.index))
             self._queue.refuse = self._refuse
-            self._add_withdrawn(self._keyed_queue.withdraw_behind(message))
+            self._add_withdrawn(self._keyed_queue.withdraw_after(message))
 
     def fill(self, request: pb.ConsumeRequest, request_id: int) -> None:
         """Put as much into the request as fits."""
         self._last_sent = request_id
         self._negatives.fill(request, request_id)
         if not self._negatives.sendable:
-            self._failed_keys.told(request_id)
+            self._failed_keys.sent(request_id)
 
-    def answered(self, request_id: int) -> None:
+    def confirmed(self, request_id: int) -> None:
         """The broker has handled this request."""
         if request_id == self._last_sent:
             self._last_known = request_id
         if self._failed_keys:
-            self._failed_keys.answered(request_id)
-            self._follow_refusals()
+            self._failed_keys.confirmed(request_id)
+            self._update_filter()
 
     def link_lost(self) -> None:
         """There will be no answer to the last request."""
         self._last_known = self._last_sent
 
-    def send_again(self, left_here: Mapping[Position, int]) -> None:
+    def send_again(self, not_redelivered: Mapping[Position, int]) -> None:
         """On a new connection: the broker delivers everything again, except what it `left_here`."""
-        self._negatives.link_lost(left_here)
+        self._negatives.link_lost(not_redelivered)
         self._failed_keys.clear()
-        self._follow_refusals()
+        self._update_filter()
 
     def forget(self) -> None:
         """Give nothing back, after a seek or at the end."""
         self._negatives.forget()
         self._failed_keys.clear()
-        self._follow_refusals()
+        self._update_filter()
 
     def _add_withdrawn(self, withdrawn: Mapping[Position, int]) -> None:
         for position, bits in withdrawn.items():
-            self._negatives.add(position, bits, UNTRIED)
+            self._negatives.add(position, bits, UNPROCESSED)
 
-    def _refuse(self, position: Position, view: EntryView, meant: Meant) -> Meant:
+    def _refuse(self, position: Position, view: EntryView, indexes: Indexes) -> Indexes:
         """Select the messages of a delivery that the user may receive; give back the others."""
         kept = dict[int, Terms]()
-        for terms, bits in self._negatives.take_kept(position, bits_of(meant)):
-            kept |= {index: terms for index in meant if bits >> index & 1}
+        for terms, bits in self._negatives.take_kept(position, bits_of(indexes)):
+            kept |= {index: terms for index in indexes if bits >> index & 1}
         wanted = []
-        for index in meant:
+        for index in indexes:
             key = key_of(view, index) if self._keyed_queue is not None else None
             if (terms_kept := kept.get(index)) is not None:
                 self.add(position, 1 << index, terms_kept)
                 if key is not None:
                     self._failed_keys.add(key, (*position, index))
             elif self._failed_keys.refuses(key, (*position, index)):
-                self.add(position, 1 << index, UNTRIED)
+                self.add(position, 1 << index, UNPROCESSED)
             else:
                 wanted.append(index)
-        self._follow_refusals()
+        self._update_filter()
         return wanted
 
-    def _follow_refusals(self) -> None:
+    def _update_filter(self) -> None:
         needed = self._negatives.keeps or bool(self._failed_keys)
         self._queue.refuse = self._refuse if needed else None

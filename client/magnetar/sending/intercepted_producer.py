@@ -45,7 +45,7 @@ class Intercepting(Sending):
     ) -> Ticket:
         """See Producer."""
         properties = with_clusters(properties, replication_clusters)
-        message = self._changed(
+        message = self._intercept(
             OutgoingMessage(
                 content,
                 properties,
@@ -79,7 +79,7 @@ class Intercepting(Sending):
         properties = with_clusters(properties, replication_clusters)
         tickets = []
         for content in contents:
-            message = self._changed(
+            message = self._intercept(
                 OutgoingMessage(
                     content,
                     properties,
@@ -100,7 +100,7 @@ class Intercepting(Sending):
                     await self.ready()
         return PartitionedTickets(tickets)
 
-    def _changed(self, message: OutgoingMessage) -> OutgoingMessage:
+    def _intercept(self, message: OutgoingMessage) -> OutgoingMessage:
         return self.interceptors.before_send(self.topic, message)
 
     def _send(self, message: OutgoingMessage) -> Ticket:
@@ -135,7 +135,7 @@ class InterceptedPartitionedProducer(Intercepting, PartitionedProducer):
 Sender = TypeVar("Sender", Producer, PartitionedProducer)
 
 
-def observed(producer: Sender, chain: Sequence[ProducerInterceptor]) -> Sender:
+def with_interceptors(producer: Sender, chain: Sequence[ProducerInterceptor]) -> Sender:
     """Attach interceptors to a producer of these classes before it is opened."""
     if isinstance(producer, Intercepting):
         producer.interceptors = ProducerInterceptors(chain)

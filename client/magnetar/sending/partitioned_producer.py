@@ -29,13 +29,13 @@ from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.batch import OVERHEAD_BYTES
 from magnetar.sending.partitioned_tickets import PartitionedTickets
 from magnetar.sending.producer import Producer, as_bytes
-from magnetar.sending.producer_core import ROOM_SHARE
-from magnetar.sending.routing import MessageRouter, RoundRobin, chosen, first_partitions, hash_of
+from magnetar.sending.producer_core import READY_FRACTION
+from magnetar.sending.routing import MessageRouter, RoundRobin, first_partitions, hash_of, route
 from magnetar.sending.ticket import Ticket, Tickets
 from magnetar.sending.topic_schedule import TopicSchedule
 from magnetar.topic import TopicName
 
-OPENED_AT_ONCE: Final = 16
+MAX_CONCURRENT_OPENS: Final = 16
 PIECE_BYTES: Final = 1 << 20
 """Bytes that `send_many` queues before it checks again how much is pending."""
 
@@ -54,7 +54,7 @@ class Routing:
     repeatable: bool = False
     """Route the same messages to the same partitions again, because sequence ids are in use."""
     batching: bool = True
-    one_first: bool = False
+    exclusive: bool = False
     """Open the first partition before the others: its owner has the exclusive topic."""
 
 
@@ -89,13 +89,13 @@ class PartitionedProducer(Closable):
         self._router = routing.router
         self._hash = hash_of(routing.hashing)
         self._opened_partitions = partitions
-        self._one_first = routing.one_first
+        self._exclusive = routing.exclusive
         self._name = producer_name
         self._repeatable = routing.repeatable
         self._kept_partitions = 0
         """For messages that may be repeated; 0 without a name."""
         self._warned = False
-        self._turns: RoundRobin | None = None
+        self._round_robin: RoundRobin | None = None
         self._single = -1
         if routing.mode is PartitionsRoutingMode.UseSinglePartition:
             self._single = (
@@ -105,14 +105,14 @@ class PartitionedProducer(Closable):
             )
         else:
             first = 0 if routing.repeatable else connections.random.randrange(partitions)
-            self._turns = RoundRobin(first, even=routing.repeatable)
+            self._round_robin = RoundRobin(first, even=routing.repeatable)
             if not routing.batching and not routing.repeatable:
-                self._turns.run_messages = 1
+                self._round_robin.run_messages = 1
         self._producers: tuple[Producer, ...] = ()
-        self._most_bytes = max_pending_bytes
-        self._room_bytes = max_pending_bytes
+        self._max_pending_bytes = max_pending_bytes
+        self._free_bytes = max_pending_bytes
         """Queue space known to be free; recalculated when it is used up."""
-        self._for_room = Waiters()
+        self._space_waiters = Waiters()
         self._growing: asyncio.Task[None] | None = None
         self._unwatch: Callable[[], None] | None = None
         self._end: MagnetarError | None = None
@@ -204,12 +204,12 @@ class PartitionedProducer(Closable):
             properties = with_clusters(properties, replication_clusters)
         if self._end is not None:
             raise self._end
-        if self._room_bytes <= 0:
-            self._find_room()
-        turns = None
+        if self._free_bytes <= 0:
+            self._check_space()
+        round_robin = None
         count = self._partitions_for(numbered=sequence_id is not None)
         if self._router is not None:
-            number = chosen(
+            number = route(
                 self._router,
                 OutgoingMessage(content, properties, partition_key, ordering_key, sequence_id, tag),
                 count,
@@ -221,9 +221,9 @@ class PartitionedProducer(Closable):
         elif sequence_id is not None:
             number = sequence_id % count
         else:
-            turns = self._turns
-            assert turns is not None
-            number = turns.partition(count)
+            round_robin = self._round_robin
+            assert round_robin is not None
+            number = round_robin.partition(count)
         producer = self._producers[number]
         before = producer.pending_bytes
         ticket = producer.send(
@@ -239,17 +239,17 @@ class PartitionedProducer(Closable):
             time_to_live,
         )
         size_bytes = producer.pending_bytes - before
-        self._room_bytes -= size_bytes
-        if turns is not None:
-            turns.sent(size_bytes, ticket)
+        self._free_bytes -= size_bytes
+        if round_robin is not None:
+            round_robin.sent(size_bytes, ticket)
         return ticket
 
     def send_batch(self, batch: bytes) -> Tickets:
         """See `Producer.send_batch`; the first message decides the partition."""
         if self._end is not None:
             raise self._end
-        if self._room_bytes <= 0:
-            self._find_room()
+        if self._free_bytes <= 0:
+            self._check_space()
         view = EntryView(batch, verify=False)
         message = OutgoingMessage(
             view.payload(0),
@@ -261,7 +261,7 @@ class PartitionedProducer(Closable):
         )
         count = self._partitions_for(numbered=True)
         if self._router is not None:
-            number = chosen(self._router, message, count)
+            number = route(self._router, message, count)
         elif message.partition_key is not None:
             number = self._hash(message.partition_key) % count
         else:
@@ -269,7 +269,7 @@ class PartitionedProducer(Closable):
         producer = self._producers[number]
         before = producer.pending_bytes
         tickets = producer.send_batch(batch)
-        self._room_bytes -= producer.pending_bytes - before
+        self._free_bytes -= producer.pending_bytes - before
         return tickets
 
     async def ready(self) -> None:
@@ -278,9 +278,9 @@ class PartitionedProducer(Closable):
         while True:
             if self._end is not None:
                 raise self._end
-            if self._has_room:
+            if self._has_space:
                 break
-            await self._for_room.wait()
+            await self._space_waiters.wait()
         # One partition may have refused for itself.
         for producer in self._producers:
             if not producer.closed:
@@ -309,7 +309,7 @@ class PartitionedProducer(Closable):
             raise self._end
         if set(map(type, contents)) - {bytes}:
             contents = [as_bytes(content) for content in contents]
-        given: dict[str, Any] = {
+        options: dict[str, Any] = {
             "properties": properties,
             "partition_key": partition_key,
             "ordering_key": ordering_key,
@@ -321,26 +321,26 @@ class PartitionedProducer(Closable):
         }
         if self._router is not None:
             return PartitionedTickets(
-                [await self._send_waiting(content, given) for content in contents]
+                [await self._send_waiting(content, options) for content in contents]
             )
         count = self._partitions_for(numbered=False)
-        turns, single = self._turns, self._single_of(count)
+        round_robin, single = self._round_robin, self._single_of(count)
         if partition_key is not None:
-            turns, single = None, self._hash(partition_key) % count
+            round_robin, single = None, self._hash(partition_key) % count
         ends = list(accumulate([len(content) + OVERHEAD_BYTES for content in contents]))
-        run_messages = 0 if turns is None else turns.begin_many(len(contents), count)
+        run_messages = 0 if round_robin is None else round_robin.begin_many(len(contents), count)
         pieces: list[Tickets] = []
         at = before = 0
         while at < len(contents):
             number, left = single, len(contents)
-            if turns is not None:
-                number, left = turns.run(run_messages, self._partitions_for(numbered=False))
+            if round_robin is not None:
+                number, left = round_robin.run(run_messages, self._partitions_for(numbered=False))
             stop = min(bisect_right(ends, before + PIECE_BYTES, at), at + left)
             stop = max(stop, at + 1)
-            await self._make_room(ends[stop - 1] - before)
-            if turns is not None:
-                turns.sent_many(stop - at)
-            pieces.append(await self._producers[number].send_many(contents[at:stop], **given))
+            await self._wait_for_space(ends[stop - 1] - before)
+            if round_robin is not None:
+                round_robin.sent_many(stop - at)
+            pieces.append(await self._producers[number].send_many(contents[at:stop], **options))
             at, before = stop, ends[stop - 1]
         return PartitionedTickets(pieces)
 
@@ -384,7 +384,7 @@ class PartitionedProducer(Closable):
         try:
             await all_done([one.close() for one in self._producers])
         finally:
-            self._for_room.wake()
+            self._space_waiters.wake()
 
     # Its partitions.
 
@@ -395,7 +395,7 @@ class PartitionedProducer(Closable):
             self._kept_partitions = first_partitions(
                 [one._first_partitions for one in self._producers]
             )
-        self._unwatch = self._watches.by_name(self._topic, self._seen)
+        self._unwatch = self._watches.by_name(self._topic, self._on_partition_count)
 
     def _partitions_for(self, *, numbered: bool) -> int:
         """The number of partitions among which a message is routed."""
@@ -426,25 +426,25 @@ class PartitionedProducer(Closable):
         ]
         for producer in made:
             producer._topic_partitions = partitions if self._name else 0
-        room = asyncio.Semaphore(OPENED_AT_ONCE)
+        semaphore = asyncio.Semaphore(MAX_CONCURRENT_OPENS)
 
         async def open_one(producer: Producer) -> None:
-            async with room:
+            async with semaphore:
                 await producer.open(deadline_s)
 
         try:
-            if self._one_first:
+            if self._exclusive:
                 await made[0].open(deadline_s)
-            await all_done([open_one(producer) for producer in made[self._one_first :]])
+            await all_done([open_one(producer) for producer in made[self._exclusive :]])
         except BaseException:
             with suppress(MagnetarError):
                 await all_done([producer.close() for producer in made])
             raise
         for producer in made:
-            producer.on_settled = self._for_room.wake
+            producer.on_settled = self._space_waiters.wake
         self._producers = (*self._producers, *made)
 
-    def _seen(self, partitions: int | None) -> None:
+    def _on_partition_count(self, partitions: int | None) -> None:
         if partitions is None or partitions <= self._wanted or self._end is not None:
             return
         self._wanted = partitions
@@ -468,33 +468,33 @@ class PartitionedProducer(Closable):
     # Its room.
 
     @property
-    def _has_room(self) -> bool:
-        return self.pending_bytes <= self._most_bytes * ROOM_SHARE
+    def _has_space(self) -> bool:
+        return self.pending_bytes <= self._max_pending_bytes * READY_FRACTION
 
-    def _find_room(self) -> None:
+    def _check_space(self) -> None:
         """Raise ProducerQueueFull if there is no room."""
         pending = self.pending_bytes
-        self._room_bytes = self._most_bytes - pending
-        if self._room_bytes <= 0:
+        self._free_bytes = self._max_pending_bytes - pending
+        if self._free_bytes <= 0:
             raise ProducerQueueFull(
                 f"{pending} bytes are already queued; await ready() or use send_many()"
             )
 
-    async def _make_room(self, size: int) -> None:
+    async def _wait_for_space(self, size: int) -> None:
         """Wait until this many bytes fit into the queue; raises what ended this producer."""
         while True:
             if self._end is not None:
                 raise self._end
             pending = self.pending_bytes
-            if not pending or pending + size <= self._most_bytes:
-                self._room_bytes = self._most_bytes - pending - size
+            if not pending or pending + size <= self._max_pending_bytes:
+                self._free_bytes = self._max_pending_bytes - pending - size
                 return
-            await self._for_room.wait()
+            await self._space_waiters.wait()
 
-    async def _send_waiting(self, content: bytes, given: Mapping[str, Any]) -> Ticket:
+    async def _send_waiting(self, content: bytes, options: Mapping[str, Any]) -> Ticket:
         while True:
             try:
-                return self.send(content, **given)
+                return self.send(content, **options)
             except ProducerQueueFull:
                 await self.ready()
 

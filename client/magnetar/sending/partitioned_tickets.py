@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from magnetar.sending.ticket import Located, Ticket, Tickets
+from magnetar.sending.ticket import MessageRange, Ticket, Tickets
 
 
 class PartitionedTickets(Tickets):
@@ -30,6 +30,6 @@ class PartitionedTickets(Tickets):
             else:
                 yield from piece
 
-    def _located(self) -> Iterator[Located]:
+    def _located(self) -> Iterator[MessageRange]:
         for piece in self._pieces:
             yield from piece._located()

@@ -32,9 +32,9 @@ from magnetar.links.kept_link import KeptLink
 from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.batch import Batch, Options, StoredPart
 from magnetar.sending.failures import Failures
-from magnetar.sending.producer_core import ProducerCore, because
+from magnetar.sending.producer_core import ProducerCore, reason_suffix
 from magnetar.sending.send_options import options_of
-from magnetar.sending.ticket import Ticket, Tickets, announce, settled
+from magnetar.sending.ticket import Ticket, Tickets, notify_waiters, settled
 from magnetar.sending.topic_schedule import TopicSchedule
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
@@ -75,9 +75,9 @@ class Producer(KeptLink, Closable):
         """Why the broker refused the last attempt to reconnect."""
         self._held_up: NotEnoughBookies | None = None
         """Why the broker cannot store messages at the moment."""
-        self._for_room = Waiters()
+        self._space_waiters = Waiters()
         self._failures = Failures()
-        self._leaving = self._goodbye_sent = False
+        self._close_requested = self._close_sent = False
         self.on_settled: Callable[[], None] | None = None
         """Called when messages were settled, so that there may be room in the queue."""
 
@@ -200,10 +200,10 @@ class Producer(KeptLink, Closable):
     async def ready(self) -> None:
         """Wait until `send()` has room for the message it refused; raises the error that ended this
         producer."""
-        while not self._core.has_room:
+        while not self._core.has_space:
             if self._end is not None:
                 raise self._end
-            await self._for_room.wait()
+            await self._space_waiters.wait()
 
     async def send_many(
         self,
@@ -263,7 +263,7 @@ class Producer(KeptLink, Closable):
             if self._waker is not None:
                 self._wake()
             if at < count:
-                await self._for_room.wait()
+                await self._space_waiters.wait()
         return Tickets(parts, self._partition)
 
     async def _add_waiting(self, content: bytes, options: Options) -> Batch:
@@ -273,7 +273,7 @@ class Producer(KeptLink, Closable):
             try:
                 batch = self._core.add(content, options, None)
             except ProducerQueueFull:
-                await self._for_room.wait()
+                await self._space_waiters.wait()
             else:
                 if self._waker is not None:
                     self._wake()
@@ -353,13 +353,13 @@ class Producer(KeptLink, Closable):
         except TimeoutError:
             error = OperationTimeout(
                 f"closed with messages that were not acknowledged within {limit_s:g} s; they"
-                " may or may not be stored" + because(self._held_up)
+                " may or may not be stored" + reason_suffix(self._held_up)
             )
             error.__cause__ = self._busy or self._held_up
-            self._tell(self._core.fail_all(error))
+            self._report_settled(self._core.fail_all(error))
             return
         if self._end is None and self._stream is not None:
-            await self._say_goodbye()
+            await self._send_close()
 
     # How it keeps its link.
 
@@ -433,9 +433,9 @@ class Producer(KeptLink, Closable):
         return self._core.acknowledged_messages
 
     def _said_goodbye(self, _error: MagnetarError) -> bool:
-        if self._goodbye_sent:
+        if self._close_sent:
             self._parted.set()
-        return self._goodbye_sent
+        return self._close_sent
 
     def _drop_link(self) -> None:
         if self._stream is not None:
@@ -458,7 +458,7 @@ class Producer(KeptLink, Closable):
                 await asyncio.wait(
                     {connecting}, timeout=1.0 if left_s is None else max(min(left_s, 1.0), 0.0)
                 )
-                self._tell(self._core.expire(self._busy))
+                self._report_settled(self._core.expire(self._busy))
             return await connecting
         finally:
             connecting.cancel()
@@ -472,8 +472,8 @@ class Producer(KeptLink, Closable):
                     self._log_sent(batches)
                 await stream.write(encode_batches(batches))
                 continue
-            if self._leaving:
-                self._leaving, self._goodbye_sent = False, True
+            if self._close_requested:
+                self._close_requested, self._close_sent = False, True
                 await stream.write(pb.ProduceRequest(close=True).SerializeToString())
                 continue
             if self._keep_alive.taken():
@@ -502,7 +502,7 @@ class Producer(KeptLink, Closable):
             )
             expired = self._core.expire(self._held_up)
             if expired:
-                self._tell(expired)
+                self._report_settled(expired)
                 raise OperationTimeout("messages expired; reconnecting")
 
     def _receipts(self, reply: pb.ProduceReply) -> None:
@@ -533,18 +533,18 @@ class Producer(KeptLink, Closable):
             except InvalidFrame as broken:
                 raise ConnectionFailed(f"{broken}; the link is replaced") from broken
             if batch is not None:
-                self._tell([batch])
+                self._report_settled([batch])
         if reply.closed:
             self._parted.set()
 
-    def _tell(self, batches: Iterable[Batch]) -> None:
+    def _report_settled(self, batches: Iterable[Batch]) -> None:
         for batch in batches:
             if isinstance(batch.outcome, MagnetarError):
                 batch.failure = self._failures.add(
                     batch.outcome, batch.count or len(batch.payloads)
                 )
-            announce(batch)
-        self._for_room.wake()
+            notify_waiters(batch)
+        self._space_waiters.wake()
         if self.on_settled is not None:
             self.on_settled()
         self._wake()
@@ -557,9 +557,9 @@ class Producer(KeptLink, Closable):
         ):
             self._waker.set_result(None)
 
-    async def _say_goodbye(self) -> None:
+    async def _send_close(self) -> None:
         """Tell the broker that this producer is leaving; if that fails, the broker finds out."""
-        self._leaving = True
+        self._close_requested = True
         if self._waker is not None and not self._waker.done():
             self._waker.set_result(None)
         with suppress(TimeoutError):
@@ -568,7 +568,7 @@ class Producer(KeptLink, Closable):
 
     def _finish(self, error: MagnetarError) -> None:
         super()._finish(error)
-        self._tell(self._core.fail_all(error))
+        self._report_settled(self._core.fail_all(error))
         cancelled = self._task is not None and isinstance(error, AlreadyClosed)
         if cancelled and (unreported := self._failures.first) is not None:
             # The program is ending, and may never call `close`.

@@ -18,9 +18,9 @@ Create = Callable[[str], Awaitable[AnyProducer]]
 class ProducerCache:
     """Keeps at most `most` producers; closes the least recently used one to open another."""
 
-    def __init__(self, create: Create, most: int) -> None:
+    def __init__(self, create: Create, max_producers: int) -> None:
         self._create = create
-        self._most = most
+        self._max_producers = max_producers
         self._producers: OrderedDict[str, AnyProducer] = OrderedDict()
         self._opening: dict[str, asyncio.Lock] = {}
         self._closing: set[asyncio.Task[None]] = set()
@@ -73,7 +73,7 @@ class ProducerCache:
         return producer
 
     def _close_oldest(self) -> None:
-        while len(self._producers) > self._most:
+        while len(self._producers) > self._max_producers:
             topic, producer = self._producers.popitem(last=False)
             task = asyncio.get_running_loop().create_task(
                 self._close(producer), name=f"magnetar: close the producer of {topic}"

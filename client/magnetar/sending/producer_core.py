@@ -40,7 +40,7 @@ from magnetar.sending.batch import OVERHEAD_BYTES, Batch, Options, StoredPart, e
 MAX_SEQUENCE_ID = 2**63 - 1
 LINK_ERRORS = (ConnectionFailed, NotOwner, OperationTimeout)
 """Errors in a receipt after which the outcome of this batch and all later ones is unknown."""
-ROOM_SHARE = 0.5
+READY_FRACTION = 0.5
 """After the queue was full, it has room again when no more than this share is in use."""
 PACED_BATCHES_PER_S = 10
 """Under a publish rate, batches are kept small enough for this many to pass in a second."""
@@ -209,8 +209,8 @@ class ProducerCore:
         ends = [
             end + number * OVERHEAD_BYTES for number, end in enumerate(accumulate(sizes), start=1)
         ]
-        room = max(self.limits.queue_bytes - self.pending_bytes, 0)
-        fitting = bisect_right(ends, room)
+        capacity = max(self.limits.queue_bytes - self.pending_bytes, 0)
+        fitting = bisect_right(ends, capacity)
         if fitting == 0 and not self.pending_bytes:
             fitting = 1
         placed: list[tuple[Batch, int, int]] = []
@@ -225,10 +225,10 @@ class ProducerCore:
                 batch = self._new_batch(None)
             start = len(batch.payloads)
             free = self._batch_bytes - batch.size_bytes
-            most = self._batch_messages - start if self.limits.batching else 1
+            limit = self._batch_messages - start if self.limits.batching else 1
             if batch.first_sequence_id <= self._stored_before:
-                most = min(most, self._stored_before + 1 - self._upcoming(None))
-            stop = bisect_right(ends, before + free, at, min(fitting, at + most))
+                limit = min(limit, self._stored_before + 1 - self._upcoming(None))
+            stop = bisect_right(ends, before + free, at, min(fitting, at + limit))
             stop = max(stop, at + 1)
             size = ends[stop - 1] - before
             if batch.sequence_ids is not None:
@@ -285,10 +285,10 @@ class ProducerCore:
         return batch
 
     @property
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         """Whether enough of the queue is free, also for the message that was refused last."""
         return not self.pending_bytes or (
-            self.pending_bytes <= self.limits.queue_bytes * ROOM_SHARE
+            self.pending_bytes <= self.limits.queue_bytes * READY_FRACTION
             and self.pending_bytes + self._refused_bytes <= self.limits.queue_bytes
         )
 
@@ -338,9 +338,11 @@ class ProducerCore:
 
     def paced(self, messages_per_s: int, bytes_per_s: int, *, throttled: bool) -> None:
         """The topic's publish rate (0: no limit), and whether it holds this producer back."""
-        room_bytes = self.max_message_bytes - HEADER.size - len(self.producer_name.encode())
+        capacity_bytes = self.max_message_bytes - HEADER.size - len(self.producer_name.encode())
         # Half: with all columns a message takes more than the overhead that is counted for it.
-        self._batch_bytes = paced_size(min(self.limits.batch_bytes, room_bytes // 2), bytes_per_s)
+        self._batch_bytes = paced_size(
+            min(self.limits.batch_bytes, capacity_bytes // 2), bytes_per_s
+        )
         self._batch_messages = paced_size(self.limits.batch_messages, messages_per_s)
         self.publish_rate = messages_per_s, bytes_per_s
         self._free_bytes = 0
@@ -404,11 +406,11 @@ class ProducerCore:
         applies to all later batches too, so that the producer has ended.
         """
         if not self._in_flight:
-            self._check_told_before(first_sequence_id)
+            self._check_duplicate_receipt(first_sequence_id)
             return None
         batch = self._in_flight[0]
         if first_sequence_id != batch.waiting_sequence_id:
-            self._check_told_before(first_sequence_id)
+            self._check_duplicate_receipt(first_sequence_id)
             return None
         if count != batch.count - batch.already_stored:
             raise InvalidFrame(f"a receipt for {count} of {batch.count} messages")
@@ -451,7 +453,7 @@ class ProducerCore:
         return self.fail_all(
             OperationTimeout(
                 f"not acknowledged within {self.send_timeout_s:g} s; it may or may not be stored"
-                f"{because(reason)}"
+                f"{reason_suffix(reason)}"
             )
         )
 
@@ -527,16 +529,16 @@ class ProducerCore:
             self._added_up_to(batch.waiting_sequence_id - 1)
         return batch
 
-    def _check_told_before(self, first_sequence_id: int) -> None:
+    def _check_duplicate_receipt(self, first_sequence_id: int) -> None:
         if first_sequence_id > self.last_sequence_id:
             raise InvalidFrame(f"a receipt for {first_sequence_id} is not the oldest batch's")
 
 
-def paced_size(most: int, per_s: int) -> int:
+def paced_size(limit: int, per_s: int) -> int:
     """The messages or bytes of a batch under this publish rate; 0 is no limit."""
-    return min(most, math.ceil(per_s / PACED_BATCHES_PER_S)) if per_s else most
+    return min(limit, math.ceil(per_s / PACED_BATCHES_PER_S)) if per_s else limit
 
 
-def because(reason: MagnetarError | None) -> str:
+def reason_suffix(reason: MagnetarError | None) -> str:
     """The reason in parentheses, for the end of an error text."""
     return f" ({reason})" if reason is not None else ""

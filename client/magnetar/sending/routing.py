@@ -36,7 +36,7 @@ def hash_of(scheme: HashingScheme) -> Hash:
             return java_string_hash
 
 
-def chosen(router: MessageRouter, message: OutgoingMessage, partitions: int) -> int:
+def route(router: MessageRouter, message: OutgoingMessage, partitions: int) -> int:
     """Ask the user's router; raises InvalidArgument if the partition does not exist."""
     number = router(message, partitions)
     if isinstance(number, bool) or not isinstance(number, int) or not 0 <= number < partitions:

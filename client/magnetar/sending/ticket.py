@@ -11,7 +11,7 @@ from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.batch import Batch
 
-Located = tuple[Batch, int, int, int]
+MessageRange = tuple[Batch, int, int, int]
 """Consecutive messages: their batch, the first index, their number, and the partition."""
 
 
@@ -25,7 +25,7 @@ def settled(batch: Batch) -> asyncio.Future[None]:
     return future
 
 
-def announce(batch: Batch) -> None:
+def notify_waiters(batch: Batch) -> None:
     """Wake the tasks that await the batch, and call its observers."""
     future: asyncio.Future[None] | None = batch.waiter
     if future is not None and not future.done():
@@ -82,7 +82,7 @@ class Ticket:
             yield from asyncio.shield(settled(self._batch))
         return self._batch.message_id(self._partition, self._index)
 
-    def _located(self) -> Iterator[Located]:
+    def _located(self) -> Iterator[MessageRange]:
         yield self._batch, self._index, 1, self._partition
 
 
@@ -127,6 +127,6 @@ class Tickets:
             for index in range(first, first + count)
         ]
 
-    def _located(self) -> Iterator[Located]:
+    def _located(self) -> Iterator[MessageRange]:
         for batch, first, count in self._parts:
             yield batch, first, count, self._partition

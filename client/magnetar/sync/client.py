@@ -24,7 +24,7 @@ from magnetar.enums import (
 )
 from magnetar.errors import InvalidArgument
 from magnetar.handlers.handling import REQUEST_TIMEOUT_S, STOP_TIMEOUT_S
-from magnetar.handlers.listener import YIELDS
+from magnetar.handlers.listener import GENERATOR_ERROR
 from magnetar.handlers.sigterm import sigterm_event
 from magnetar.interceptors import Interceptor
 from magnetar.many_topics.multi_topic_reader import Start
@@ -102,9 +102,9 @@ class Client(Closable):
         self._admin: Admin | None = None
 
     @property
-    def _left_behind(self) -> bool:
+    def _created_before_fork(self) -> bool:
         """One that nothing was done with yet works in a forked child too."""
-        return super()._left_behind and self._client._connections.used
+        return super()._created_before_fork and self._client._connections.used
 
     @property
     def admin(self) -> Admin:
@@ -190,11 +190,11 @@ class Client(Closable):
         replicate_subscription_state_enabled: bool = False,
     ) -> Consumer:
         """See the asynchronous `subscribe`; `on_active_changed` runs in the SDK's thread."""
-        tell: OnActiveChanged | None = None
-        if (told := on_active_changed) is not None:
+        callback: OnActiveChanged | None = None
+        if (user_callback := on_active_changed) is not None:
 
-            def tell(consumer: AsyncConsumer, active: bool) -> object:
-                return told(Consumer(consumer), active)
+            def callback(consumer: AsyncConsumer, active: bool) -> object:
+                return user_callback(Consumer(consumer), active)
 
         return Consumer(
             self._run(
@@ -214,7 +214,7 @@ class Client(Closable):
                     hold_failed_keys=hold_failed_keys,
                     dead_letter_policy=dead_letter_policy,
                     batch_receive_policy=batch_receive_policy,
-                    on_active_changed=tell,
+                    on_active_changed=callback,
                     filter=filter,
                     tags=tags,
                     interceptors=interceptors,
@@ -403,14 +403,14 @@ class Client(Closable):
         if inspect.iscoroutinefunction(handler):
             return in_loop(handler)
         if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
-            raise InvalidArgument(YIELDS)
+            raise InvalidArgument(GENERATOR_ERROR)
         self._threads.append(HandlerThreads(concurrency))
         return in_thread(handler, self._threads[-1])
 
     def close(self) -> None:
         """Stop all handlers, and close everything made by this client."""
         try:
-            self._leave(self._client.close())
+            self._run_close(self._client.close())
         finally:
             for threads in self._threads:
                 threads.close()

@@ -136,7 +136,7 @@ class Consumer(Closable):
 
     def close(self) -> None:
         """Make acknowledgements durable and leave."""
-        self._leave(self._consumer.close())
+        self._run_close(self._consumer.close())
 
     def __iter__(self) -> Iterator[Message]:
         while True:

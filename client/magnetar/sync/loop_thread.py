@@ -130,20 +130,20 @@ class Blocking:
         self._process = THREAD.process
 
     @property
-    def _left_behind(self) -> bool:
+    def _created_before_fork(self) -> bool:
         """Whether this object was created before the process forked."""
         return self._process != THREAD.process
 
-    def _leave(self, closing: Coroutine[Any, Any, None]) -> None:
+    def _run_close(self, closing: Coroutine[Any, Any, None]) -> None:
         """As `_run`; nothing is left to close in a forked child, or when the program has ended."""
-        if self._left_behind or sys.is_finalizing():
+        if self._created_before_fork or sys.is_finalizing():
             closing.close()
         else:
             THREAD.run(closing)
 
     def _run(self, work: Coroutine[Any, Any, Result]) -> Result:
         """See LoopThread; raises WrongEventLoop in a forked child."""
-        if self._left_behind:
+        if self._created_before_fork:
             work.close()
             raise WrongEventLoop(made_before_fork(self._process))
         return THREAD.run(work)

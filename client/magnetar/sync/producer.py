@@ -18,7 +18,7 @@ from magnetar.sending.ticket import Tickets as AsyncTickets
 from magnetar.sync.closable import Closable
 from magnetar.sync.ticket import Tickets
 
-Claim = TypeVar("Claim", AsyncTicket, AsyncTickets)
+AnyTicket = TypeVar("AnyTicket", AsyncTicket, AsyncTickets)
 
 _CALLBACKS: set[asyncio.Task[None]] = set()
 
@@ -230,9 +230,9 @@ class Producer(Closable):
 
     def close(self) -> None:
         """Flush and end."""
-        self._leave(self._producer.close())
+        self._run_close(self._producer.close())
 
-    async def _queued(self, queue: Callable[[], Claim]) -> Claim:
+    async def _queued(self, queue: Callable[[], AnyTicket]) -> AnyTicket:
         while True:
             try:
                 return queue()

@@ -65,4 +65,4 @@ class PullConsumer(Closable):
 
     def close(self) -> None:
         """Give back, uncounted, what is not settled."""
-        self._leave(self._puller.close())
+        self._run_close(self._puller.close())

@@ -68,7 +68,7 @@ class Reader(Closable):
 
     def close(self) -> None:
         """Stop reading."""
-        self._leave(self._reader.close())
+        self._run_close(self._reader.close())
 
     def __iter__(self) -> Iterator[Message]:
         while True:

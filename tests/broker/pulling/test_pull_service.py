@@ -72,7 +72,7 @@ async def test_a_pull_waits_and_is_bounded() -> None:
 
 
 async def test_who_waits_for_long_asks_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pull_log, "LONGEST_ANSWER_MS", 20)
+    monkeypatch.setattr(pull_log, "MAX_CALL_WAIT_MS", 20)
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         puller = await client.create_puller("orders", "s", initial_position=EARLIEST)
         waiting = asyncio.ensure_future(puller.pull(10, wait_millis=30_000))

@@ -131,5 +131,5 @@ async def test_with_a_grouping_time_of_zero_none_is_held() -> None:
 
         one.acknowledge(await one.receive(5000))
 
-        assert isinstance(one, TopicConsumer) and not one._collecting.holds
+        assert isinstance(one, TopicConsumer) and not one._grouper.holds
         await until(lambda: topic.state.subscriptions["s"].backlog_messages == 0)

@@ -110,11 +110,13 @@ async def test_a_second_loss_counts_what_was_begun_and_nothing_else() -> None:
                 await asyncio.sleep(0.01)
 
 
-@pytest.mark.parametrize("positions_a_request", [10_000, 5])
+@pytest.mark.parametrize("positions_per_request", [10_000, 5])
 async def test_a_consumer_that_leaves_in_order_gives_back_at_once(
-    positions_a_request: int, monkeypatch: pytest.MonkeyPatch
+    positions_per_request: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(negative_acknowledgements, "POSITIONS_A_REQUEST", positions_a_request)
+    monkeypatch.setattr(
+        negative_acknowledgements, "MAX_POSITIONS_PER_REQUEST", positions_per_request
+    )
     async with world() as made, served(made) as broker:
         async with Client(broker.url) as client, Client(broker.url) as other:
             producer = await client.create_producer("orders", batching_enabled=False)

@@ -290,7 +290,7 @@ async def test_a_handler_that_ignores_its_cancellation_is_left_behind(
     client: Client, cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen, go, ended = Seen(), asyncio.Event(), asyncio.Event()
-    monkeypatch.setattr("magnetar.handlers.listener.CANCELLED_S", 0.01)
+    monkeypatch.setattr("magnetar.handlers.listener.CANCEL_TIMEOUT_S", 0.01)
 
     @client.on("t", "s", initial_position=EARLIEST, stop_timeout_s=0)
     async def handle(message: Message) -> None:
@@ -444,7 +444,7 @@ async def test_a_stop_ends_a_start_that_is_under_way(
 async def test_a_stop_ends_when_no_broker_answers(
     cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("magnetar.handlers.listener.DURABLE_S", 0.0)
+    monkeypatch.setattr("magnetar.handlers.listener.ACKNOWLEDGE_TIMEOUT_S", 0.0)
     seen, go = Seen(), asyncio.Event()
     client = Client(cluster.url, operation_timeout_seconds=1)
 

@@ -148,7 +148,7 @@ async def test_a_request_without_anybody_who_answers_leaves_nothing_behind(clien
     await asyncio.gather(cancelled, return_exceptions=True)
 
     assert inbox._waiting == {}
-    assert requests._room._value == 10_000
+    assert requests._semaphore._value == 10_000
 
 
 async def test_several_share_the_requests(client: Client, cluster: MemoryCluster) -> None:

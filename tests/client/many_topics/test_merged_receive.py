@@ -84,12 +84,12 @@ class Merged:
 
     def __init__(self, *names: str) -> None:
         self.removed: list[str] = []
-        self.queue: MergedReceive[Any] = MergedReceive(self._trouble)
+        self.queue: MergedReceive[Any] = MergedReceive(self._on_error)
         self.links = {name: ScriptedLink(name) for name in names}
         for link in self.links.values():
             self.queue.add(link)
 
-    def _trouble(self, link: Any, error: MagnetarError) -> MagnetarError | None:
+    def _on_error(self, link: Any, error: MagnetarError) -> MagnetarError | None:
         if not isinstance(error, InvalidFrame):
             self.queue.remove(link)
             self.removed.append(link.topic)
@@ -244,7 +244,7 @@ async def test_a_removed_link_leaves_the_line() -> None:
 @pytest.mark.parametrize("why", ["count", "bytes", "full", "error", "end"])
 async def test_waiting_for_enough(why: str) -> None:
     merged = Merged("a", "b")
-    waiting = asyncio.create_task(merged.queue.until_enough(5_000, 10, 100))
+    waiting = asyncio.create_task(merged.queue.wait_for_batch(5_000, 10, 100))
     merged.links["a"].give(5)
     merged.links["b"].give(4)
     await settle()

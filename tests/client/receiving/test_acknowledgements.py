@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from magnetar.message_id import MessageId
-from magnetar.receiving.acknowledgements import POSITIONS_A_REQUEST, Acknowledger
+from magnetar.receiving.acknowledgements import MAX_POSITIONS_PER_REQUEST, Acknowledger
 from magnetar.receiving.receive_queue import ReceiveQueue
 
 
@@ -13,21 +13,25 @@ def acknowledger() -> Acknowledger:
 
 def test_many_acknowledgements_go_in_requests_a_broker_takes() -> None:
     made = acknowledger()
-    groups = [made.add(MessageId(-1, 1, entry, 0)) for entry in range(2 * POSITIONS_A_REQUEST + 1)]
+    groups = [
+        made.add(MessageId(-1, 1, entry, 0)) for entry in range(2 * MAX_POSITIONS_PER_REQUEST + 1)
+    ]
 
     sizes = []
     while (request := made.next_request(len(sizes))) is not None:
         sizes.append(len(request.individual))
         assert made.settled(len(sizes) - 1, None)
 
-    assert sizes == [POSITIONS_A_REQUEST, POSITIONS_A_REQUEST, 1]
+    assert sizes == [MAX_POSITIONS_PER_REQUEST, MAX_POSITIONS_PER_REQUEST, 1]
     assert all(group.done for group in groups)
     assert made.newest is None
 
 
 def test_what_waits_fails_with_its_consumer() -> None:
     made = acknowledger()
-    groups = [made.add(MessageId(-1, 1, entry, 0)) for entry in range(2 * POSITIONS_A_REQUEST)]
+    groups = [
+        made.add(MessageId(-1, 1, entry, 0)) for entry in range(2 * MAX_POSITIONS_PER_REQUEST)
+    ]
     error = RuntimeError("gone")
 
     made.fail(error)  # type: ignore[arg-type]

@@ -175,14 +175,14 @@ async def test_a_lost_link_and_a_seek_forget_what_was_held(
 def test_a_message_under_way_is_refused_until_the_broker_knew() -> None:
     keys = FailedKeys()
     keys.add("a", (1, 0, 0))
-    keys.told(5)
+    keys.sent(5)
 
     assert keys.refuses("a", (1, 0, 3))
     assert not keys.refuses("b", (1, 0, 4))
     assert not keys.refuses(None, (1, 0, 5))
-    keys.answered(4)
+    keys.confirmed(4)
     assert keys.refuses("a", (1, 0, 3))
-    keys.answered(5)
+    keys.confirmed(5)
     assert not keys.refuses("a", (1, 0, 3))
     assert not keys
 
@@ -190,11 +190,11 @@ def test_a_message_under_way_is_refused_until_the_broker_knew() -> None:
 def test_the_failed_one_ends_the_waiting_when_it_comes_but_not_that_of_another() -> None:
     keys = FailedKeys()
     keys.add("a", (1, 0, 0))
-    keys.told(5)
+    keys.sent(5)
     keys.add("a", (1, 0, 3))
 
     assert not keys.refuses("a", (1, 0, 0))
     assert keys.refuses("a", (1, 0, 6))
-    keys.told(6)
-    keys.answered(6)
+    keys.sent(6)
+    keys.confirmed(6)
     assert not keys

@@ -23,7 +23,7 @@ class KeyedQueueMachine(RuleBasedStateMachine):
         self.queue = KeyedQueue("t", -1, fixed_window=10_000)
         self.keys: list[list[str | None]] = []
         self.waiting: list[tuple[int, int]] = []
-        self.in_hand: list[tuple[int, int]] = []
+        self.unacknowledged: list[tuple[int, int]] = []
         self.returned: list[tuple[int, int]] = []
 
     def deliver(self, entry: int, indexes: list[int]) -> None:
@@ -43,7 +43,7 @@ class KeyedQueueMachine(RuleBasedStateMachine):
         places = [(message.entry.entry_id, message.index) for message in messages]
         assert places == self.waiting[: len(places)]
         del self.waiting[: len(places)]
-        self.in_hand += places
+        self.unacknowledged += places
 
     @rule(keys=st.lists(st.sampled_from(KEYS), min_size=1, max_size=9))
     def arrive(self, keys: list[str | None]) -> None:
@@ -78,7 +78,7 @@ class KeyedQueueMachine(RuleBasedStateMachine):
         self.took([message])
         place = (message.entry.entry_id, message.index)
         key = message.ordering_key
-        found = self.queue.withdraw_behind(message)
+        found = self.queue.withdraw_after(message)
         behind = [
             (entry, index)
             for entry, index in self.waiting

@@ -1,4 +1,4 @@
-"""Messages that failed: when they come again, and what the broker is told."""
+"""Failed messages: when they are redelivered, and what is reported to the broker."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from magnetar.errors import AlreadyClosed, InvalidArgument, OperationTimeout
 from magnetar.message_id import MessageId
 from magnetar.receiving.consumer import TopicConsumer
 from magnetar.receiving.negative_acknowledgements import KEPT_ENTRIES, NegativeAcknowledger, Terms
-from magnetar.redelivery_backoff import LONGEST_DELAY_MS, backoff_of
+from magnetar.redelivery_backoff import MAX_DELAY_MS, backoff_of
 from magnetar.wire import broker_pb2 as pb
 from tests.client.memory_broker import MemoryCluster
 from tests.client.memory_subscription import MemorySubscription
@@ -197,7 +197,7 @@ async def test_many_reasons_all_arrive(client: Client, cluster: MemoryCluster) -
 
 
 async def test_what_cannot_be(client: Client) -> None:
-    for backoff in ([], "1, 2", [-1], [True], [LONGEST_DELAY_MS]):
+    for backoff in ([], "1, 2", [-1], [True], [MAX_DELAY_MS]):
         with pytest.raises(InvalidArgument):
             await client.subscribe("t", "s", redelivery_backoff=backoff)
     with pytest.raises(InvalidArgument):

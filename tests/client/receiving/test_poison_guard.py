@@ -1,4 +1,4 @@
-"""Messages that may have ended a worker: told before they are handed out, at last one by one."""
+"""Messages that may have crashed a worker: reported before delivery, and finally isolated."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ class Queue:
 
     def __init__(self, *messages: Message) -> None:
         self.waiting = list(messages)
-        self.in_hand: list[Message] = []
+        self.unacknowledged: list[Message] = []
         self.begun: list[list[Message]] = []
         self.broker_answers = asyncio.Event()
         self.broker_answers.set()
 
-    async def until_some(self) -> None:
+    async def wait_for_message(self) -> None:
         while not self.waiting:
             await asyncio.sleep(0.001)
 
@@ -46,13 +46,13 @@ class Queue:
         return any(one.entry.suspects for one in self.waiting)
 
     @property
-    def anything_in_hand(self) -> bool:
-        return bool(self.in_hand)
+    def has_unacknowledged(self) -> bool:
+        return bool(self.unacknowledged)
 
-    def pop_some(self, most: int, most_bytes: int | None) -> list[Message]:
-        most = 1 if self.on_last_chance else most
-        found, self.waiting = self.waiting[:most], self.waiting[most:]
-        self.in_hand += found
+    def pop_many(self, max_messages: int, max_bytes: int | None) -> list[Message]:
+        max_messages = 1 if self.on_last_chance else max_messages
+        found, self.waiting = self.waiting[:max_messages], self.waiting[max_messages:]
+        self.unacknowledged += found
         return found
 
     async def begin(self, messages: Iterable[Message]) -> None:
@@ -61,7 +61,7 @@ class Queue:
 
     def give_back(self, messages: Iterable[Message]) -> None:
         for one in messages:
-            self.in_hand.remove(one)
+            self.unacknowledged.remove(one)
             self.waiting.insert(0, one)
 
 
@@ -89,7 +89,7 @@ async def test_what_was_not_begun_when_the_caller_gave_up_is_given_back() -> Non
     receiving.cancel()
     await asyncio.gather(receiving, return_exceptions=True)
 
-    assert (len(queue.waiting), queue.in_hand) == (1, [])
+    assert (len(queue.waiting), queue.unacknowledged) == (1, [])
 
 
 async def test_one_on_its_last_chance_is_alone_in_hand() -> None:
@@ -98,14 +98,14 @@ async def test_one_on_its_last_chance_is_alone_in_hand() -> None:
     [first] = await guard.receive(queue, 1, None)
     with pytest.raises(OperationTimeout):
         await guard.receive(queue, 10, 20)
-    queue.in_hand.remove(first)
+    queue.unacknowledged.remove(first)
     guard.settled.wake()
 
     [second] = await guard.receive(queue, 10, 1_000)
 
     with pytest.raises(OperationTimeout):
         await guard.receive(queue, 10, 20)
-    queue.in_hand.remove(second)
+    queue.unacknowledged.remove(second)
     assert len(await guard.receive(queue, 10, 1_000)) == 1
     assert not guard.needed
 
@@ -113,7 +113,7 @@ async def test_one_on_its_last_chance_is_alone_in_hand() -> None:
 async def test_an_application_that_gathers_messages_gets_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(poison_guard, "ALONE_S", 0.05)
+    monkeypatch.setattr(poison_guard, "ISOLATION_TIMEOUT_S", 0.05)
     queue = Queue(*(message(number, last_chance=True) for number in range(5)))
     guard = PoisonGuard(SystemClock())
     gathered = 0
@@ -123,4 +123,4 @@ async def test_an_application_that_gathers_messages_gets_them(
                 gathered += len(await guard.receive(queue, 10, 10))
             except OperationTimeout:
                 continue  # it polls, and settles nothing before it has all
-    assert len(queue.in_hand) == 5
+    assert len(queue.unacknowledged) == 5

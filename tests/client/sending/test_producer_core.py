@@ -292,7 +292,7 @@ def test_the_short_way_into_the_open_batch_leads_to_the_same_batches(seed: int) 
                         seen.append((batch.first_sequence_id, len(batch.payloads)))
                     except ProducerQueueFull as error:
                         seen.append(str(error))
-            seen.append((core.pending_bytes, core.has_room, core.sendable))
+            seen.append((core.pending_bytes, core.has_space, core.sendable))
         return seen
 
     assert life(ProducerCore(StoppedClock(), limits)) == life(Slow(StoppedClock(), limits))

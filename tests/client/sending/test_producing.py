@@ -231,7 +231,7 @@ async def test_a_full_queue_refuses_and_ready_waits(client: Client, cluster: Mem
     await producer.send(bytes(100))
 
 
-async def test_send_many_waits_for_room(client: Client, cluster: MemoryCluster) -> None:
+async def test_send_many_waits_space_waiters(client: Client, cluster: MemoryCluster) -> None:
     payloads = numbered(2000)
     async with await client.create_producer("t", max_pending_bytes=4000) as producer:
         await producer.send_many(payloads)
@@ -418,7 +418,7 @@ async def test_ready_waits_until_what_was_refused_fits(
     await producer.send(bytes(700))
 
 
-async def test_whoever_gives_up_waiting_for_room_is_forgotten(
+async def test_whoever_gives_up_waiting_space_waiters_is_forgotten(
     client: Client, cluster: MemoryCluster
 ) -> None:
     cluster.receipts.extend(["lose"])
@@ -433,6 +433,6 @@ async def test_whoever_gives_up_waiting_for_room_is_forgotten(
         one.cancel()
     await asyncio.gather(*waiting[:2], return_exceptions=True)
 
-    assert len(producer._for_room) == 1
+    assert len(producer._space_waiters) == 1
     await waiting[2]
     await producer.close()

@@ -10,15 +10,15 @@ from magnetar.message import Message
 KeyOf = Callable[[Message], str | None]
 
 
-class KeyLanes:
+class KeyQueues:
     """For each key, one message is ready or being handled; the others wait for it."""
 
-    __slots__ = ("_key_of", "_lanes", "_ready", "count")
+    __slots__ = ("_key_of", "_queues", "_ready", "count")
 
     def __init__(self, key_of: KeyOf) -> None:
         self._key_of = key_of
         self._ready: deque[Message] = deque()
-        self._lanes: dict[str, deque[Message]] = {}
+        self._queues: dict[str, deque[Message]] = {}
         self.count = 0
         """Number of messages that are ready or waiting."""
 
@@ -28,10 +28,10 @@ class KeyLanes:
         key = self._key_of(message)
         if key is None:
             self._ready.append(message)
-        elif (lane := self._lanes.get(key)) is not None:
-            lane.append(message)
+        elif (queue := self._queues.get(key)) is not None:
+            queue.append(message)
         else:
-            self._lanes[key] = deque()
+            self._queues[key] = deque()
             self._ready.append(message)
 
     def next(self) -> Message | None:
@@ -44,25 +44,25 @@ class KeyLanes:
     def handled(self, message: Message) -> None:
         """Make the next message of this key ready."""
         key = self._key_of(message)
-        if key is None or (lane := self._lanes.get(key)) is None:
+        if key is None or (queue := self._queues.get(key)) is None:
             return
-        if lane:
-            self._ready.append(lane.popleft())
+        if queue:
+            self._ready.append(queue.popleft())
         else:
-            del self._lanes[key]
+            del self._queues[key]
 
     def failed(self, message: Message) -> list[Message]:
         """Remove and return the messages that wait for this one."""
         key = self._key_of(message)
-        lane = self._lanes.pop(key, None) if key is not None else None
-        waiting = list(lane or ())
+        queue = self._queues.pop(key, None) if key is not None else None
+        waiting = list(queue or ())
         self.count -= len(waiting)
         return waiting
 
     def drain(self) -> list[Message]:
         """Remove and return all messages that are not being handled."""
-        left = [*self._ready, *(message for lane in self._lanes.values() for message in lane)]
+        left = [*self._ready, *(message for queue in self._queues.values() for message in queue)]
         self._ready.clear()
-        self._lanes.clear()
+        self._queues.clear()
         self.count = 0
         return left
