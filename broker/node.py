@@ -25,6 +25,7 @@ from broker.forwarding.sdk_forwarder import SdkForwarder
 from broker.health import BrokerHealth
 from broker.http.server import BrokerHttp
 from broker.peers.links import PeerLinks
+from broker.peers.sharing import Sharing
 from broker.protocol_handler import HandlerContext, ProtocolHandler
 from broker.replication.sdk_dialer import SdkDialer
 from broker.rpc.administration.balance_calls import GrpcPeer
@@ -202,7 +203,9 @@ class BrokerNode:
         # one; until then every request is told to come back.
         for door in self._doors:
             await door.serve(served)
-        await self.broker.start(administration.sharing)
+        await self.broker.start(
+            Sharing(self._store, self.broker.peers, self._peer_links.transport, self._clock)
+        )
         self.broker.spawn(
             self._health.watch_links(
                 self._client.check_links, self.broker.report_unreachable, self._clock

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from broker.administration.assembly import Administration
+from broker.administration.requests import Administration
 from broker.broker import Broker
 from magnetar.runtime.network import Address
 

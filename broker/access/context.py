@@ -1,18 +1,42 @@
-"""For whom a broker acts, so that other brokers learn it when a call is passed on."""
+"""The principal on whose behalf the current task works."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final, NamedTuple
 
 from broker.access.control import AccessControl
-from broker.api import SYSTEM, Principal
+from broker.api import Principal
+from magnetar.errors import Unauthorized
 
-current_principal: Final[ContextVar[Principal]] = ContextVar("current_principal", default=SYSTEM)
+current_principal: Final[ContextVar[Principal]] = ContextVar("current_principal")
+"""Has no default, so that code which forgets to set a principal is refused."""
+
+
+@contextmanager
+def acting_as(principal: Principal) -> Iterator[None]:
+    """Set the principal for the block, and for the tasks that the block starts."""
+    token = current_principal.set(principal)
+    try:
+        yield
+    finally:
+        current_principal.reset(token)
+
+
+def require_principal() -> Principal:
+    """Return the current task's principal. Raises Unauthorized if none is set."""
+    try:
+        return current_principal.get()
+    except LookupError:
+        raise Unauthorized(
+            "the administrative call has no principal; make it inside `Administration.request`"
+        ) from None
 
 
 class OnBehalf(NamedTuple):
-    """The `Authentication` of an SDK client inside a broker."""
+    """The `Authentication` with which a broker's own SDK client acts on behalf of a principal."""
 
     access: AccessControl
     principal: Principal

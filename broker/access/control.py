@@ -17,7 +17,7 @@ from broker.access.rules import (
     Need,
     Resource,
 )
-from broker.api import SYSTEM, NotPermitted, Principal
+from broker.api import NotPermitted, Principal
 from magnetar.enums import AccessControlMode
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
 from magnetar.identity import token_id
@@ -99,7 +99,7 @@ class AccessControl:
             return isinstance(error, Unauthorized)
         return {found.role, *found.groups} != {*principal.roles}
 
-    def passed_on(self, principal: Principal = SYSTEM) -> str:
+    def passed_on(self, principal: Principal) -> str:
         """The header for another broker that is asked on behalf of `principal`; empty: none."""
         return "" if self._brokers is None else self._brokers.header(principal)
 

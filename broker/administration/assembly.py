@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
 
-from broker.access.context import current_principal
+from broker.access.context import acting_as, require_principal
 from broker.access.rules import (
     ISOLATION_POLICIES,
     LIMIT_POLICIES,
@@ -16,17 +15,18 @@ from broker.access.rules import (
     Resource,
 )
 from broker.administration.access import AccessAdministration
-from broker.administration.call_limiter import CallLimiter
 from broker.administration.catalog import AdministeredCatalog
 from broker.administration.failover import Failover
 from broker.administration.local import LocalAdministration
 from broker.administration.operation_values import PeerAdministration
 from broker.administration.partitioned_operations import PartitionedOperations
 from broker.administration.patterns import Patterns
+from broker.administration.requests import Administration, AdministrationApi
 from broker.administration.routed import RoutedAdministration
 from broker.administration.routing import Routing
 from broker.administration.subscribing import Subscribing
 from broker.administration.unclaimed import UnclaimedAdministration
+from broker.api import SYSTEM
 from broker.broker import Broker
 from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
@@ -39,27 +39,6 @@ from tenants.members import ClusterMembers
 from tenants.permissions import PermissionAdministration
 from tenants.policies import TopicPolicies
 from tenants.policy_view import PolicyView
-
-
-class Administration(NamedTuple):
-    """All that operators can ask of any broker. `topics` finds the topic's owner; `here` is for
-    calls that another broker passed on, and does them on this one."""
-
-    topics: RoutedAdministration
-    here: LocalAdministration
-    tenants: TenantAdministration
-    permissions: PermissionAdministration
-    access: AccessAdministration
-    policies: PolicyView
-    members: ClusterMembers
-    clusters: ClusterAdministration
-    sharing: Sharing
-    failover: Failover
-    unclaimed: UnclaimedAdministration
-    admission: CallLimiter
-    clock: Clock
-    subscribing: Subscribing
-    patterns: Patterns
 
 
 def administration_of(
@@ -80,20 +59,26 @@ def administration_of(
     topics = RoutedAdministration(catalog, routing, operations, subscribing)
     broker.topic_subscriptions.subscribe = subscribing.join
     broker.spawn(operations.resume_forever(), "unfinished operations")
-    broker.topic_scanner.finish_partitioned = topics.topics.finish_deletion
+
+    async def finish_deletion(topic: str) -> None:
+        with acting_as(SYSTEM):
+            await topics.topics.finish_deletion(topic)
+
+    broker.topic_scanner.finish_partitioned = finish_deletion
 
     async def permit_policies(names: Iterable[str]) -> None:
+        principal = require_principal()
         if RATE_POLICIES.intersection(names):
-            await broker.permit(current_principal.get(), SET_RATES, Resource())
+            await broker.permit(principal, SET_RATES, Resource())
         if ISOLATION_POLICIES.intersection(names):
-            await broker.permit(current_principal.get(), SET_ISOLATION, Resource())
+            await broker.permit(principal, SET_ISOLATION, Resource())
         if broker.settings.access.protect_limits and LIMIT_POLICIES.intersection(names):
-            await broker.permit(current_principal.get(), SET_LIMITS, Resource())
+            await broker.permit(principal, SET_LIMITS, Resource())
 
     tenants = TenantAdministration(store, defaults=defaults, permit=permit_policies, clock=clock)
     links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())
     sharing = Sharing(store, broker.peers, links.transport, clock)
-    return Administration(
+    api = AdministrationApi(
         topics,
         here,
         tenants,
@@ -105,8 +90,9 @@ def administration_of(
         sharing,
         Failover(broker, tenants, topics.topics, sharing, links.transport),
         UnclaimedAdministration(store, broker.ledgers, broker.catalog, broker.resolver),
-        CallLimiter(broker.settings.limits.administration.calls),
-        clock,
+        broker.balancer,
         subscribing,
         Patterns(store, broker.topic_subscriptions, clock),
+        clock,
     )
+    return Administration(broker, api)

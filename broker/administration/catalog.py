@@ -39,7 +39,6 @@ class AdministeredCatalog:
     async def create(
         self, topic: str, partitions: int = 0, properties: Mapping[str, str] | None = None
     ) -> TopicInfo:
-        """See `TopicOperations.create`."""
         name = _persistent(topic)
         checked = _checked_properties(properties or {})
         try:
@@ -49,7 +48,6 @@ class AdministeredCatalog:
         return await self.get(topic)
 
     async def grow(self, topic: str, partitions: int) -> TopicInfo:
-        """See `TopicOperations.grow`."""
         await self._catalog.grow_topic(_persistent(topic), partitions)
         return await self.get(topic)
 
@@ -70,7 +68,6 @@ class AdministeredCatalog:
         await self._catalog.forget_topic(name)
 
     async def get(self, topic: str) -> TopicInfo:
-        """See `TopicOperations.get`."""
         name = _persistent(topic)
         record = await self._catalog.existing(name)
         properties = dict(record.properties)
@@ -95,7 +92,7 @@ class AdministeredCatalog:
     async def list(
         self, namespace: str, pattern: str = "", *, page_size: int = 0, page: str = ""
     ) -> TopicPage:
-        """See `TopicOperations.list`. A page begins after the name that `page` is."""
+        """List the persistent topics whose names sort after `page`."""
         tenant, name = split_namespace(namespace)
         check_page(pattern, page_size)
         try:

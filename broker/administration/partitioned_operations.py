@@ -20,7 +20,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from broker.access.context import current_principal
+from broker.access.context import acting_as
 from broker.administration.operation_values import Prepared, Proposal
 from broker.administration.routing import Owner, Routing
 from broker.api import SYSTEM
@@ -75,8 +75,8 @@ class PartitionedOperations:
         """Return the answer of each partition; raises the first refusal."""
 
         async def ask(owner: Owner, name: str) -> Prepared:
-            current_principal.set(SYSTEM)
-            return await owner.operations.prepare(name, proposal)
+            with acting_as(SYSTEM):
+                return await owner.operations.prepare(name, proposal)
 
         return await self._routing.at_partitions(
             topic.name, ask, None if _makes_partitions(proposal.kind) else Prepared
@@ -185,8 +185,8 @@ class PartitionedOperations:
 
     async def _apply(self, operation: Operation) -> int:
         async def apply(owner: Owner, name: str) -> int:
-            current_principal.set(SYSTEM)
-            return await owner.operations.apply(name, operation.key, operation.id)
+            with acting_as(SYSTEM):
+                return await owner.operations.apply(name, operation.key, operation.id)
 
         return sum(
             await self._routing.at_partitions(

@@ -23,7 +23,7 @@ from metadata.operations import OperationKind
 
 
 class RoutedAdministration:
-    """A `TopicAdministration`."""
+    """The operations on topics, subscriptions, messages and schedules, at any broker."""
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class RoutedAdministration:
 
 
 class RoutedTopics:
-    """See `TopicOperations`."""
+    """Operations on whole topics."""
 
     def __init__(
         self,
@@ -56,9 +56,14 @@ class RoutedTopics:
     async def create(
         self, topic: str, partitions: int = 0, properties: Mapping[str, str] | None = None
     ) -> TopicInfo:
+        """Create a topic. Raises ResourceExists, or ResourceNotFound without its namespace."""
         return await self._catalog.create(topic, partitions, properties)
 
     async def grow(self, topic: str, partitions: int) -> TopicInfo:
+        """Increase the number of partitions.
+
+        Raises InvalidArgument if the topic has more partitions already, or is not partitioned.
+        """
         name = TopicName.parse(topic)
         if 0 < await self._catalog.partitions_of(name) < partitions:
             if (whole := await self._operations.topic(topic)) is not None:
@@ -70,6 +75,10 @@ class RoutedTopics:
     async def list(
         self, namespace: str, pattern: str = "", *, page_size: int = 0, page: str = ""
     ) -> TopicPage:
+        """List the topics of a namespace by name, including non-persistent ones.
+
+        `pattern` is a glob for the last part of the name. Raises ResourceNotFound.
+        """
         stored = await self._catalog.list(namespace, pattern, page_size=page_size, page=page)
         in_memory, unreachable = await self._routing.at_every_broker(
             lambda broker: broker.topics.list(namespace, pattern, page_size=page_size, page=page)
@@ -77,6 +86,7 @@ class RoutedTopics:
         return replace(joined([*in_memory, stored], page_size), unreachable_brokers=unreachable)
 
     async def get(self, topic: str) -> TopicInfo:
+        """Return the topic's metadata without loading the topic."""
         return await self._catalog.get(topic)
 
     async def stats(self, topic: str) -> TopicStats:
@@ -87,6 +97,7 @@ class RoutedTopics:
         return found[0] if found[0].topic == base else sum_of_topics(base, found)
 
     async def terminate(self, topic: str) -> tuple[MessageId, ...]:
+        """Reject new messages permanently, and return the last id of each non-empty partition."""
         if (whole := await self._operations.topic(topic)) is not None:
             await self._operations.run(whole, Proposal(OperationKind.TERMINATE))
             return await RoutedMessages(self._routing).last_ids(topic)
@@ -100,6 +111,7 @@ class RoutedTopics:
         return tuple(message_id for ids in found for message_id in ids)
 
     async def truncate(self, topic: str) -> int:
+        """Delete all current messages, and return their number."""
         if (whole := await self._operations.topic(topic)) is not None:
             return await self._operations.run(whole, Proposal(OperationKind.TRUNCATE))
         return sum(
@@ -109,11 +121,19 @@ class RoutedTopics:
         )
 
     async def unload(self, topic: str) -> None:
+        """Close the topic at its owner; its next use loads it again.
+
+        Raises NotSupported for a non-persistent topic, which would lose its messages.
+        """
         await self._routing.where_used(
             topic, lambda owner, name: owner.topics.unload(name), lambda _: None
         )
 
     async def delete(self, topic: str, force: bool = False) -> None:
+        """Delete the topic with its messages and policies.
+
+        Without `force`, raises ResourceInUse while it has subscriptions, producers or readers.
+        """
         name = TopicName.parse(topic)
         if name.partition >= 0:
             raise InvalidArgument(
@@ -147,6 +167,7 @@ class RoutedTopics:
         await self._catalog.forget(name)
 
     async def why_space(self, topic: str) -> SpaceReport:
+        """Report why each of the topic's ledgers is still kept."""
         found = await self._routing.where_used(
             topic, lambda owner, name: owner.topics.why_space(name), lambda name: SpaceReport(name)
         )

@@ -40,7 +40,7 @@ Result = TypeVar("Result")
 
 
 class OwnerTopicOperations(Protocol):
-    """The part of `TopicOperations` that a topic's owner does."""
+    """The operations on a whole topic that run at its owner; see `RoutedTopics`."""
 
     async def stats(self, topic: str) -> TopicStats: ...
 
@@ -61,8 +61,10 @@ class OwnerTopicOperations(Protocol):
 
 
 class OwnerAdministration(Protocol):
-    """The part of `TopicAdministration` that a topic's owner does, for one topic or partition by
-    its full name. Raises NotOwner, having done nothing, when it is not the owner."""
+    """The operations that run at the owner of one topic or partition, given by its full name.
+
+    A broker that is not the owner raises NotOwner and changes nothing.
+    """
 
     @property
     def topics(self) -> OwnerTopicOperations: ...

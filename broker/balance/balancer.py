@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
+from broker.access.context import acting_as
+from broker.api import SYSTEM
 from broker.balance.arrivals import Arrivals
 from broker.balance.eviction import Eviction
 from broker.balance.hand_off import HandOffs
@@ -73,10 +75,11 @@ class Balancer:
         self._loops: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        self._loops = [
-            asyncio.create_task(self.leader.run(), name="leader"),
-            asyncio.create_task(self._evict_forever(), name="eviction"),
-        ]
+        with acting_as(SYSTEM):
+            self._loops = [
+                asyncio.create_task(self.leader.run(), name="leader"),
+                asyncio.create_task(self._evict_forever(), name="eviction"),
+            ]
 
     @property
     def tasks(self) -> list[asyncio.Task[None]]:
@@ -93,9 +96,10 @@ class Balancer:
             async with asyncio.timeout(self._limits.stop_s):
                 await self._membership.set_draining(True)
                 for _ in range(LEAVING_PASSES):
-                    await self._eviction.evict(
-                        one for one in self._registry.all() if one.needs_owner
-                    )
+                    with acting_as(SYSTEM):
+                        await self._eviction.evict(
+                            one for one in self._registry.all() if one.needs_owner
+                        )
         except TimeoutError:
             _log.warning(
                 "not all topics were handed over within %g s (setting balance.stop_s); closing the"

@@ -100,6 +100,7 @@ class Relay:
                             channel,
                             pb.RenewCredentialsRequest(stream_ids=[stream_id], ended=True),
                             self._access,
+                            SYSTEM,
                         )
             finally:
                 replies.cancel()
@@ -144,7 +145,7 @@ async def renew_at(
     channel: grpc.aio.Channel,
     request: pb.RenewCredentialsRequest,
     access: AccessControl,
-    principal: Principal = SYSTEM,
+    principal: Principal,
 ) -> dict[str, str]:
     """Call RenewCredentials at another broker, and return its refusals by stream id."""
     try:

@@ -13,7 +13,7 @@ from dataclasses import replace
 from google.protobuf.message import DecodeError
 
 from broker.access.rules import Resource
-from broker.api import CredentialsEnded, Login, NotPermitted, Principal
+from broker.api import SYSTEM, CredentialsEnded, Login, NotPermitted, Principal
 from broker.broker import Broker
 from broker.rpc.credentials import presented, principal_of
 from broker.rpc.operations import OPERATIONS
@@ -125,7 +125,7 @@ class RenewalService:
         )
         try:
             async with self._open_channel(str(other.address)) as channel:
-                reply.refused.update(await renew_at(channel, request, self._broker.access))
+                reply.refused.update(await renew_at(channel, request, self._broker.access, SYSTEM))
         except MagnetarError as error:
             reply.refused.update(dict.fromkeys(stream_ids, str(error)))
 

@@ -79,9 +79,7 @@ class GrpcHandler:
         self._service = BrokerService(
             served.broker, served.cluster_id, self._settings.limits.relays, self._open_channel
         )
-        self._admin = AdminService(
-            served.administration, served.broker, served.broker.settings.limits.administration
-        )
+        self._admin = AdminService(served.administration, served.broker)
         self._server.add_generic_rpc_handlers(
             [
                 WithRequestIds(handlers, served.broker.random)

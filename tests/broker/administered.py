@@ -7,8 +7,11 @@ from contextlib import asynccontextmanager
 
 import grpc
 
-from broker.administration.assembly import Administration, administration_of
+from broker.access.context import current_principal
+from broker.administration.assembly import administration_of
+from broker.administration.requests import Administration, AdministrationApi
 from broker.administration.routing import OwnerAdministration
+from broker.api import SYSTEM
 from broker.rpc.administration.peers import Peers
 from broker.rpc.administration.service import AdminService
 from broker.rpc.service import BrokerService
@@ -22,15 +25,17 @@ class Directly:
     """Brokers reach each other by plain calls; counts them."""
 
     def __init__(self) -> None:
-        self.known: dict[str, Administration] = {}
+        self.known: dict[str, AdministrationApi] = {}
         self.passed_on = 0
 
     def __call__(self, address: str) -> OwnerAdministration:
         self.passed_on += 1
         return self.known[address].here
 
-    def add(self, node: Node) -> Administration:
-        made = administration_of(node.broker, node.session, node.clock, self)
+    def add(self, node: Node) -> AdministrationApi:
+        """Return the node's operations, and act as SYSTEM for the rest of the calling task."""
+        current_principal.set(SYSTEM)
+        made = administration_of(node.broker, node.session, node.clock, self)._api
         self.known[str(node.broker.address)] = made
         return made
 
@@ -38,7 +43,8 @@ class Directly:
 class AdminServed:
     """A broker with both its services behind a port."""
 
-    def __init__(self, node: Node, server: grpc.aio.Server) -> None:
+    def __init__(self, node: Node, server: grpc.aio.Server, administration: Administration) -> None:
+        self.administration = administration
         self.node = node
         self.server = server
         self.address = str(node.broker.address)
@@ -57,12 +63,12 @@ async def admin_served(
     )
     peers = Peers(60, lambda: node.broker.access)
     administration = administration_of(node.broker, node.session, node.clock, peers)
-    service = AdminService(administration, node.broker, limits)
+    service = AdminService(administration, node.broker)
     broker_service = BrokerService(node.broker, "cluster", relays=10)
     server.add_generic_rpc_handlers((broker_service.handlers(), service.handlers()))
     await server.start()
     try:
-        yield AdminServed(node, server)
+        yield AdminServed(node, server, administration)
     finally:
         try:
             await made.stop(node)

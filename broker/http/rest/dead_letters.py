@@ -101,7 +101,7 @@ ROUTES: Final = (
         _list,
         answer=list[Letter],
         query=Oldest,
-        subscription=lambda call: call.query.subscription,
+        subscription=lambda query, _body: query.subscription,
     ),
     Route(
         "POST",
@@ -111,6 +111,6 @@ ROUTES: Final = (
         _redrive,
         answer=Redriven,
         body=Redrive | None,
-        subscription=lambda call: (call.body or Redrive()).subscription,
+        subscription=lambda _query, body: (body or Redrive()).subscription,
     ),
 )

@@ -59,7 +59,9 @@ async def _leader(call: Call) -> Leader:
 
 async def _named_broker(call: Call) -> Peer:
     by_address = {str(one.admin_address): one.broker_id for one in await _with_http(call)}
-    return call.broker.balancer.peer(by_address.get(call.path["broker"], call.path["broker"]))
+    return call.administration.balancer.peer(
+        by_address.get(call.path["broker"], call.path["broker"])
+    )
 
 
 async def _drain(call: Call) -> Drain:

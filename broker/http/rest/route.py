@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any, Final, Literal
 
-from broker.administration.assembly import Administration
+from broker.administration.requests import AdministrationApi
 from broker.api import Principal
 from broker.broker import Broker
 
@@ -22,7 +22,7 @@ class Call:
     made of them."""
 
     principal: Principal
-    administration: Administration
+    administration: AdministrationApi
     broker: Broker
     path: Mapping[str, Any]
     query: Any
@@ -60,5 +60,5 @@ class Route:
     """Says that something is used, and therefore not deleted."""
     bad_value: HTTPStatus = HTTPStatus.PRECONDITION_FAILED
     """Refuses a value that is not allowed; Pulsar has another status for some calls."""
-    subscription: Callable[[Call], str] | None = None
-    """Returns the subscription that permission is asked for, if the query or body names it."""
+    subscription: Callable[[Any, Any], str] | None = None
+    """Takes the query and the body, and returns the subscription to authorize."""

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import nullcontext
 from dataclasses import replace
 from functools import cache
 from http import HTTPStatus
@@ -16,9 +14,10 @@ from typing import Any, Final
 from aiohttp import web
 from pydantic import TypeAdapter
 
-from broker.access.audit import audited
-from broker.access.context import current_principal
+from broker.access.rules import Resource
 from broker.administration.limits import REQUEST_ITEMS
+from broker.administration.requests import AuditEntry
+from broker.api import Principal
 from broker.http.credentials import principal_of
 from broker.http.rest.fields import ANY_VALUE, Defaults, Intent, check_fields
 from broker.http.rest.paging import Listed
@@ -59,46 +58,66 @@ class _Endpoint:
     ) -> web.StreamResponse:
         if served is None:
             raise NotOwner("this broker is starting; try again, or ask another")
-        route, limits = self.route, served.broker.settings.limits.administration
+        route = self.route
         principal = await principal_of(served.broker.access, request)
-        current_principal.set(principal)
-        with served.administration.admission.call():
-            async with asyncio.timeout(limits.timeout_s):
-                path = parsed_path(parts)
-                resource = resource_of(path)
-                # The body of somebody unknown is never read.
-                subscription_of = None if principal.problem else route.subscription
-                if subscription_of is None:
-                    await served.broker.permit(principal, route.operation, resource)
-                call = Call(
-                    principal,
-                    served.administration,
-                    served.broker,
-                    path,
-                    _parsed_query(request, route),
-                    await _parsed_body(request, route, self._body),
-                )
-                if subscription_of is not None:
-                    await served.broker.permit(
-                        principal,
-                        route.operation,
-                        replace(resource, subscription=subscription_of(call)),
-                    )
-                with (
-                    nullcontext()
-                    if route.method == "GET"
-                    else audited(
-                        principal, f"{route.method} {request.rel_url}", self._shown(call.body)
-                    )
-                ):
-                    return _response(route, self._answer, await route.do(call))
+        parser = _RequestParser(request, parts, principal, route, self._body)
+        async with served.administration.request(
+            principal, route.operation, parser.resource, audit=parser.read_and_describe
+        ) as api:
+            call = Call(principal, api, served.broker, parser.path, parser.query, parser.body)
+            return _response(route, self._answer, await route.do(call))
 
-    def _shown(self, body: object) -> str:
-        """Return the body as it was understood, without unknown fields and secrets."""
-        if self._body is None or body is None:
+
+class _RequestParser:
+    """Parses a request in two steps, so that the body is read after authorization if possible."""
+
+    def __init__(
+        self,
+        request: web.Request,
+        parts: Mapping[str, str],
+        principal: Principal,
+        route: Route,
+        body_type: TypeAdapter[Any] | None,
+    ) -> None:
+        self._request = request
+        self._parts = parts
+        self._principal = principal
+        self._route = route
+        self._body_type = body_type
+        self._is_read = False
+        self.path: Mapping[str, Any] = {}
+        self.query: object = None
+        self.body: object = None
+
+    async def resource(self) -> Resource:
+        """Parse as much of the request as authorization needs, and return its resource."""
+        self.path = parsed_path(self._parts)
+        resource = resource_of(self.path)
+        # Never read the body of an unauthenticated client before it is authorized.
+        if self._route.subscription is None or self._principal.problem:
+            return resource
+        await self._read()
+        return replace(resource, subscription=self._route.subscription(self.query, self.body))
+
+    async def read_and_describe(self) -> AuditEntry | None:
+        """Parse the rest of the request, and return its audit entry, or None for a GET."""
+        await self._read()
+        if self._route.method == "GET":
+            return None
+        return AuditEntry(f"{self._route.method} {self._request.rel_url}", self._audited_body())
+
+    async def _read(self) -> None:
+        if not self._is_read:
+            self.query = _parsed_query(self._request, self._route)
+            self.body = await _parsed_body(self._request, self._route, self._body_type)
+            self._is_read = True
+
+    def _audited_body(self) -> str:
+        """Return the parsed body as JSON, without unknown fields and secrets."""
+        if self._body_type is None or self.body is None:
             return ""
-        return self._body.dump_json(
-            body, by_alias=True, exclude_unset=True, warnings=False
+        return self._body_type.dump_json(
+            self.body, by_alias=True, exclude_unset=True, warnings=False
         ).decode()
 
 

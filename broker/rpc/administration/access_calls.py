@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.administration.access import AccessAdministration
+from broker.administration.requests import AdministrationApi
 from magnetar.admin.codec import fill
 from magnetar.wire import admin_pb2 as pb
 
@@ -10,8 +10,8 @@ from magnetar.wire import admin_pb2 as pb
 class AccessCalls:
     """Any broker does them."""
 
-    def __init__(self, access: AccessAdministration) -> None:
-        self._access = access
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._access = administration.access
 
     async def RevokeToken(self, request: pb.RevokeTokenRequest, _: pb.DoneReply) -> None:
         await self._access.revoke_token(request.token_id, request.expires_ms)

@@ -6,7 +6,7 @@ import asyncio
 
 from google.protobuf.message import Message
 
-from broker.balance.balancer import Balancer
+from broker.administration.requests import AdministrationApi
 from broker.balance.peer import Peer
 from broker.rpc.administration.peers import Peers
 from broker.settings import BrokerLimits
@@ -23,8 +23,8 @@ Request = pb.BrokerRequest | pb.DrainBrokerRequest | pb.MoveTopicRequest
 class BalanceCalls:
     """Any broker takes them, and passes them on to the broker that they name."""
 
-    def __init__(self, balancer: Balancer) -> None:
-        self._balancer = balancer
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._balancer = administration.balancer
 
     def _peer(self, request: Request) -> Peer:
         peer = self._balancer.peer(request.broker_id)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.administration.assembly import Administration
+from broker.administration.requests import AdministrationApi
 from magnetar.admin.codec import fill
 from magnetar.wire import admin_pb2 as pb
 
@@ -10,10 +10,15 @@ from magnetar.wire import admin_pb2 as pb
 class ClusterCalls:
     """Any broker does them."""
 
-    def __init__(self, administration: Administration) -> None:
+    def __init__(self, administration: AdministrationApi) -> None:
         self._clusters = administration.clusters
         self._failover = administration.failover
-        self.ShareSettings = administration.sharing.answer
+        self._sharing = administration.sharing
+
+    async def ShareSettings(
+        self, request: pb.ShareSettingsRequest, reply: pb.ShareSettingsReply
+    ) -> None:
+        await self._sharing.answer(request, reply)
 
     async def ListClusters(self, _: pb.ListClustersRequest, reply: pb.ClustersReply) -> None:
         for one in await self._clusters.list():

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from broker.administration.operation_values import (
-    PartitionOperations,
     PartitionSubscription,
     Prepared,
     Proposal,
 )
+from broker.administration.requests import AdministrationApi
 from broker.api import InitialPosition, Joining, SubscriptionKind
 from magnetar.admin.transport import Transport, ask
 from magnetar.errors import NotSupported
@@ -19,8 +19,8 @@ from metadata.subscriptions import SubscriptionSettings
 class OperationCalls:
     """The owner's end."""
 
-    def __init__(self, here: PartitionOperations) -> None:
-        self._here = here
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._here = administration.here.operations
 
     async def PrepareOperation(
         self, request: pb.PrepareOperationRequest, reply: pb.PrepareOperationReply

@@ -10,7 +10,7 @@ from typing import Any, Final
 import grpc
 from google.protobuf.message import Message
 
-from broker.access.context import current_principal
+from broker.access.context import require_principal
 from broker.access.control import AccessControl
 from broker.administration.limits import REACH_S
 from broker.administration.operation_values import PeerAdministration
@@ -57,7 +57,7 @@ class Peers:
 
     def metadata(self) -> Metadata:
         """The gRPC metadata for a call made by the current task."""
-        return passed_on(self._access(), current_principal.get())
+        return passed_on(self._access(), require_principal())
 
     async def let_go(self) -> None:
         """Close what is above the limit."""
@@ -92,6 +92,7 @@ class _Passing:
         self._address = address
 
     async def call(self, method: str, request: Message) -> bytes:
+        metadata = self._peers.metadata()
         request.forwarded = True  # type: ignore[attr-defined]
         peer = self._peers.peer(self._address)
         peer.calls += 1
@@ -101,7 +102,7 @@ class _Passing:
             reply: bytes = await made(
                 request.SerializeToString(),
                 timeout=self._peers.timeout_s,
-                metadata=self._peers.metadata(),
+                metadata=metadata,
             )
             return reply
         except grpc.aio.AioRpcError as error:

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
+from broker.administration.requests import AdministrationApi
 from magnetar.admin.codec import fill
 from magnetar.admin.values import Permission
 from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
-from tenants.permissions import PermissionAdministration
 
 
 class PermissionCalls:
     """Any broker does them."""
 
-    def __init__(self, permissions: PermissionAdministration) -> None:
-        self._permissions = permissions
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._permissions = administration.permissions
 
     async def GrantPermission(
         self, request: pb.GrantPermissionRequest, reply: pb.PermissionsReply

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterator, MutableMapping, MutableSequence
-from contextlib import nullcontext
+from collections.abc import Iterator, MutableMapping, MutableSequence
 from copy import deepcopy
 from itertools import islice
 from typing import Any
@@ -14,12 +12,10 @@ import grpc
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import DecodeError
 
-from broker.access.audit import audited
-from broker.access.context import current_principal
 from broker.access.rules import Resource
-from broker.administration.assembly import Administration
 from broker.administration.limits import REQUEST_BYTES, REQUEST_ITEMS
-from broker.api import NotServing, Principal
+from broker.administration.requests import Administration, AuditEntry
+from broker.api import NotServing
 from broker.broker import Broker
 from broker.rpc.administration.access_calls import AccessCalls
 from broker.rpc.administration.balance_calls import BalanceCalls
@@ -33,12 +29,21 @@ from broker.rpc.credentials import principal_of
 from broker.rpc.operations import OPERATIONS
 from broker.rpc.stream_codec import error_of
 from broker.rpc.stream_writer import Context
-from broker.settings import AdministrationLimits
 from magnetar.admin.transport import READS, SERVICE
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotOwner, OperationTimeout
 from magnetar.wire import admin_pb2, broker_pb2
 
-Fill = Callable[[Any, Any], Awaitable[None]]
+CALL_GROUPS = (
+    TenantCalls,
+    TopicCalls,
+    PermissionCalls,
+    BalanceCalls,
+    AccessCalls,
+    ClusterCalls,
+    OperationCalls,
+    UnclaimedCalls,
+)
+"""Each RPC is handled by the method of the same name in one of these classes."""
 
 SHOWN_CHARACTERS = 500
 """Requests are truncated to this length in the log."""
@@ -55,22 +60,9 @@ _log = logging.getLogger(__name__)
 class AdminService:
     """Handlers for every method of administration."""
 
-    def __init__(
-        self, administration: Administration, broker: Broker, limits: AdministrationLimits
-    ) -> None:
+    def __init__(self, administration: Administration, broker: Broker) -> None:
+        self._administration = administration
         self._broker = broker
-        self._timeout_s = limits.timeout_s
-        self._admission = administration.admission
-        self._groups = (
-            TenantCalls(administration),
-            TopicCalls(administration),
-            PermissionCalls(administration.permissions),
-            BalanceCalls(broker.balancer),
-            AccessCalls(administration.access),
-            ClusterCalls(administration),
-            OperationCalls(administration.here.operations),
-            UnclaimedCalls(administration.unclaimed),
-        )
         self.calls = 0
         self.failed_calls = 0
 
@@ -86,16 +78,21 @@ class AdminService:
         name = method.name
         request_type = getattr(admin_pb2, method.input_type.name)
         reply_type = getattr(admin_pb2, method.output_type.name)
-        (work,) = (getattr(group, name) for group in self._groups if hasattr(group, name))
+        (group,) = (one for one in CALL_GROUPS if hasattr(one, name))
 
         async def handle(frame: bytes, context: Context) -> bytes:
-            reply = reply_type()
+            call, reply = _Call(name, request_type, frame), reply_type()
             self.calls += 1
             try:
                 principal = await principal_of(self._broker.access, context)
-                async with asyncio.timeout(self._seconds_left(context)):
-                    with self._admission.call():
-                        await self._run(name, frame, request_type, reply, work, principal)
+                async with self._administration.request(
+                    principal,
+                    OPERATIONS[name],
+                    call.parse,
+                    audit=call.check_and_describe,
+                    timeout_s=context.time_remaining(),
+                ) as api:
+                    await getattr(group(api), name)(call.request, reply)
             except Exception as error:
                 self.failed_calls += 1
                 return _failed(name, reply_type(), error)
@@ -104,34 +101,34 @@ class AdminService:
 
         return handle
 
-    async def _run(
-        self,
-        name: str,
-        frame: bytes,
-        request_type: type[Any],
-        reply: Any,
-        work: Fill,
-        principal: Principal,
-    ) -> None:
-        if len(frame) > REQUEST_BYTES:
+
+class _Call:
+    """An incoming call, which is parsed before its authorization and checked after it."""
+
+    def __init__(self, method: str, request_type: type[Any], frame: bytes) -> None:
+        self._method = method
+        self._frame = frame
+        self.request = request_type()
+
+    async def parse(self) -> Resource:
+        """Parse the frame into `request`, and return the resource that the request names."""
+        if (size := len(self._frame)) > REQUEST_BYTES:
             raise InvalidArgument(
-                f"the request has {len(frame):,} bytes, more than the limit of {REQUEST_BYTES:,}"
+                f"the request has {size:,} bytes, more than the limit of {REQUEST_BYTES:,}"
             )
         try:
-            request = request_type.FromString(frame)
+            self.request.ParseFromString(self._frame)
         except DecodeError as error:
-            raise InvalidFrame(f"invalid {name} request: {error}") from error
-        current_principal.set(principal)
-        await self._broker.permit(principal, OPERATIONS[name], _resource_of(request))
-        if name not in LONG_LISTS:
-            _check_lengths(request)
-        quiet = name in READS or name in UNAUDITED
-        with nullcontext() if quiet else audited(principal, f"{name}: {_shown(request)}"):
-            await work(request, reply)
+            raise InvalidFrame(f"invalid {self._method} request: {error}") from error
+        return _resource_of(self.request)
 
-    def _seconds_left(self, context: Context) -> float:
-        left_s, most_s = context.time_remaining(), self._timeout_s
-        return most_s if left_s is None else min(left_s, most_s)
+    async def check_and_describe(self) -> AuditEntry | None:
+        """Check the lengths of the request's lists, and return its audit entry, if it needs one."""
+        if self._method not in LONG_LISTS:
+            _check_lengths(self.request)
+        if self._method in READS or self._method in UNAUDITED:
+            return None
+        return AuditEntry(f"{self._method}: {_shown(self.request)}")
 
 
 def _resource_of(request: Any) -> Resource:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from broker.administration.assembly import Administration
 from broker.administration.listing import split_namespace
+from broker.administration.requests import AdministrationApi
 from magnetar.admin.codec import fill, policy_message, policy_of
 from magnetar.admin.values import PolicyValue
 from magnetar.errors import InvalidArgument
@@ -16,7 +16,7 @@ from magnetar.wire import admin_pb2 as pb
 class TenantCalls:
     """Handlers over `tenants`, which knows nothing of gRPC."""
 
-    def __init__(self, administration: Administration) -> None:
+    def __init__(self, administration: AdministrationApi) -> None:
         self._tenants = administration.tenants
         self._policies = administration.policies
         self._members = administration.members

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from broker.administration.assembly import Administration
+from broker.administration.requests import AdministrationApi
 from broker.administration.routing import OwnerAdministration
 from magnetar.admin.codec import fill, id_message, id_of, scheduled_id_of, where_of
 from magnetar.admin.schedule import OUTCOME
@@ -24,7 +24,7 @@ class Forwardable(Protocol):
 class TopicCalls:
     """`topics` does any call; `here` those that another broker passed on, which end here."""
 
-    def __init__(self, administration: Administration) -> None:
+    def __init__(self, administration: AdministrationApi) -> None:
         self._topics = administration.topics
         self._here: OwnerAdministration = administration.here
         self._clock = administration.clock

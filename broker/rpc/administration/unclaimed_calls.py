@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.administration.unclaimed import UnclaimedAdministration
+from broker.administration.requests import AdministrationApi
 from magnetar.admin.codec import fill
 from magnetar.wire import admin_pb2 as pb
 
@@ -10,8 +10,8 @@ from magnetar.wire import admin_pb2 as pb
 class UnclaimedCalls:
     """Any broker does them."""
 
-    def __init__(self, unclaimed: UnclaimedAdministration) -> None:
-        self._unclaimed = unclaimed
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._unclaimed = administration.unclaimed
 
     async def ListUnclaimed(self, _: pb.ListUnclaimedRequest, reply: pb.ListUnclaimedReply) -> None:
         for ledger in await self._unclaimed.list():

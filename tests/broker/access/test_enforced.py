@@ -15,7 +15,7 @@ import pytest
 from broker.access.control import AccessControl
 from broker.access.reauthorization import Ending, Reauthorizer
 from broker.access.rules import Resource
-from broker.api import NotPermitted, Principal
+from broker.api import SYSTEM, NotPermitted, Principal
 from broker.settings import AccessSettings
 from magnetar import AuthenticationToken, ConsumerType, DeadLetterPolicy
 from magnetar.enums import AccessControlMode
@@ -101,7 +101,9 @@ async def test_brokers_pass_on_who_asks_and_not_the_token(made: Machine) -> None
         assert KEY.sign({"sub": "app"}) not in passed
         seen = await one.broker.access.principal("ipv4:9.9.9.9:9", passed)
         assert (seen.role, seen.peer, seen.via, seen.is_broker) == ("app", caller.peer, "b2", False)
-        assert (await one.broker.access.principal("p", two.broker.access.passed_on())).is_broker
+        assert (
+            await one.broker.access.principal("p", two.broker.access.passed_on(SYSTEM))
+        ).is_broker
         head, _, _ = passed.partition(".")
         _, claims, signature = KEY.sign({"sub": "b2", "iss": "magnetar-brokers"}).split(".")
         forged = await one.broker.access.principal("p", f"{head}.{claims}.{signature}")
