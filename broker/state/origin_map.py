@@ -104,13 +104,16 @@ class OriginMap:
         self.end = run.end
         same = self._by_ledger.setdefault(run.ledger, [])
         last = self.runs[-1] if self.runs else None
+        # Messages can arrive out of order, and a run must not span another of its ledger.
+        before = bisect_left(same, run.number, key=_NUMBER) - 1
         if (
             last
-            and last.ledger == run.ledger
-            and (run.first - last.first == run.number - last.number)
+            and before >= 0
+            and same[before] is last
+            and run.first - last.first == run.number - last.number
         ):
             longer = Run(last.first, run.end - last.first, last.ledger, last.number)
-            self.runs[-1] = same[bisect_left(same, last.number, key=_NUMBER)] = longer
+            self.runs[-1] = same[before] = longer
         else:
             self.runs.append(run)
             insort(same, run, key=_NUMBER)

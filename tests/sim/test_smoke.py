@@ -26,6 +26,7 @@ ONCE_FAILED = (
     (880698464, "cluster"),  # repair changes a ledger whose creation is being retried
     (285879735, "log"),  # a bookie reads the registrations from a metadata server that lags
     (432036190, "sites"),  # a broker loads a topic before it sees its own registration
+    (320961985, "sites"),  # a cancelled message is left out, and sent after its successors
     (305221450, "sites"),  # a subscription is replicated after its state was compacted
 )
 

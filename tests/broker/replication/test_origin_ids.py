@@ -5,7 +5,15 @@ from __future__ import annotations
 from random import Random
 
 from broker.state.cursor import OrdinalBitmap
-from broker.state.origin_map import OriginLedger, OriginMap, Run, key_of, place_of
+from broker.state.origin_map import (
+    OriginLedger,
+    OriginMap,
+    Run,
+    key_of,
+    place_of,
+    schedule_key,
+    schedule_number,
+)
 from broker.state.replication_state import Watermarks
 from magnetar.entry import SchedulePlace
 
@@ -28,6 +36,23 @@ def test_the_map_translates_both_ways_also_after_it_forgot_some() -> None:
         expected = [Run(3 * at + 1, 2, ledger, number + 1)] * (3 * at >= origins.first)
         assert [*origins.between(3 * at + 1, 3 * at + 3)] == expected
         assert [*origins.find(ledger, number + 1, 2)] == expected
+
+
+def test_a_run_does_not_span_messages_that_arrived_before_it() -> None:
+    """The sender leaves out a cancelled message, and includes it when it sends the batch again."""
+    origins, second_entry = OriginMap(), schedule_number(1)
+    runs = [
+        Run(schedule_key(1, 0), 3, EAST, 1),
+        Run(schedule_key(2, 0), 1, EAST, 0),
+        Run(schedule_key(2, second_entry), 1, EAST, second_entry),
+    ]
+
+    for run in runs:
+        origins.add(run)
+
+    assert [[*origins.find(EAST, run.number, run.length)] for run in runs] == [
+        [run] for run in runs
+    ]
 
 
 def test_one_publishing_cluster_takes_one_run() -> None:
