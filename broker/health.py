@@ -15,7 +15,7 @@ from metadata.cluster import read_cluster
 from metadata.store import MetadataStore
 from tenants.resolver import PolicyResolver
 
-METADATA_PATIENCE_S: Final = 2.0
+METADATA_TIMEOUT_S: Final = 2.0
 """How long the metadata store may take to answer before the broker is not ready."""
 LINK_CHECK_S: Final = 2.0
 
@@ -65,10 +65,10 @@ class BrokerHealth:
     async def metadata_problem(self) -> str:
         """Why nobody can look up or make a topic; empty when the metadata answer."""
         try:
-            async with asyncio.timeout(METADATA_PATIENCE_S):
+            async with asyncio.timeout(METADATA_TIMEOUT_S):
                 await read_cluster(self._store)
         except TimeoutError:
-            return f"the metadata do not answer within {METADATA_PATIENCE_S:g} s"
+            return f"the metadata do not answer within {METADATA_TIMEOUT_S:g} s"
         except MagnetarError as error:
             return f"the metadata do not answer: {error}"
         return ""

@@ -28,7 +28,7 @@ class HandlerContext:
     cluster_id: str
     broker: Broker
     administration: Administration
-    doors: Sequence[ProtocolHandler]
+    handlers: Sequence[ProtocolHandler]
     """All doors of this broker."""
 
 
@@ -45,7 +45,7 @@ class ProtocolHandler(Protocol):
     async def open(self) -> Address:
         """Take the port and return its address. Raises OSError."""
 
-    async def serve(self, served: HandlerContext) -> None:
+    async def serve(self, context: HandlerContext) -> None:
         """Serve clients from now on. The broker may still be joining the cluster."""
 
     async def close(self, grace_s: float | None) -> None:

@@ -124,7 +124,7 @@ class TenantAdministration:
         try:
             return _tenant_info((await self._tenants.get(name))[0])
         except NotFound:
-            raise no_tenant(name) from None
+            raise tenant_not_found(name) from None
 
     async def update_tenant(
         self,
@@ -150,7 +150,7 @@ class TenantAdministration:
             await self._refuse_losing_peers(record, changed)
             await self._tenants.update(changed, version)
         except NotFound:
-            raise no_tenant(name) from None
+            raise tenant_not_found(name) from None
         except BadVersion:
             raise BadVersion(
                 f"tenant {name} was changed meanwhile; look at it, then change it again"
@@ -186,7 +186,7 @@ class TenantAdministration:
             record, _ = await self._tenants.get(name)
             await self._tenants.delete(name)
         except NotFound:
-            raise no_tenant(name) from None
+            raise tenant_not_found(name) from None
         except NotEmpty:
             raise ResourceInUse(
                 f"tenant {name} has namespaces; delete {', '.join(await self._shown(name))} first"
@@ -217,7 +217,7 @@ class TenantAdministration:
         except AlreadyExists:
             raise ResourceExists(f"namespace {tenant}/{name} already exists") from None
         except NotFound:
-            raise no_tenant(tenant) from None
+            raise tenant_not_found(tenant) from None
         return NamespaceInfo(f"{tenant}/{name}", stored)
 
     async def list_namespaces(self, tenant: str) -> tuple[str, ...]:
@@ -245,7 +245,7 @@ class TenantAdministration:
         try:
             await self._namespaces.delete(tenant, name, version)
         except NotFound:
-            raise no_namespace(tenant, name) from None
+            raise namespace_not_found(tenant, name) from None
         except BadVersion:
             raise ResourceInUse(
                 f"namespace {tenant}/{name} was changed meanwhile; look, then delete it again"
@@ -290,7 +290,7 @@ class TenantAdministration:
         try:
             return await self._namespaces.get(tenant, name)
         except NotFound:
-            raise no_namespace(tenant, name) from None
+            raise namespace_not_found(tenant, name) from None
 
     # --- policies
 
@@ -416,12 +416,12 @@ def _tenant_info(record: TenantRecord) -> TenantInfo:
     )
 
 
-def no_tenant(name: str) -> ResourceNotFound:
+def tenant_not_found(name: str) -> ResourceNotFound:
     """The error for a tenant that is missing."""
     return ResourceNotFound(f"tenant {name} does not exist; create it, or correct the name")
 
 
-def no_namespace(tenant: str, name: str) -> ResourceNotFound:
+def namespace_not_found(tenant: str, name: str) -> ResourceNotFound:
     """The error for a namespace that is missing."""
     return ResourceNotFound(f"namespace {tenant}/{name} does not exist; create it first")
 
@@ -433,28 +433,30 @@ def _changed(
     check: Check | None = None,
 ) -> dict[str, Any]:
     """The policies to store. Those stored by a newer version are kept."""
-    taken_back = [name for name, value in changes.items() if value is None]
-    check_names(name for name in taken_back if name not in stored)
+    removed = [name for name, value in changes.items() if value is None]
+    check_names(name for name in removed if name not in stored)
     if check is not None:
         check(stored)
-    set_anew = {name: value for name, value in changes.items() if value is not None}
-    merged = {**stored, **checked_to_store(set_anew, level)}
-    return {name: value for name, value in merged.items() if name not in taken_back}
+    updated = {name: value for name, value in changes.items() if value is not None}
+    merged = {**stored, **checked_to_store(updated, level)}
+    return {name: value for name, value in merged.items() if name not in removed}
 
 
 async def change_in_order(
     store: MetadataStore, attempt: Callable[[], Awaitable[Result]], record: str
 ) -> Result:
-    """As `until_unopposed`, after this session's earlier changes to the same `record`, so that only
-    other processes cause conflicts."""
+    """Run `retry_on_conflict` after this session's earlier changes to the same `record`.
+
+    Conflicts then come only from other processes.
+    """
     async with _locks.setdefault((store, record), asyncio.Lock()):
-        return await until_unopposed(attempt, record)
+        return await retry_on_conflict(attempt, record)
 
 
-async def until_unopposed(attempt: Callable[[], Awaitable[Result]], what: str) -> Result:
-    """Read and change `what` again as long as somebody else changes it between. Raises
+async def retry_on_conflict(attempt: Callable[[], Awaitable[Result]], record: str) -> Result:
+    """Read and change `record` again as long as somebody else changes it between. Raises
     BadVersion."""
     for _ in range(MAX_CONFLICTS):
         with contextlib.suppress(BadVersion, AlreadyExists):
             return await attempt()
-    raise BadVersion(f"others keep changing {what}; try again")
+    raise BadVersion(f"others keep changing {record}; try again")

@@ -10,9 +10,9 @@ from magnetar.errors import NotFound
 from metadata.revoked_tokens import RevokedTokenRepository
 from metadata.store import MetadataStore
 from metadata.tenants import Grant, NamespaceRepository, PolicyRepository, TenantRepository
-from tenants.kept_records import KeptRecords
+from tenants.record_cache import RecordCache
 
-MAX_KEPT: Final = 50_000
+MAX_CACHED: Final = 50_000
 """Tenants, and namespaces, kept at a time."""
 
 
@@ -24,9 +24,9 @@ class GrantCache:
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
         self._tokens = RevokedTokenRepository(store)
-        self._revoked: KeptRecords[Mapping[str, int]] = KeptRecords(1)
-        self._administrators: KeptRecords[tuple[str, ...]] = KeptRecords(MAX_KEPT)
-        self._grants: KeptRecords[tuple[Grant, ...]] = KeptRecords(MAX_KEPT)
+        self._revoked: RecordCache[Mapping[str, int]] = RecordCache(1)
+        self._administrators: RecordCache[tuple[str, ...]] = RecordCache(MAX_CACHED)
+        self._grants: RecordCache[tuple[Grant, ...]] = RecordCache(MAX_CACHED)
 
     async def is_revoked(self, token_id: str) -> bool:
         """Raises as `administrators`."""

@@ -11,7 +11,7 @@ from magnetar.errors import InvalidArgument, NotFound
 from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 from metadata.tenants import Grant, NamespaceRepository, TenantRepository
-from tenants.administration import change_in_order, no_namespace, no_tenant
+from tenants.administration import change_in_order, namespace_not_found, tenant_not_found
 from tenants.roles import check_roles
 
 ADMIN: Final = "admin"
@@ -59,10 +59,10 @@ class PermissionAdministration:
         if tenant:
             return await self._change_tenant(tenant, lambda roles: (*roles, role))
         namespace, topic = _place(namespace, topic)
-        made = Grant(
+        grant = Grant(
             role, tuple(one for one in ACTIONS if one in wanted), topic, subscription_prefix
         )
-        return await self._change_namespace(namespace, {(role, topic): made})
+        return await self._change_namespace(namespace, {(role, topic): grant})
 
     async def grant_all(self, namespace: str, permissions: Iterable[Permission]) -> None:
         """Grant them in one write. The caller has checked their actions, prefixes and topics."""
@@ -94,12 +94,12 @@ class PermissionAdministration:
             try:
                 return _administrators((await self._tenants.get(tenant))[0].admin_roles)
             except NotFound:
-                raise no_tenant(tenant) from None
+                raise tenant_not_found(tenant) from None
         tenant, _, name = _place(namespace, "")[0].partition("/")
         try:
             return _permissions((await self._namespaces.get(tenant, name))[0].grants)
         except NotFound:
-            raise no_namespace(tenant, name) from None
+            raise namespace_not_found(tenant, name) from None
 
     async def _change_tenant(
         self, name: str, change: Callable[[tuple[str, ...]], tuple[str, ...]]
@@ -112,7 +112,7 @@ class PermissionAdministration:
                 if roles != record.admin_roles:
                     await self._tenants.update(replace(record, admin_roles=roles), version)
             except NotFound:
-                raise no_tenant(name) from None
+                raise tenant_not_found(name) from None
             return _administrators(roles)
 
         return await change_in_order(self._store, attempt, f"tenant {name}")
@@ -121,15 +121,15 @@ class PermissionAdministration:
         self, namespace: str, changes: Mapping[tuple[str, str], Grant | None]
     ) -> tuple[Permission, ...]:
         """`changes` are by role and topic; None revokes."""
-        instead = [one for one in changes.values() if one is not None]
+        granted = [one for one in changes.values() if one is not None]
         tenant, _, name = namespace.partition("/")
 
         async def attempt() -> tuple[Permission, ...]:
             try:
                 record, version = await self._namespaces.get(tenant, name)
-                check_roles((one.role for one in instead), {one.role for one in record.grants})
+                check_roles((one.role for one in granted), {one.role for one in record.grants})
                 kept = [one for one in record.grants if (one.role, one.topic) not in changes]
-                grants = (*kept, *instead)
+                grants = (*kept, *granted)
                 if len(grants) > max(MAX_GRANTS, len(record.grants)):
                     raise InvalidArgument(
                         f"namespace {namespace} has {MAX_GRANTS:,} grants, the most there can be;"
@@ -138,7 +138,7 @@ class PermissionAdministration:
                 if grants != record.grants:
                     await self._namespaces.update(replace(record, grants=grants), version)
             except NotFound:
-                raise no_namespace(tenant, name) from None
+                raise namespace_not_found(tenant, name) from None
             return _permissions(grants)
 
         return await change_in_order(self._store, attempt, f"namespace {namespace}")

@@ -16,10 +16,10 @@ from magnetar.topic import TopicName
 from metadata.store import Cancel, MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
 from tenants.errors import NamespaceNotFound, PolicyError
-from tenants.kept_records import KeptRecords, Watch
 from tenants.policies import Level, PolicyValue, TopicPolicies, checked_from_store
+from tenants.record_cache import RecordCache, Watch
 
-MAX_KEPT_LEVELS: Final = 200_000
+MAX_CACHED_LEVELS: Final = 200_000
 """Number of levels kept. Above it, the one used longest ago is removed and read again when
 needed."""
 _SHARED_POLICIES: Final = 1_024
@@ -40,12 +40,12 @@ class PolicyResolver:
         store: MetadataStore,
         *,
         defaults: TopicPolicies | None = None,
-        max_kept_levels: int = MAX_KEPT_LEVELS,
+        max_cached_levels: int = MAX_CACHED_LEVELS,
     ) -> None:
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
         self._defaults = defaults if defaults is not None else TopicPolicies()
-        self._kept: KeptRecords[dict[str, PolicyValue]] = KeptRecords(max_kept_levels)
+        self._cache: RecordCache[dict[str, PolicyValue]] = RecordCache(max_cached_levels)
         self._overlay: Callable[..., TopicPolicies] = lru_cache(_SHARED_POLICIES)(
             lambda own, **changes: self._defaults.overlay(changes, own)
         )
@@ -82,7 +82,7 @@ class PolicyResolver:
             return {"created_ms": (await self._namespaces.get(tenant, name))[0].created_ms}
 
         try:
-            found = await self._kept.get(
+            found = await self._cache.get(
                 f"creation of {tenant}/{name}",
                 read,
                 lambda callback: self._namespaces.watch(tenant, name, callback),
@@ -93,11 +93,11 @@ class PolicyResolver:
 
     def on_change(self, callback: Callable[[], None]) -> Cancel:
         """Call back after a change, or a possible change, of a level that was resolved."""
-        return self._kept.on_change(callback)
+        return self._cache.on_change(callback)
 
     def stop(self) -> None:
         """End all watches; no callback runs any more."""
-        self._kept.stop()
+        self._cache.stop()
 
     async def _cluster_level(self) -> dict[str, PolicyValue]:
         async def read() -> Mapping[str, Any]:
@@ -141,7 +141,7 @@ class PolicyResolver:
             except PolicyError as error:
                 raise _of_level(error, shown) from None
 
-        return await self._kept.get(shown, checked, watch)
+        return await self._cache.get(shown, checked, watch)
 
 
 def _of_level(error: PolicyError, shown: str) -> PolicyError:

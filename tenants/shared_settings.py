@@ -24,7 +24,7 @@ from metadata.deletion_marks import STAMPS, DeletionMark, DeletionMarks
 from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRecord, decode_namespace, decode_tenant
-from tenants.administration import until_unopposed
+from tenants.administration import retry_on_conflict
 from tenants.policies import SETTINGS, Level, checked_from_store
 
 POLICY: Final = "policy "
@@ -107,7 +107,7 @@ class SharedSettings:
                 _log.info("%s: cluster %s set %s to %s", name, one.cluster, one.key, one.value)
             return [*settings.values()]
 
-        return await until_unopposed(attempt, f"the settings of {name}")
+        return await retry_on_conflict(attempt, f"the settings of {name}")
 
     async def _after_deletion(
         self, name: str, mark: DeletionMark, offered: list[Stamped]

@@ -9,7 +9,7 @@ from magnetar.errors import NotFound
 from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
-from tenants.administration import change_in_order, until_unopposed
+from tenants.administration import change_in_order, retry_on_conflict
 from tenants.shared_settings import without_grants_of
 
 
@@ -35,7 +35,7 @@ async def delete_topic_settings(
             await namespaces.update(changed, version)
 
     with suppress(NotFound):
-        await until_unopposed(delete_policies, f"the policies of {topic.full}")
+        await retry_on_conflict(delete_policies, f"the policies of {topic.full}")
     with suppress(NotFound):
         record, _ = await namespaces.get(topic.tenant, topic.namespace)
         if any(one.topic == topic.full for one in record.grants):  # else it need not wait

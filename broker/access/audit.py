@@ -22,7 +22,7 @@ def printable(value: object) -> str:
 
 
 @contextmanager
-def audited(principal: Principal, what: str, body: str = "") -> Iterator[None]:
+def audited(principal: Principal, action: str, body: str = "") -> Iterator[None]:
     """While the change is made. The broker that a client asked logs it, not those that help.
     `body` is cut on its own, so that a long URL cannot push it out of the line."""
     result = "cut off, whether it was done is unknown"
@@ -34,5 +34,5 @@ def audited(principal: Principal, what: str, body: str = "") -> Iterator[None]:
         raise
     finally:
         if not principal.via:
-            what = printable(what) + (body and f": {printable(body)}")
-            _log.info("%s by %s: %s", what, printable(principal), printable(result))
+            action = printable(action) + (body and f": {printable(body)}")
+            _log.info("%s by %s: %s", action, printable(principal), printable(result))

@@ -18,7 +18,7 @@ from magnetar.identity import Credentials, Identity, Provider, check_token_size
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
-QUIET_S: Final = 10.0
+LOG_INTERVAL_S: Final = 10.0
 """The failures of a provider are logged once in this time."""
 
 _log = logging.getLogger(__name__)
@@ -63,7 +63,7 @@ class Authenticator:
         self._checks: dict[Credentials, asyncio.Task[Identity]] = {}
         self._wrong = WrongPasswords(providers.values(), limits, clock)
         self._pending: Counter[str] = Counter()
-        self._logged = Recent(clock, QUIET_S, len(providers))
+        self._logged = Recent(clock, LOG_INTERVAL_S, len(providers))
 
     async def identify(self, credentials: Credentials, peer: str = "") -> Identity:
         """Raises Unauthorized, or ConnectionFailed if a provider cannot tell at the moment."""
@@ -97,7 +97,7 @@ class Authenticator:
     async def _check(self, credentials: Credentials, peer: str, password_key: str) -> Identity:
         try:
             for name in self._providers:
-                if identity := await self._ask(name, credentials):
+                if identity := await self._identify_with(name, credentials):
                     until_s = self._clock.monotonic_s() + self._limits.cache_s
                     self._cache[credentials] = until_s, identity
                     self._wrong.forget(password_key)
@@ -110,7 +110,7 @@ class Authenticator:
         finally:
             del self._checks[credentials]
 
-    async def _ask(self, name: str, credentials: Credentials) -> Identity | None:
+    async def _identify_with(self, name: str, credentials: Credentials) -> Identity | None:
         limits, provider = self._limits, self._providers[name]
         if not provider.accepts(credentials):
             return None

@@ -42,4 +42,4 @@ class OnBehalf(NamedTuple):
     principal: Principal
 
     async def header(self) -> str:
-        return self.access.passed_on(self.principal)
+        return self.access.forwarding_header(self.principal)

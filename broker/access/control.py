@@ -40,7 +40,7 @@ class AccessControl:
         mode: AccessControlMode = AccessControlMode.OFF,
         superusers: Collection[str] = (),
         authenticator: Authenticator | None = None,
-        book: GrantCache | None = None,
+        grants_cache: GrantCache | None = None,
         clock: Clock | None = None,
         brokers: BrokerTokens | None = None,
         *,
@@ -56,7 +56,7 @@ class AccessControl:
         self._superusers = frozenset(superusers)
         self._authenticator = authenticator
         self._brokers = brokers
-        self._book = book
+        self._grants_cache = grants_cache
         self._clock = clock or SystemClock()
         self.refusals = Refusals(self._clock)
 
@@ -71,8 +71,8 @@ class AccessControl:
         if self._authenticator is None or self._brokers is None:
             return Principal(peer)
         try:
-            if vouched := self._brokers.principal(peer, header):
-                return vouched
+            if forwarded := self._brokers.principal(peer, header):
+                return forwarded
             credentials = credentials_of(header, certificate)
             found = await self._authenticator.identify(credentials, peer)
         except (Unauthorized, ConnectionFailed) as error:
@@ -99,21 +99,21 @@ class AccessControl:
             return isinstance(error, Unauthorized)
         return {found.role, *found.groups} != {*principal.roles}
 
-    def passed_on(self, principal: Principal) -> str:
+    def forwarding_header(self, principal: Principal) -> str:
         """The header for another broker that is asked on behalf of `principal`; empty: none."""
         return "" if self._brokers is None else self._brokers.header(principal)
 
     def on_change(self, callback: Callable[[], None]) -> None:
         """Call back when a decision may have become another."""
-        if self._book is not None:
-            self._book.on_change(callback)
+        if self._grants_cache is not None:
+            self._grants_cache.on_change(callback)
 
     def stop(self) -> None:
         """End the watches over grants, and the checks in progress."""
         if self._authenticator is not None:
             self._authenticator.stop()
-        if self._book is not None:
-            self._book.stop()
+        if self._grants_cache is not None:
+            self._grants_cache.stop()
 
     async def check(self, principal: Principal, operation: str, resource: Resource) -> None:
         """Raises Unauthorized for somebody unknown, NotPermitted for a role that may not."""
@@ -140,8 +140,8 @@ class AccessControl:
             return Unauthorized(principal.problem)
         if principal.ends_ms is not None and principal.ends_ms <= self._clock.wall_ms():
             return Unauthorized("the token or certificate has expired; get a new one")
-        assert self._book is not None
-        if principal.token_id and await self._book.is_revoked(principal.token_id):
+        assert self._grants_cache is not None
+        if principal.token_id and await self._grants_cache.is_revoked(principal.token_id):
             return Unauthorized("the token was revoked; get a new one")
         role, roles = principal.role, {*principal.roles}
         if roles & self._superusers:
@@ -160,7 +160,7 @@ class AccessControl:
                 f"role {role!r} may not do {operation} on {resource}, which is for superusers;"
                 f" --superuser names them at the brokers{for_peer if is_for_peers else ''}"
             )
-        if roles.intersection(await self._book.administrators(resource.tenant)):
+        if roles.intersection(await self._grants_cache.administrators(resource.tenant)):
             return await self._refusal_to_delete(role, operation, resource)
         if need is Need.TENANT:
             return NotPermitted(
@@ -168,7 +168,7 @@ class AccessControl:
                 f" of the tenant; one of them, or a superuser, makes it one: magnetar admin"
                 f" permissions grant {quote(role)} admin --tenant {quote(resource.tenant)}"
             )
-        grants = await self._book.of_namespace(resource.tenant, resource.namespace)
+        grants = await self._grants_cache.of_namespace(resource.tenant, resource.namespace)
         if any(one.role in roles and _allows(one, need, resource) for one in grants):
             return None
         return NotPermitted(_missing(role, need, resource, grants))
@@ -185,8 +185,10 @@ class AccessControl:
         """Policies end with their topic or namespace, so deleting it would remove its limits."""
         if not self._protect_limits or operation not in DELETES_POLICIES:
             return None
-        assert self._book is not None
-        names = await self._book.policy_names(resource.tenant, resource.namespace, resource.topic)
+        assert self._grants_cache is not None
+        names = await self._grants_cache.policy_names(
+            resource.tenant, resource.namespace, resource.topic
+        )
         if protected := sorted(names & PROTECTED_POLICIES):
             return NotPermitted(
                 f"role {role!r} may not delete {resource}, since that would remove"

@@ -13,10 +13,10 @@ from broker.api import CredentialsEnded, NotPermitted, Principal
 from magnetar.errors import MagnetarError, Unauthorized
 from magnetar.runtime.clock import Clock, yield_to_loop
 
-AGAIN_S: Final = 1.0
-AT_ONCE: Final = 500
+CHECK_INTERVAL_S: Final = 1.0
+BATCH_SIZE: Final = 500
 """Judged before others get their turn."""
-CHECKS_AT_ONCE: Final = 8
+MAX_CONCURRENT_CHECKS: Final = 8
 """Credentials checked again at a time, which leaves providers room for new clients."""
 
 Result = TypeVar("Result")
@@ -33,7 +33,7 @@ class Session(Protocol):
     def end(self, error: MagnetarError) -> None: ...
 
 
-class _Admission(NamedTuple):
+class _Authorization(NamedTuple):
     principal: Principal
     operation: str
     resource: Resource
@@ -60,18 +60,18 @@ class Reauthorizer:
     def __init__(self, access: AccessControl, clock: Clock) -> None:
         self._access = access
         self._clock = clock
-        self._open: list[_Admission] = []
-        self._new: list[_Admission] = []
+        self._open: list[_Authorization] = []
+        self._new: list[_Authorization] = []
         """Judged once more, since a permission may have been revoked while they opened."""
         self._changed = False
-        access.on_change(self._note_change)
+        access.on_change(self._mark_changed)
 
     def add(
         self, principal: Principal, operation: str, resource: Resource, session: Session
     ) -> None:
         """This was allowed, and lasts until the session is closed."""
         if self._access.on and not principal.is_broker:
-            self._new.append(_Admission(principal, operation, resource, session))
+            self._new.append(_Authorization(principal, operation, resource, session))
             if principal.login is not None:
                 principal.login.on_end.append(session.end)
 
@@ -106,19 +106,21 @@ class Reauthorizer:
     async def run(self) -> None:
         """Judge for ever."""
         while True:
-            await self._clock.sleep(AGAIN_S)
-            await self.judge()
+            await self._clock.sleep(CHECK_INTERVAL_S)
+            await self.reauthorize()
 
     async def reauthenticate(self, interval_s: float) -> None:
         """For ever. A task of its own, so that a slow provider delays no revocation."""
         while True:
             await self._clock.sleep(interval_s)
-            self._note_change()  # so that log mode keeps listing streams that stay open
+            self._mark_changed()  # so that log mode keeps listing streams that stay open
             waiting = iter([*self._open])
-            await asyncio.gather(*(self._end_changed(waiting) for _ in range(CHECKS_AT_ONCE)))
+            await asyncio.gather(
+                *(self._end_changed(waiting) for _ in range(MAX_CONCURRENT_CHECKS))
+            )
 
-    async def _end_changed(self, admissions: Iterator[_Admission]) -> None:
-        for one in admissions:
+    async def _end_changed(self, authorizations: Iterator[_Authorization]) -> None:
+        for one in authorizations:
             checked = one.principal.current
             if await self._access.has_changed(checked):
                 self._credentials_ended(
@@ -128,7 +130,7 @@ class Reauthorizer:
                 )
             await yield_to_loop()
 
-    async def judge(self) -> None:
+    async def reauthorize(self) -> None:
         """End what is no longer allowed."""
         new, self._new = self._new, []
         first_new = len(self._open)
@@ -139,12 +141,12 @@ class Reauthorizer:
             ends_ms = one.principal.current.ends_ms
             due = changed or number >= first_new or (ends_ms is not None and ends_ms <= now_ms)
             if due and not one.session.closed:
-                await self._judge(one)
-            if number % AT_ONCE == AT_ONCE - 1:
+                await self._check(one)
+            if number % BATCH_SIZE == BATCH_SIZE - 1:
                 await yield_to_loop()
         self._open = [one for one in self._open if not one.session.closed]
 
-    async def _judge(self, one: _Admission) -> None:
+    async def _check(self, one: _Authorization) -> None:
         checked = one.principal.current
         try:
             await self._access.check(checked, one.operation, one.resource)
@@ -156,11 +158,11 @@ class Reauthorizer:
             self._changed = True
             _log.info("%s of %s is judged later: %s", one.operation, one.principal.role, error)
 
-    def _credentials_ended(self, one: _Admission, checked: Principal, reason: str) -> None:
+    def _credentials_ended(self, one: _Authorization, checked: Principal, reason: str) -> None:
         if checked is not one.principal.current:  # renewed during the check
             self._changed = True
         elif not one.session.closed:
             (one.principal.login or one.session).end(CredentialsEnded(reason))
 
-    def _note_change(self) -> None:
+    def _mark_changed(self) -> None:
         self._changed = True

@@ -13,7 +13,7 @@ from magnetar.admin.values import Refusal
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
-QUIET_S: Final = 60.0
+LOG_INTERVAL_S: Final = 60.0
 """What would be refused again and again is logged once in this time."""
 MAX_KEPT: Final = 1_000
 
@@ -26,7 +26,7 @@ class Refusals:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._latest: dict[str, Refusal] = {}
-        self._logged = Recent(clock, QUIET_S, MAX_KEPT)
+        self._logged = Recent(clock, LOG_INTERVAL_S, MAX_KEPT)
 
     def add(
         self, principal: Principal, operation: str, resource: Resource, reason: str, enforced: bool

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from magnetar.admin.topic_values import TopicStats
 
 
-def left_behind(
+def missing_backlogs(
     sources: Mapping[str, Sequence[TopicStats]],
     target: str,
     before: Sequence[TopicStats],

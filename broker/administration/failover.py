@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from broker.administration.backlog_comparison import left_behind
+from broker.administration.backlog_comparison import missing_backlogs
 from broker.administration.routed import RoutedTopics
 from broker.broker import Broker
 from broker.peers.sharing import Sharing
@@ -27,7 +27,7 @@ from tenants.administration import TenantAdministration
 from tenants.shared_settings import POLICY
 
 MAX_GAPS: Final = 100
-TOPICS_AT_ONCE: Final = 64
+MAX_CONCURRENT_TOPICS: Final = 64
 ACKNOWLEDGEMENT_WAITS_S: Final = (0.1, 0.4, 1.5)
 
 
@@ -101,7 +101,7 @@ class Failover:
 
         before = await self._statistics(target, namespace, target)
         found = await at_sources()
-        behind = left_behind(found, target, before, before)
+        behind = missing_backlogs(found, target, before, before)
         if behind:  # or consumers and producers at the target are ahead of the sources
             before = await self._statistics(target, namespace, target)
             await self._acknowledgements_left(namespace, target, target, before)
@@ -110,7 +110,7 @@ class Failover:
                 await self._acknowledgements_left(namespace, source, target, topics)
             found = await at_sources()
             after = await self._statistics(target, namespace, target)
-            behind = left_behind(found, target, before, after)
+            behind = missing_backlogs(found, target, before, after)
         return behind, [
             f"{topic.topic} in {source}: {gap}"
             for source, topics in found.items()
@@ -212,7 +212,7 @@ class Failover:
         found: list[TopicStats] = []
         page = ""
         while True:
-            listed = await topics.list(namespace, page_size=TOPICS_AT_ONCE, page=page)
+            listed = await topics.list(namespace, page_size=MAX_CONCURRENT_TOPICS, page=page)
             names = (TopicName.parse(one.name) for one in listed.topics)
             for parts in await asyncio.gather(*map(of_topic, names)):
                 found += parts

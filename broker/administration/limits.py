@@ -7,16 +7,16 @@ from typing import Final
 REQUEST_BYTES: Final = 1 << 20
 REQUEST_ITEMS: Final = 10_000
 """Maximum number of values in the lists and maps of a request."""
-PARTITIONS_AT_ONCE: Final = 16
+MAX_CONCURRENT_PARTITIONS: Final = 16
 """Partitions of a topic a call works on at a time."""
 OWNER_ATTEMPTS: Final = 8
 """How often an owner is looked for before the call fails."""
-OWNER_PAUSE_S: Final = 0.05
+OWNER_BACKOFF_S: Final = 0.05
 """Before the second attempt; doubled before each later one, up to the next."""
-OWNER_PAUSE_MAX_S: Final = 0.5
-REACH_S: Final = 1.0
+OWNER_BACKOFF_MAX_S: Final = 0.5
+CONNECT_TIMEOUT_S: Final = 1.0
 """For a link to another broker to come up."""
-EVERY_BROKER_S: Final = 3.0
+ALL_BROKERS_TIMEOUT_S: Final = 3.0
 """For a call that asks every broker, which goes on without those that do not answer."""
 PAGE_ITEMS: Final = 1_000
 PAGE_ITEMS_MAX: Final = 10_000

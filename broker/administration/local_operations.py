@@ -6,10 +6,10 @@ import asyncio
 from weakref import WeakValueDictionary
 
 from broker.administration.local_subscriptions import (
-    Chosen,
-    choose,
-    delete_chosen,
+    Selection,
+    delete_selected,
     refuse_if_consumed,
+    select,
 )
 from broker.administration.operation_values import PartitionSubscription, Prepared, Proposal
 from broker.api import InitialPosition
@@ -54,25 +54,25 @@ class LocalOperations:
                 if (refusal := found.scheduled_in_the_way("terminate it after that")) is not None:
                     raise refusal
                 return Prepared({"": 0})
-        chosen = _chosen(found, proposal.subscription)
-        if not chosen.subscriptions:
+        selected = _select_or_empty(found, proposal.subscription)
+        if not selected.subscriptions:
             return Prepared()
-        return Prepared(await self._targets(chosen, proposal))
+        return Prepared(await self._targets(selected, proposal))
 
-    async def _targets(self, chosen: Chosen, proposal: Proposal) -> Targets:
-        log, amount = chosen.topic.log, proposal.amount
+    async def _targets(self, selected: Selection, proposal: Proposal) -> Targets:
+        log, amount = selected.topic.log, proposal.amount
         match proposal.kind:
             case OperationKind.UNSUBSCRIBE:
                 if amount is not None:
-                    refuse_if_consumed(chosen, allowed=amount)
-                return {one.member: 0 for one in chosen.subscriptions}
+                    refuse_if_consumed(selected, allowed=amount)
+                return {one.member: 0 for one in selected.subscriptions}
             case OperationKind.SEEK:
                 return {"": (await log.locate(None, proposal.initial, proposal.time_ms))[1]}
             case OperationKind.EXPIRE:
                 return {"": max(self._clock.wall_ms() - (amount or 0), 0)}
         if amount is None:
             return {"": log.end_ordinal}
-        return {one.member: skip_target(log, one, amount) for one in chosen.subscriptions}
+        return {one.member: skip_target(log, one, amount) for one in selected.subscriptions}
 
     async def apply(self, topic: str, key: str, operation_id: str) -> int:
         found = await self._broker.existing_topic(topic)
@@ -100,14 +100,14 @@ class LocalOperations:
                 topic.publish_gate.refuse_from_now()
                 await topic.terminate()
                 return 0
-        chosen = _chosen(topic, operation.subscription)
+        selected = _select_or_empty(topic, operation.subscription)
         if operation.kind is OperationKind.UNSUBSCRIBE:
-            for one in chosen.subscriptions:
+            for one in selected.subscriptions:
                 one.delete_record = None  # the operation has deleted it
-            await delete_chosen(chosen)
+            await delete_selected(selected)
             return 0
         discarded = 0
-        for one in chosen.subscriptions:
+        for one in selected.subscriptions:
             if (target := targets.get(one.member, targets.get(""))) is not None:
                 discarded += await self._move(one, operation, target)
         return discarded
@@ -152,8 +152,8 @@ def _shown(topic: Topic, subscription: Subscription, proposal: Proposal) -> Part
     )
 
 
-def _chosen(topic: Topic, name: str) -> Chosen:
+def _select_or_empty(topic: Topic, name: str) -> Selection:
     try:
-        return choose(topic, group_of(name), member_of(name))
+        return select(topic, group_of(name), member_of(name))
     except SubscriptionNotFound:
-        return Chosen(topic, ())
+        return Selection(topic, ())

@@ -35,8 +35,8 @@ class LocalSchedule:
     async def cancel(self, topic: str, scheduled_id: ScheduledId) -> ScheduleOutcome:
         place = _place(topic, scheduled_id)
         found = await self._broker.existing_topic(topic)
-        (answer,) = await found.schedule.cancel([place])
-        return ScheduleOutcome(answer.value)
+        (response,) = await found.schedule.cancel([place])
+        return ScheduleOutcome(response.value)
 
     async def move(
         self, topic: str, scheduled_id: ScheduledId, deliver_at_ms: int

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from broker.administration.limits import PEEK_MESSAGES_MAX
 from broker.administration.places import place_of, position_of
 from broker.administration.stats import stats_of
-from broker.administration.stored_messages import peek, refuse_foreign
+from broker.administration.stored_messages import check_ledger_of, peek
 from broker.api import OpenConsumer
 from broker.broker import Broker
 from broker.state.subscription_name import group_of
@@ -31,14 +31,14 @@ from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 
 
-class Chosen(NamedTuple):
+class Selection(NamedTuple):
     """What a call is about: one subscription, or members of a broadcast group."""
 
     topic: Topic
     subscriptions: Sequence[Subscription]
 
 
-def choose(topic: Topic, name: str, member: str) -> Chosen:
+def select(topic: Topic, name: str, member: str) -> Selection:
     """Raises SubscriptionNotFound."""
     if member:
         one = topic.subscription_named(name, member)
@@ -50,14 +50,16 @@ def choose(topic: Topic, name: str, member: str) -> Chosen:
     if not there:
         of = f" with a member {member!r}" if member else ""
         raise SubscriptionNotFound(f"{topic.name} has no subscription {name!r}{of}")
-    return Chosen(topic, there)
+    return Selection(topic, there)
 
 
-def refuse_if_consumed(chosen: Chosen, allowed: int = 0) -> None:
+def refuse_if_consumed(selected: Selection, allowed: int = 0) -> None:
     """Raise ResourceInUse if more than `allowed` consumers are connected."""
-    consumers = sum(len(one.consumers) for one in chosen.subscriptions)
+    consumers = sum(len(one.consumers) for one in selected.subscriptions)
     if consumers > allowed:
-        raise has_consumers(chosen.topic.name, group_of(chosen.subscriptions[0].name), consumers)
+        raise has_consumers(
+            selected.topic.name, group_of(selected.subscriptions[0].name), consumers
+        )
 
 
 def has_consumers(topic: str, subscription: str, consumers: int) -> ResourceInUse:
@@ -68,9 +70,9 @@ def has_consumers(topic: str, subscription: str, consumers: int) -> ResourceInUs
     )
 
 
-async def delete_chosen(chosen: Chosen) -> None:
+async def delete_selected(selected: Selection) -> None:
     """Disconnect the consumers, and delete the subscriptions."""
-    topic, subscriptions = chosen
+    topic, subscriptions = selected
     for one in subscriptions:
         one.deleted = True
     for one in subscriptions:
@@ -108,7 +110,7 @@ class LocalSubscriptions:
         found = await self._broker.existing_topic(topic)
         place = place_of(start, TopicName.parse(topic))
         if place.position is not None:
-            refuse_foreign(found, place.position)
+            check_ledger_of(found, place.position)
         await found.create_subscription(
             OpenConsumer(
                 topic,
@@ -125,11 +127,11 @@ class LocalSubscriptions:
         return tuple(found.subscription_names())
 
     async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
-        chosen = await self._choose(topic, subscription, member)
+        selected = await self._select(topic, subscription, member)
         return stats_of(
             subscription,
-            chosen.subscriptions,
-            chosen.topic,
+            selected.subscriptions,
+            selected.topic,
             self._clock.monotonic_s(),
             as_group=not member,
         )
@@ -137,26 +139,26 @@ class LocalSubscriptions:
     async def delete(
         self, topic: str, subscription: str, force: bool = False, *, member: str = ""
     ) -> None:
-        chosen = await self._choose(topic, subscription, member)
+        selected = await self._select(topic, subscription, member)
         if not force:
-            refuse_if_consumed(chosen)
-        await delete_chosen(chosen)
+            refuse_if_consumed(selected)
+        await delete_selected(selected)
 
     async def seek(self, topic: str, subscription: str, where: Where, *, member: str = "") -> None:
-        owner, chosen = await self._choose(topic, subscription, member)
+        owner, selected = await self._select(topic, subscription, member)
         place = place_of(where, TopicName.parse(topic))
         if place.position is not None:
-            refuse_foreign(owner, place.position)
-        for one in chosen:
+            check_ledger_of(owner, place.position)
+        for one in selected:
             await one.seek(place.position, place.initial, place.time_ms)
 
     async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
-        owner, chosen = await self._choose(topic, subscription, member)
-        return await _sum_over(chosen, lambda one: skip_messages(owner.log, one, messages))
+        owner, selected = await self._select(topic, subscription, member)
+        return await _sum_over(selected, lambda one: skip_messages(owner.log, one, messages))
 
     async def replicate(self, topic: str, subscription: str) -> None:
-        owner, chosen = await self._choose(topic, subscription, "")
-        for one in chosen:
+        owner, selected = await self._select(topic, subscription, "")
+        for one in selected:
             owner.replication.subscribed(one, asked=True)
             if one.name not in owner.replication.subscriptions:
                 raise NotSupported(
@@ -166,14 +168,14 @@ class LocalSubscriptions:
         await owner.durable_epoch()
 
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
-        owner, chosen = await self._choose(topic, subscription, member)
-        return await _sum_over(chosen, lambda one: clear_backlog(owner.log, one))
+        owner, selected = await self._select(topic, subscription, member)
+        return await _sum_over(selected, lambda one: clear_backlog(owner.log, one))
 
     async def expire(
         self, topic: str, subscription: str, older_than_ms: int, *, member: str = ""
     ) -> int:
-        _, chosen = await self._choose(topic, subscription, member)
-        return await _sum_over(chosen, lambda one: expire_messages(one, older_than_ms))
+        _, selected = await self._select(topic, subscription, member)
+        return await _sum_over(selected, lambda one: expire_messages(one, older_than_ms))
 
     async def peek(
         self,
@@ -186,31 +188,31 @@ class LocalSubscriptions:
     ) -> PeekedMessages:
         if not 1 <= max_messages <= PEEK_MESSAGES_MAX:
             raise InvalidArgument(f"peek at 1 to {PEEK_MESSAGES_MAX} messages")
-        owner, chosen = await self._choose(topic, subscription, member)
-        if len(chosen) > 1:
+        owner, selected = await self._select(topic, subscription, member)
+        if len(selected) > 1:
             raise InvalidArgument(
-                f"{subscription!r} is a broadcast group: name one of its {len(chosen)} members,"
-                f" such as {chosen[0].member!r}"
+                f"{subscription!r} is a broadcast group: name one of its {len(selected)} members,"
+                f" such as {selected[0].member!r}"
             )
         start = position_of(max(after), TopicName.parse(topic)) if after else None
-        return await peek(chosen[0], owner, max_messages, start)
+        return await peek(selected[0], owner, max_messages, start)
 
-    async def _choose(self, topic: str, subscription: str, member: str) -> Chosen:
-        return choose(await self._broker.existing_topic(topic), subscription, member)
+    async def _select(self, topic: str, subscription: str, member: str) -> Selection:
+        return select(await self._broker.existing_topic(topic), subscription, member)
 
 
 async def _sum_over(
-    chosen: Sequence[Subscription], given_up: Callable[[Subscription], Awaitable[int]]
+    selected: Sequence[Subscription], discard: Callable[[Subscription], Awaitable[int]]
 ) -> int:
     """Over the members of a group. Once one is done, NotOwner would have it done again."""
     found: list[int] = []
-    for one in chosen:
+    for one in selected:
         try:
-            found.append(await given_up(one))
+            found.append(await discard(one))
         except NotOwner as error:
             if not found:
                 raise
             raise ConnectionFailed(
-                f"{error} ({len(found)} of {len(chosen)} members were done)"
+                f"{error} ({len(found)} of {len(selected)} members were done)"
             ) from error
     return sum(found)

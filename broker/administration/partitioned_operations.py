@@ -61,7 +61,7 @@ class PartitionedOperations:
         self._subscriptions = broker.topic_subscriptions
         self._operations = OperationRepository(store)
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._left_over = asyncio.Event()
+        self._needs_resume = asyncio.Event()
 
     async def topic(self, topic: str) -> PartitionedTopicRecord | None:
         """Return the record of a partitioned topic. None for any other name, and while a broker of
@@ -79,7 +79,7 @@ class PartitionedOperations:
                 return await owner.operations.prepare(name, proposal)
 
         return await self._routing.at_partitions(
-            topic.name, ask, None if _makes_partitions(proposal.kind) else Prepared
+            topic.name, ask, None if _creates_partitions(proposal.kind) else Prepared
         )
 
     async def run(
@@ -106,7 +106,7 @@ class PartitionedOperations:
                 await self._lock(operation)
                 return await self._run_locked(topic, operation, proposal, planner or self._plan)
             except BaseException:
-                self._left_over.set()
+                self._needs_resume.set()
                 raise
 
     async def _lock(self, operation: Operation) -> None:
@@ -190,7 +190,7 @@ class PartitionedOperations:
 
         return sum(
             await self._routing.at_partitions(
-                operation.topic, apply, None if _makes_partitions(operation.kind) else int
+                operation.topic, apply, None if _creates_partitions(operation.kind) else int
             )
         )
 
@@ -199,16 +199,16 @@ class PartitionedOperations:
     async def resume_forever(self) -> None:
         """Finish the operations that failed here, and those of brokers that are gone."""
         broker = self._broker
-        cancel = broker.directory.on_change(self._left_over.set)
+        cancel = broker.directory.on_change(self._needs_resume.set)
         try:
             while True:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(broker.settings.limits.topic_scan_interval_s):
-                        await self._left_over.wait()
+                        await self._needs_resume.wait()
                 await broker.clock.sleep(RETRY_S)
-                self._left_over.clear()
+                self._needs_resume.clear()
                 if not broker.serving or not await self.resume_all():
-                    self._left_over.set()
+                    self._needs_resume.set()
         finally:
             cancel()
 
@@ -259,6 +259,6 @@ class PartitionedOperations:
         return True
 
 
-def _makes_partitions(kind: OperationKind | None) -> bool:
+def _creates_partitions(kind: OperationKind | None) -> bool:
     """Whether the operation also concerns partitions that were never used."""
     return kind in (OperationKind.SUBSCRIBE, OperationKind.TERMINATE)

@@ -90,7 +90,7 @@ class RoutedTopics:
         return await self._catalog.get(topic)
 
     async def stats(self, topic: str) -> TopicStats:
-        found = await self._routing.where_used(
+        found = await self._routing.at_used_partitions(
             topic, lambda owner, name: owner.topics.stats(name), lambda name: TopicStats(name)
         )
         base = TopicName.parse(topic).full
@@ -105,7 +105,7 @@ class RoutedTopics:
             stats = await self.stats(topic)
             if stats.scheduled_messages:
                 raise in_the_way(stats.topic, stats.scheduled_messages, "terminate it after that")
-        found = await self._routing.everywhere(
+        found = await self._routing.at_all_partitions(
             topic, lambda owner, name: owner.topics.terminate(name)
         )
         return tuple(message_id for ids in found for message_id in ids)
@@ -115,7 +115,7 @@ class RoutedTopics:
         if (whole := await self._operations.topic(topic)) is not None:
             return await self._operations.run(whole, Proposal(OperationKind.TRUNCATE))
         return sum(
-            await self._routing.where_used(
+            await self._routing.at_used_partitions(
                 topic, lambda owner, name: owner.topics.truncate(name), lambda _: 0
             )
         )
@@ -125,7 +125,7 @@ class RoutedTopics:
 
         Raises NotSupported for a non-persistent topic, which would lose its messages.
         """
-        await self._routing.where_used(
+        await self._routing.at_used_partitions(
             topic, lambda owner, name: owner.topics.unload(name), lambda _: None
         )
 
@@ -158,7 +158,7 @@ class RoutedTopics:
             await self._end_partitions(name)
 
     async def _end_partitions(self, name: TopicName) -> None:
-        await self._routing.where_used(
+        await self._routing.at_used_partitions(
             name.full,
             lambda owner, full: owner.topics.delete(full, True),
             lambda _: None,
@@ -168,7 +168,7 @@ class RoutedTopics:
 
     async def why_space(self, topic: str) -> SpaceReport:
         """Report why each of the topic's ledgers is still kept."""
-        found = await self._routing.where_used(
+        found = await self._routing.at_used_partitions(
             topic, lambda owner, name: owner.topics.why_space(name), lambda name: SpaceReport(name)
         )
         base = TopicName.parse(topic).full
@@ -219,13 +219,13 @@ class RoutedMessages:
         raise InvalidArgument(f"message {message_id} is not in any partition of {topic}")
 
     async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
-        found = await self._routing.where_used(
+        found = await self._routing.at_used_partitions(
             topic, lambda owner, name: owner.messages.first_ids(name, from_ms), lambda _: ()
         )
         return tuple(message_id for ids in found for message_id in ids)
 
     async def last_ids(self, topic: str) -> tuple[MessageId, ...]:
-        found = await self._routing.where_used(
+        found = await self._routing.at_used_partitions(
             topic, lambda owner, name: owner.messages.last_ids(name), lambda _: ()
         )
         return tuple(message_id for ids in found for message_id in ids)

@@ -26,7 +26,7 @@ class RoutedSchedule:
         wanted = page_size or PAGE_ITEMS
         found: list[ScheduledMessage] = []
         while len(found) < wanted and at < len(names):
-            (part,) = await self._routing.where_used(
+            (part,) = await self._routing.at_used_partitions(
                 names[at].full,
                 lambda owner, name: owner.schedule.list(
                     name,
@@ -46,7 +46,7 @@ class RoutedSchedule:
 
     async def count(self, topic: str) -> int:
         return sum(
-            await self._routing.where_used(
+            await self._routing.at_used_partitions(
                 topic, lambda owner, name: owner.schedule.count(name), lambda _: 0
             )
         )

@@ -39,18 +39,18 @@ class RoutedSubscriptions:
             place = place_of(start, TopicName.parse(topic))
             await self._subscribing.create(whole, subscription, place.initial, place.time_ms)
             return
-        await self._routing.where_missing(
+        await self._routing.create_at_partitions(
             topic, lambda owner, name: owner.subscriptions.create(name, subscription, start)
         )
 
     async def list(self, topic: str) -> tuple[str, ...]:
-        found = await self._routing.where_used(
+        found = await self._routing.at_used_partitions(
             topic, lambda owner, name: owner.subscriptions.list(name), lambda _: ()
         )
         return tuple(sorted({name for names in found for name in names}))
 
     async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
-        found = await self._routing.where_subscribed(
+        found = await self._routing.at_subscribed_partitions(
             topic, lambda owner, name: owner.subscriptions.stats(name, subscription, member=member)
         )
         return found[0] if len(found) == 1 else sum_of_partitions(found)
@@ -70,7 +70,7 @@ class RoutedSubscriptions:
             stats = await self.stats(topic, subscription, member=member)
             if stats.consumers:
                 raise has_consumers(topic, subscription, len(stats.consumers))
-        await self._routing.where_subscribed(
+        await self._routing.at_subscribed_partitions(
             topic,
             lambda owner, name: owner.subscriptions.delete(
                 name, subscription, force, member=member
@@ -92,7 +92,7 @@ class RoutedSubscriptions:
                 ),
             )
             return
-        await self._routing.where_subscribed(
+        await self._routing.at_subscribed_partitions(
             topic,
             lambda owner, name: owner.subscriptions.seek(name, subscription, where, member=member),
         )
@@ -103,7 +103,7 @@ class RoutedSubscriptions:
                 whole, Proposal(OperationKind.SKIP, _name(subscription, member), max(messages, 0))
             )
         return sum(
-            await self._routing.where_subscribed(
+            await self._routing.at_subscribed_partitions(
                 topic,
                 lambda owner, name: owner.subscriptions.skip(
                     name, subscription, messages, member=member
@@ -112,7 +112,7 @@ class RoutedSubscriptions:
         )
 
     async def replicate(self, topic: str, subscription: str) -> None:
-        await self._routing.where_subscribed(
+        await self._routing.at_subscribed_partitions(
             topic, lambda owner, name: owner.subscriptions.replicate(name, subscription)
         )
 
@@ -122,7 +122,7 @@ class RoutedSubscriptions:
                 whole, Proposal(OperationKind.SKIP, _name(subscription, member))
             )
         return sum(
-            await self._routing.where_subscribed(
+            await self._routing.at_subscribed_partitions(
                 topic,
                 lambda owner, name: owner.subscriptions.clear_backlog(
                     name, subscription, member=member
@@ -138,7 +138,7 @@ class RoutedSubscriptions:
                 whole, Proposal(OperationKind.EXPIRE, _name(subscription, member), older_than_ms)
             )
         return sum(
-            await self._routing.where_subscribed(
+            await self._routing.at_subscribed_partitions(
                 topic,
                 lambda owner, name: owner.subscriptions.expire(
                     name, subscription, older_than_ms, member=member
@@ -162,7 +162,7 @@ class RoutedSubscriptions:
                 if one.partition not in names:
                     raise InvalidArgument(f"message {one} is not of {topic}")
                 starts.setdefault(names[one.partition], []).append(one)
-        found = await self._routing.where_subscribed(
+        found = await self._routing.at_subscribed_partitions(
             topic,
             lambda owner, name: owner.subscriptions.peek(
                 name, subscription, max_messages, member=member, after=starts.get(name, ())

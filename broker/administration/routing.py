@@ -12,11 +12,11 @@ from broker.administration.interface import (
     SubscriptionOperations,
 )
 from broker.administration.limits import (
-    EVERY_BROKER_S,
+    ALL_BROKERS_TIMEOUT_S,
+    MAX_CONCURRENT_PARTITIONS,
     OWNER_ATTEMPTS,
-    OWNER_PAUSE_MAX_S,
-    OWNER_PAUSE_S,
-    PARTITIONS_AT_ONCE,
+    OWNER_BACKOFF_MAX_S,
+    OWNER_BACKOFF_S,
 )
 from broker.administration.operation_values import PartitionOperations
 from broker.api import SYSTEM, NotServing
@@ -90,7 +90,7 @@ class OwnerUnreachable(ConnectionFailed):
     """No link to the owner came up, so it has certainly done nothing."""
 
 
-UNDONE = (NotOwner, NotServing)
+NOT_EXECUTED = (NotOwner, NotServing)
 """These mean that nothing was done to the topic or partition, so the client retries."""
 
 Work = Callable[[Owner, str], Awaitable[Result]]
@@ -130,23 +130,23 @@ class Routing:
         return [name.with_partition(number) for number in range(partitions)] or [name]
 
     async def at_owner(
-        self, name: TopicName, work: Work[Result], *, make: bool = False, load: bool = True
+        self, name: TopicName, work: Work[Result], *, create: bool = False, load: bool = True
     ) -> Result:
         """Have the owner do it, whoever that turns out to be. Without `load`, the work is also
         given a topic that cannot be loaded.
 
         Does it again only while it is certain that nobody has. Raises what the work raises,
-        TopicNotFound (with `make` a partition comes into being instead), and ConnectionFailed
+        TopicNotFound (with `create` a partition comes into being instead), and ConnectionFailed
         when no owner is found."""
         failure: MagnetarError | None = None
         unreachable = ""
-        pause_s = OWNER_PAUSE_S
+        pause_s = OWNER_BACKOFF_S
         for _ in range(OWNER_ATTEMPTS):
             if failure is not None:
                 await self._clock.sleep(pause_s)
-                pause_s = min(pause_s * 2, OWNER_PAUSE_MAX_S)
+                pause_s = min(pause_s * 2, OWNER_BACKOFF_MAX_S)
             found = await self._broker.lookup(
-                SYSTEM, name.full, unreachable, create=make, load=load
+                SYSTEM, name.full, unreachable, create=create, load=load
             )
             here = found.owner_address == str(self._broker.address)
             owner = self._here if here else self._peer(found.owner_address)
@@ -158,30 +158,32 @@ class Routing:
                 failure, unreachable = error, ""
         raise ConnectionFailed(f"no broker could serve {name.full}: {failure}")
 
-    async def everywhere(self, topic: str, work: Work[Result]) -> list[Result]:
+    async def at_all_partitions(self, topic: str, work: Work[Result]) -> list[Result]:
         """As `at_owner` for every partition, in their order; those never used come into being.
         All are tried; then the first error is raised."""
         names = await self.names(topic)
         results = await self._at_owners(
-            names, lambda name: self.at_owner(name, work, make=name.partition >= 0)
+            names, lambda name: self.at_owner(name, work, create=name.partition >= 0)
         )
         return _all_done(results)
 
-    async def where_missing(self, topic: str, work: Work[None]) -> None:
-        """As `everywhere`, for what makes something: partitions that have it are passed over, so
-        that a call that failed on its way can be made again. Raises ResourceExists when all have
-        it."""
+    async def create_at_partitions(self, topic: str, work: Work[None]) -> None:
+        """Create something at every partition that does not have it yet.
+
+        Skipping the others lets a client repeat a call that failed halfway. Raises ResourceExists
+        if all partitions have it.
+        """
         results = await self._at_owners(
             await self.names(topic),
-            lambda name: self.at_owner(name, work, make=name.partition >= 0),
+            lambda name: self.at_owner(name, work, create=name.partition >= 0),
         )
         made = [one for one in results if not isinstance(one, ResourceExists)]
         _all_done(made or results)
 
-    async def where_used(
+    async def at_used_partitions(
         self, topic: str, work: Work[Result], absent: Callable[[str], Result], *, load: bool = True
     ) -> list[Result]:
-        """As `everywhere`, with `absent` in the place of partitions that were never used."""
+        """As `at_all_partitions`, with `absent` in the place of partitions that were never used."""
 
         async def at(name: TopicName) -> Result:
             try:
@@ -196,11 +198,15 @@ class Routing:
     async def at_partitions(
         self, topic: str, work: Work[Result], absent: Callable[[], Result] | None
     ) -> list[Result]:
-        """As `where_used`, or without `absent` as `everywhere`, and raises errors as they are."""
+        """Run `work` at every partition, and raise the first error unchanged.
+
+        `absent` supplies the result for a partition that was never used. If `absent` is None, such
+        a partition is created.
+        """
 
         async def at(name: TopicName) -> Result:
             try:
-                return await self.at_owner(name, work, make=absent is None)
+                return await self.at_owner(name, work, create=absent is None)
             except TopicNotFound:
                 if absent is None:
                     raise
@@ -213,8 +219,8 @@ class Routing:
             results.append(result)
         return results
 
-    async def where_subscribed(self, topic: str, work: Work[Result]) -> list[Result]:
-        """As `everywhere`, passing over partitions that do not have the subscription (yet).
+    async def at_subscribed_partitions(self, topic: str, work: Work[Result]) -> list[Result]:
+        """As `at_all_partitions`, passing over partitions that do not have the subscription (yet).
         Raises SubscriptionNotFound when none has it."""
         results = await self._at_owners(
             await self.names(topic), lambda name: self.at_owner(name, work)
@@ -222,8 +228,8 @@ class Routing:
         absent = (SubscriptionNotFound, TopicNotFound)
         there = [one for one in results if not isinstance(one, absent)]
         if not there:
-            said = next((one for one in results if isinstance(one, SubscriptionNotFound)), None)
-            raise said or SubscriptionNotFound(f"{topic} has no such subscription")
+            reported = next((one for one in results if isinstance(one, SubscriptionNotFound)), None)
+            raise reported or SubscriptionNotFound(f"{topic} has no such subscription")
         return _all_done(there)
 
     async def at_every_broker(
@@ -234,23 +240,23 @@ class Routing:
         async def at(broker: BrokerRegistration) -> Result | None:
             mine = broker.broker_id == self._broker.settings.broker_id
             try:
-                async with asyncio.timeout(EVERY_BROKER_S):
+                async with asyncio.timeout(ALL_BROKERS_TIMEOUT_S):
                     return await work(self._here if mine else self._peer(str(broker.address)))
             except (ConnectionFailed, OperationTimeout, NotOwner, TimeoutError):
                 return None
 
         brokers = self._broker.directory.all()
-        answers = await asyncio.gather(*map(at, brokers))
-        return [one for one in answers if one is not None], tuple(
+        responses = await asyncio.gather(*map(at, brokers))
+        return [one for one in responses if one is not None], tuple(
             broker.broker_id
-            for broker, answer in zip(brokers, answers, strict=True)
-            if answer is None
+            for broker, response in zip(brokers, responses, strict=True)
+            if response is None
         )
 
     async def _at_owners(
         self, names: Sequence[TopicName], at: Callable[[TopicName], Awaitable[Result]]
     ) -> list[Result | BaseException]:
-        slots = asyncio.Semaphore(PARTITIONS_AT_ONCE)
+        slots = asyncio.Semaphore(MAX_CONCURRENT_PARTITIONS)
 
         async def one(name: TopicName) -> Result:
             async with slots:
@@ -267,14 +273,14 @@ def _all_done(results: Sequence[Result | BaseException]) -> list[Result]:
     done = [one for one in results if not isinstance(one, BaseException)]
     if not failures:
         return done
-    first = next((one for one in failures if not isinstance(one, UNDONE)), failures[0])
+    first = next((one for one in failures if not isinstance(one, NOT_EXECUTED)), failures[0])
     if done and isinstance(first, MagnetarError) and len(first.args) == 1:
-        told = _told(first, f" ({len(done)} of {len(results)} partitions were done)")
-        raise ConnectionFailed(str(told)) if isinstance(told, UNDONE) else told
+        extended = _with_suffix(first, f" ({len(done)} of {len(results)} partitions were done)")
+        raise ConnectionFailed(str(extended)) if isinstance(extended, NOT_EXECUTED) else extended
     raise first
 
 
-def _told(error: MagnetarError, more: str) -> MagnetarError:
+def _with_suffix(error: MagnetarError, more: str) -> MagnetarError:
     """The same error with more to say; one that takes other arguments is left as it is."""
     try:
         return type(error)(f"{error}{more}")

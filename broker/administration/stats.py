@@ -42,7 +42,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         terminated=record.terminated,
         incoming=topic.publishing.traffic.read(now_s),
         outgoing=sum((one.outgoing for one in subscriptions), Traffic()),
-        messages=await _kept_messages(topic),
+        messages=await _stored_messages(topic),
         entries=log.entries,
         storage_bytes=log.size_bytes,
         state_bytes=log.state.size_bytes,
@@ -88,7 +88,7 @@ def _quota(topic: Topic) -> QuotaStats:
     )
 
 
-async def _kept_messages(topic: Topic) -> int:
+async def _stored_messages(topic: Topic) -> int:
     ledgers = topic.log.managed.record.ledgers
     if not ledgers:
         return 0

@@ -50,7 +50,7 @@ def _view_of(entry: StoredEntry) -> EntryView:
     return EntryView(batch)
 
 
-def refuse_foreign(topic: Topic, position: MessagePosition) -> None:
+def check_ledger_of(topic: Topic, position: MessagePosition) -> None:
     """Raises InvalidArgument for a ledger that is certainly no ledger of this topic's log."""
     ledger_id, log = position.ledger_id, topic.log
     deleted = log.was_trimmed(ledger_id) and log.managed.record.trimmed_ledgers > 0
@@ -63,7 +63,7 @@ async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:
     is deleted or never was, InvalidArgument for a ledger that is not this topic's."""
     log, name = topic.log, TopicName.parse(topic.name)
     shown = f"{position.ledger_id}:{position.entry_id}"
-    refuse_foreign(topic, position)
+    check_ledger_of(topic, position)
     if log.was_trimmed(position.ledger_id):
         raise MessageNotFound(f"message {shown} of {name.full} was deleted or never existed")
     try:
@@ -77,7 +77,10 @@ async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:
 
 
 async def peek(
-    subscription: Subscription, topic: Topic, most: int, start: MessagePosition | None = None
+    subscription: Subscription,
+    topic: Topic,
+    max_messages: int,
+    start: MessagePosition | None = None,
 ) -> PeekedMessages:
     """The next messages after `start` that are neither acknowledged nor passed over by the filter;
     says where it stopped when it did before their end."""
@@ -86,11 +89,13 @@ async def peek(
     size_bytes = entries = 0
     after = await topic.log.before_ordinal(subscription.cursor.floor)
     if start is not None:
-        refuse_foreign(topic, start)
+        check_ledger_of(topic, start)
         entry_id = start.entry_id if start.batch_index < 0 else start.entry_id - 1
         after = max(after, Position(LedgerId(start.ledger_id), EntryId(max(entry_id, -1))))
-    while len(found) < most and entries < PEEK_ENTRIES:
-        read = await topic.log.read(after, min(most, PEEK_ENTRIES - entries), PEEK_READ_BYTES)
+    while len(found) < max_messages and entries < PEEK_ENTRIES:
+        read = await topic.log.read(
+            after, min(max_messages, PEEK_ENTRIES - entries), PEEK_READ_BYTES
+        )
         if not read:
             break
         for entry in read:
@@ -100,7 +105,7 @@ async def peek(
                 if found and size_bytes > PEEK_BYTES:
                     return PeekedMessages(found, [found[-1].message_id])
                 found.append(message)
-                if len(found) == most:
+                if len(found) == max_messages:
                     return PeekedMessages(found)
         after = read[-1].position
     if not read or after >= topic.log.last_position:

@@ -67,7 +67,9 @@ class Subscribing:
             raise NotSupported(f"unsubscribe from each partition of {topic}")
         name = member_name(subscription, member) if member else subscription
         try:
-            await self._operations.run(whole, Proposal(OperationKind.UNSUBSCRIBE, _given(name), 1))
+            await self._operations.run(
+                whole, Proposal(OperationKind.UNSUBSCRIBE, _require_name(name), 1)
+            )
         except ResourceInUse:
             raise ConsumerBusy(f"other consumers use subscription {subscription!r}") from None
 
@@ -75,7 +77,7 @@ class Subscribing:
         self, topic: PartitionedTopicRecord, name: str, initial: InitialPosition, time_ms: int
     ) -> None:
         """Create a subscription without a consumer. Raises ResourceExists."""
-        name = _given(check_name("a subscription name", name))
+        name = _require_name(check_name("a subscription name", name))
         await self._operations.run(
             topic,
             Proposal(OperationKind.SUBSCRIBE, name, None, initial, time_ms),
@@ -154,7 +156,7 @@ class Subscribing:
         return partitions, found
 
 
-def _given(name: str) -> str:
+def _require_name(name: str) -> str:
     if not name:
         raise InvalidArgument("the name of the subscription is missing")
     return name

@@ -55,7 +55,7 @@ class UnclaimedAdministration:
 
     async def drop(self, ledger_ids: Sequence[int]) -> int:
         """Delete them, and return how many. Raises InvalidArgument, ResourceNotFound."""
-        wanted = await self._named(ledger_ids)
+        wanted = await self._checked_ids(ledger_ids)
         for ledger_id in wanted:
             await self._unclaimed.drop(ledger_id)
             await self._ledgers.disown(ledger_id)
@@ -65,7 +65,7 @@ class UnclaimedAdministration:
         """Make a topic of them, and return how many messages it has. It must be a new one, since
         its numbering goes on where theirs ends. Raises InvalidArgument, ResourceNotFound,
         ResourceExists."""
-        ledger_ids = await self._named(wanted)
+        ledger_ids = await self._checked_ids(wanted)
         name = TopicName.parse(topic)
         try:
             await self._catalog.partitions_of(name)
@@ -80,10 +80,10 @@ class UnclaimedAdministration:
         for ledger_id in ledger_ids:
             info, end = await _measured(await self._ledgers.adopt(ledger_id, quorums), end)
             infos.append(info)
-        await self._name_in(name, infos, end)
+        await self._create_topic(name, infos, end)
         return end - infos[0].first_ordinal
 
-    async def _name_in(self, name: TopicName, infos: Sequence[LedgerInfo], end: int) -> None:
+    async def _create_topic(self, name: TopicName, infos: Sequence[LedgerInfo], end: int) -> None:
         """Make the topic with these ledgers, which nobody else can take meanwhile."""
         taken: list[LedgerId] = []
         may_have_them = False
@@ -109,7 +109,7 @@ class UnclaimedAdministration:
                     await self._unclaimed.give_back(ledger_id)
             raise
 
-    async def _named(self, wanted: Sequence[int]) -> Sequence[LedgerId]:
+    async def _checked_ids(self, wanted: Sequence[int]) -> Sequence[LedgerId]:
         """In order. Raises InvalidArgument, ResourceNotFound."""
         if not wanted:
             raise InvalidArgument("name at least one ledger")

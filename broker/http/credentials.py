@@ -45,7 +45,7 @@ def authorize_pages(control: Callable[[], AccessControl | None]) -> Any:
     `control` while it starts, when its pages know nothing."""
 
     @web.middleware
-    async def judge(request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def authorize(request: web.Request, handler: Handler) -> web.StreamResponse:
         resource, access = request.match_info.route.resource, control()
         page = "" if resource is None else resource.canonical
         if not page or page.startswith(REST) or access is None:
@@ -66,7 +66,7 @@ def authorize_pages(control: Callable[[], AccessControl | None]) -> Any:
         with audited(principal, f"{request.method} {page}"):
             return await handler(request)
 
-    return judge
+    return authorize
 
 
 async def add_challenges(request: web.Request, response: web.StreamResponse) -> None:

@@ -121,17 +121,17 @@ class BrokerMetrics(Collector):
     other parts of this process."""
 
     def __init__(
-        self, served: Callable[[], HandlerContext | None], others: Sequence[Collector]
+        self, context: Callable[[], HandlerContext | None], others: Sequence[Collector]
     ) -> None:
         self._others = others
-        self._served = served
+        self._context = context
 
     def collect(self) -> Iterator[Metric]:
-        served = self._served()
-        if served is None:
+        context = self._context()
+        if context is None:
             yield from BROKER_METRICS.families({"serving": 0})
             return
-        broker, doors = served.broker, [door.counters for door in served.doors]
+        broker, handlers = context.broker, [handler.counters for handler in context.handlers]
         topics = broker.registry.all()
         subscriptions = [one for topic in topics for one in topic.subscriptions()]
         values: dict[str, Value] = {
@@ -143,10 +143,10 @@ class BrokerMetrics(Collector):
             "topic_watchers": broker.topic_watches.watchers,
             "tail_cache_bytes": broker.cache.size_bytes,
             "tail_cache_entries": len(broker.cache),
-            "relays": sum(one.relays for one in doors),
-            "streams": sum(one.streams for one in doors),
-            "admin_calls_total": sum(one.admin_calls for one in doors),
-            "admin_failed_calls_total": sum(one.admin_failed_calls for one in doors),
+            "relays": sum(one.relays for one in handlers),
+            "streams": sum(one.streams for one in handlers),
+            "admin_calls_total": sum(one.admin_calls for one in handlers),
+            "admin_failed_calls_total": sum(one.admin_failed_calls for one in handlers),
             "serving": broker.serving,
         }
         snapshot = TopicSnapshot(topics, broker.settings.metrics.subscriptions)

@@ -50,7 +50,7 @@ class BrokerHttp:
         self._names = () if advertised is None else (advertised.host,)
         self._broker_id = broker_id
         self._health = health
-        self._served: HandlerContext | None = None
+        self._context: HandlerContext | None = None
         self.collectors: list[Collector] = []
         """More metrics to show beside the broker's."""
         application = web.Application(client_max_size=REQUEST_BYTES, middlewares=[self._identify])
@@ -63,15 +63,15 @@ class BrokerHttp:
             ]
         )
         application.middlewares.append(
-            authorize_pages(lambda: None if self._served is None else self._served.broker.access)
+            authorize_pages(lambda: None if self._context is None else self._context.broker.access)
         )
         application.on_response_prepare.append(add_challenges)
-        self._rest = RestApi(lambda: self._served)
+        self._rest = RestApi(lambda: self._context)
         self._rest.add_to(application)
         add_operator_pages(
             application,
             lambda: f"broker {broker_id}",
-            BrokerMetrics(lambda: self._served, self.collectors),
+            BrokerMetrics(lambda: self._context, self.collectors),
         )
         self._runner = admin_runner(application)
 
@@ -84,8 +84,8 @@ class BrokerHttp:
     async def open(self) -> Address:
         return await open_admin_port(self._runner, self._listen, self._names, self._tls)
 
-    async def serve(self, served: HandlerContext) -> None:
-        self._served = served
+    async def serve(self, context: HandlerContext) -> None:
+        self._context = context
 
     async def close(self, grace_s: float | None) -> None:
         await self._runner.cleanup()
@@ -93,10 +93,10 @@ class BrokerHttp:
     @web.middleware
     async def _identify(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Run the request under the id that it came with, or a new one, and answer with the id."""
-        if self._served is None:
+        if self._context is None:
             return await handler(request)
         chosen = request_id.given_or_new(
-            request.headers.get(request_id.HEADER, ""), self._served.broker.random
+            request.headers.get(request_id.HEADER, ""), self._context.broker.random
         )
         with request_id.using(chosen):
             response = await handler(request)
@@ -109,7 +109,7 @@ class BrokerHttp:
 
     async def _readiness(self, _: web.Request) -> web.Response:
         """Whether it serves, and if not, why."""
-        if self._served is None or not self._served.broker.serving:
+        if self._context is None or not self._context.broker.serving:
             return web.Response(text="not ready\n", status=503)
         if problem := await self._health.metadata_problem():
             return web.Response(text=f"not ready: {problem}\n", status=503)
@@ -122,7 +122,7 @@ class BrokerHttp:
 
     async def _state(self, _: web.Request) -> web.Response:
         """State of this broker and its topics as JSON."""
-        broker = None if self._served is None else self._served.broker
+        broker = None if self._context is None else self._context.broker
         topics = [] if broker is None else broker.registry.all()
         return web.json_response(
             {

@@ -194,7 +194,7 @@ TOPIC_METRICS: Final = MetricTable(
 class TopicSnapshot:
     """The series of one scrape, and the values of `TOPIC_METRICS`."""
 
-    def __init__(self, topics: Iterable[Topic], most_subscriptions: int) -> None:
+    def __init__(self, topics: Iterable[Topic], max_subscriptions: int) -> None:
         self.series: dict[Labels, Series] = {}
         named: list[Subscription] = []
         for topic in topics:
@@ -209,7 +209,7 @@ class TopicSnapshot:
                 one.topic_name,
                 f"{one.group} ({one.member})" if one.member else one.name,
             ): one
-            for one in heapq.nlargest(most_subscriptions, named, lambda one: one.backlog_messages)
+            for one in heapq.nlargest(max_subscriptions, named, lambda one: one.backlog_messages)
         }
         self.values = _read(_TOPIC, self.series) | _read(_SUBSCRIPTION, self.subscriptions)
         self._linked: list[Labels] = []

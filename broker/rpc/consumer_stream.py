@@ -76,23 +76,23 @@ class ConsumerStream:
             for event in self._early:
                 self._writer.put(event_frame(event))
             async for frame in frames:
-                if not await self._take(session, consume_request(frame)):
+                if not await self._handle(session, consume_request(frame)):
                     self._writer.finish(pb.ConsumeReply(closed=True).SerializeToString())
                     return
-                if self._writer.crowded:
-                    await self._writer.room()
+                if self._writer.is_full:
+                    await self._writer.wait_for_capacity()
         except MagnetarError as error:
             self._end(error)
             return
         self._writer.finish()
 
-    async def _take(self, session: ConsumerSession, request: pb.ConsumeRequest) -> bool:
+    async def _handle(self, session: ConsumerSession, request: pb.ConsumeRequest) -> bool:
         if request.HasField("open"):
             raise InvalidFrame("a stream can open only one consumer")
         if request.permits:
             session.add_permits(min(request.permits, MAX_PERMITS - session.permits))
-        for asked in request.acknowledge:
-            self._acknowledge(session, asked)
+        for acknowledge in request.acknowledge:
+            self._acknowledge(session, acknowledge)
         if request.redeliver:
             session.redeliver(positions_of(request.redeliver))
         for negative in request.negative:
@@ -119,16 +119,16 @@ class ConsumerStream:
             return False
         return True
 
-    def _acknowledge(self, session: ConsumerSession, asked: pb.Acknowledge) -> None:
-        request_id = asked.request_id
-        cumulative = position_of(asked.cumulative) if asked.HasField("cumulative") else None
+    def _acknowledge(self, session: ConsumerSession, request: pb.Acknowledge) -> None:
+        request_id = request.request_id
+        cumulative = position_of(request.cumulative) if request.HasField("cumulative") else None
 
         def done(error: MagnetarError | None) -> None:
             # A closing topic ends the stream, and the client repeats the request on the next.
             if not isinstance(error, (LedgerClosed, TopicMoved)):
                 self._writer.put(done_frame(request_id, error))
 
-        session.acknowledge(positions_of(asked.individual), cumulative, done)
+        session.acknowledge(positions_of(request.individual), cumulative, done)
 
     async def _seek(self, session: ConsumerSession, seek: pb.Seek) -> None:
         try:

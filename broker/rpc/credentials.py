@@ -31,7 +31,10 @@ def presented(context: Context) -> tuple[str, bytes]:
     return "", pem and ssl.PEM_cert_to_DER_cert(pem.decode())
 
 
-def passed_on(access: AccessControl, principal: Principal) -> Metadata:
+def forwarding_metadata(access: AccessControl, principal: Principal) -> Metadata:
     """What goes with a call to another broker on behalf of `principal`."""
-    headers = {AUTHORIZATION: access.passed_on(principal), request_id.HEADER: request_id.current()}
+    headers = {
+        AUTHORIZATION: access.forwarding_header(principal),
+        request_id.HEADER: request_id.current(),
+    }
     return tuple((name, value) for name, value in headers.items() if value) or None

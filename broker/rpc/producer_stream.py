@@ -31,7 +31,7 @@ class ProducerStream:
         self._receipts: list[Receipt] = []
         self._session: ProducerSession | None = None
         self._closing = self._waits = False
-        self._told = asyncio.Event()
+        self._receipts_sent = asyncio.Event()
 
     async def run(self, opening: pb.OpenProducer, frames: AsyncIterator[bytes]) -> None:
         """Serve until the stream ends."""
@@ -43,7 +43,7 @@ class ProducerStream:
 
     async def _serve(self, opening: pb.OpenProducer, frames: AsyncIterator[bytes]) -> None:
         keep_alive_ms = self._writer.keep_alive(
-            self._broker.clock, opening.keep_alive_ms, self._still_here
+            self._broker.clock, opening.keep_alive_ms, self._keep_alive_frame
         )
         try:
             check_producer_properties(opening.properties)
@@ -57,7 +57,7 @@ class ProducerStream:
                 access_of(opening, self._waiting),
             )
             session.on_held_up = self._held_up
-            session.on_pace = lambda: self._tell_pace(session)
+            session.on_pace = lambda: self._send_pace(session)
             request_id.end()
             opened = pb.ProducerOpened(
                 producer_name=session.producer_name,
@@ -70,7 +70,7 @@ class ProducerStream:
                 counts_delays=True,
                 first_partitions=session.source.partitions,
             )
-            self._tell_pace(session, opened)
+            self._send_pace(session, opened)
             async for frame in frames:
                 batches, closing = _batches_and_close(frame)
                 if batches and not closing and session.congested:
@@ -82,8 +82,8 @@ class ProducerStream:
                     self._close_if_done()
                     return
                 while len(self._receipts) > MAX_RECEIPTS_WAITING:
-                    self._told.clear()
-                    await self._told.wait()
+                    self._receipts_sent.clear()
+                    await self._receipts_sent.wait()
         except MagnetarError as error:
             self._end(error)
             return
@@ -96,11 +96,11 @@ class ProducerStream:
     def _held_up(self, reason: str) -> None:
         self._writer.put(pb.ProduceReply(held_up=reason).SerializeToString())
 
-    def _tell_pace(self, session: ProducerSession, opened: pb.ProducerOpened | None = None) -> None:
+    def _send_pace(self, session: ProducerSession, opened: pb.ProducerOpened | None = None) -> None:
         pace = pb.Pace(**session.pace._asdict())
         self._writer.put(pb.ProduceReply(opened=opened, pace=pace).SerializeToString())
 
-    def _still_here(self) -> bytes | None:
+    def _keep_alive_frame(self) -> bytes | None:
         if self._session is not None:
             return b""
         return pb.ProduceReply(waiting=True).SerializeToString() if self._waits else None
@@ -114,7 +114,7 @@ class ProducerStream:
 
     def _frame(self) -> bytes:
         receipts, self._receipts = self._receipts, []
-        self._told.set()
+        self._receipts_sent.set()
         return receipts_frame(receipts)
 
     def _close_if_done(self) -> None:

@@ -51,28 +51,28 @@ class PullService:
                     )
             return await self._receive(request, context)
         except Exception as error:
-            _note(error)
+            _log_unexpected(error)
             return pb.ReceiveReply(error=error_of(error)).SerializeToString()
 
     async def _receive(self, request: pb.ReceiveRequest, context: Context) -> bytes:
         opening = open_consumer_of(request.consumer)
-        asked = PullRequest(
+        pull = PullRequest(
             1 if request.wait_only else request.max_messages,
             request.max_bytes,
             request.wait_ms / 1000,
             request.lease_ms / 1000,
             request.subscribe_only,
         )
-        answer = await self._broker.receive(
-            await principal_of(self._broker.access, context), opening, asked
+        result = await self._broker.receive(
+            await principal_of(self._broker.access, context), opening, pull
         )
         if context.cancelled() or request.wait_only:
-            answer.unanswered()
+            result.unanswered()
         return pb.ReceiveReply(
-            deliveries=() if request.wait_only else map(_delivery, answer.deliveries),
+            deliveries=() if request.wait_only else map(_delivery, result.deliveries),
             consumer_name=opening.consumer_name,
-            end_of_topic=answer.end_of_topic,
-            available=request.wait_only and bool(answer.deliveries),
+            end_of_topic=result.end_of_topic,
+            available=request.wait_only and bool(result.deliveries),
         ).SerializeToString()
 
     async def settle(self, frame: bytes, context: Context) -> bytes:
@@ -94,7 +94,7 @@ class PullService:
                 _settlement(request),
             )
         except Exception as error:
-            _note(error)
+            _log_unexpected(error)
             return pb.SettleReply(error=error_of(error)).SerializeToString()
         return pb.SettleReply().SerializeToString()
 
@@ -141,6 +141,6 @@ def _parsed(kind: type[Request], frame: bytes) -> Request:
     return message
 
 
-def _note(error: Exception) -> None:
+def _log_unexpected(error: Exception) -> None:
     if not isinstance(error, MagnetarError):
         _log.exception("a pull failed")

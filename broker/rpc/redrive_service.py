@@ -18,7 +18,7 @@ from magnetar.dead_letter import REDRIVE
 from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 
-TOLD_AGAIN_MS = 10_000
+PROGRESS_INTERVAL_MS = 10_000
 """How far it is, though nothing moved: proxies cut a stream that is silent for long."""
 
 _log = logging.getLogger(__name__)
@@ -57,23 +57,25 @@ class RedriveService:
     async def _run(
         self, request: pb.RedriveRequest, principal: Principal, context: Context
     ) -> None:
-        news = asyncio.Event()
+        wakeup = asyncio.Event()
         newest: RedriveProgress | None = None
 
-        def told(progress: RedriveProgress) -> None:
+        def on_progress(progress: RedriveProgress) -> None:
             nonlocal newest
             newest = progress
-            news.set()
+            wakeup.set()
 
         working = asyncio.get_running_loop().create_task(
-            self._broker.redrive(principal, _request_of(request), told), name="redrive"
+            self._broker.redrive(principal, _request_of(request), on_progress), name="redrive"
         )
-        working.add_done_callback(lambda _task: news.set())
-        keeping_alive = asyncio.ensure_future(repeat(self._broker.clock, TOLD_AGAIN_MS, news.set))
+        working.add_done_callback(lambda _task: wakeup.set())
+        keeping_alive = asyncio.ensure_future(
+            repeat(self._broker.clock, PROGRESS_INTERVAL_MS, wakeup.set)
+        )
         try:
             while not working.done():
-                await news.wait()
-                news.clear()
+                await wakeup.wait()
+                wakeup.clear()
                 if not working.done():
                     await context.write(_reply(newest or RedriveProgress()))
             if newest is not None:

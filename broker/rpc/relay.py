@@ -15,7 +15,7 @@ import grpc
 
 from broker.access.control import AccessControl
 from broker.api import SYSTEM, Login, Principal
-from broker.rpc.credentials import Metadata, passed_on, principal_of
+from broker.rpc.credentials import Metadata, forwarding_metadata, principal_of
 from broker.rpc.peer_channels import OpenChannel
 from broker.rpc.stream_writer import Context
 from magnetar.errors import ConnectionFailed, MagnetarError
@@ -52,15 +52,15 @@ class Relay:
         login = principal.login or Login(principal)
         async with self._channel(owner) as channel:
             call: Any = channel.stream_stream(f"/{SERVICE}/{method}")(
-                metadata=passed_on(self._access, principal.current)
+                metadata=forwarding_metadata(self._access, principal.current)
             )
             await call.write(first)
-            forth = asyncio.ensure_future(_forth(call, frames, login))
+            requests = asyncio.ensure_future(_forward_requests(call, frames, login))
             try:
                 await self._relay_replies(channel, call, login, context)
             finally:
-                forth.cancel()
-                await asyncio.gather(forth, return_exceptions=True)
+                requests.cancel()
+                await asyncio.gather(requests, return_exceptions=True)
 
     async def stream(
         self, owner: Address, method: str, request: bytes, principal: Principal, context: Context
@@ -68,7 +68,7 @@ class Relay:
         """Pass one request on, and all its answers back; raises ConnectionFailed as `run`."""
         async with self._channel(owner) as channel:
             begin: Any = channel.unary_stream(f"/{SERVICE}/{method}")
-            call = begin(request, metadata=passed_on(self._access, principal.current))
+            call = begin(request, metadata=forwarding_metadata(self._access, principal.current))
             await self._relay_replies(channel, call, principal.login or Login(principal), context)
 
     async def _relay_replies(
@@ -83,7 +83,7 @@ class Relay:
             if refused := await renew_at(channel, request, self._access, login.principal):
                 raise ConnectionFailed(refused[stream_id])
 
-        replies = asyncio.ensure_future(_back(call, login, context))
+        replies = asyncio.ensure_future(_forward_replies(call, login, context))
         try:
             stream_id = dict(tuple(await call.initial_metadata() or ())).get(STREAM_ID_HEADER, "")
             if stream_id:
@@ -127,7 +127,7 @@ class Relay:
             self.streams -= 1
 
     async def _metadata(self, context: Context) -> Metadata:
-        return passed_on(self._access, await principal_of(self._access, context))
+        return forwarding_metadata(self._access, await principal_of(self._access, context))
 
     async def call(
         self, owner: Address, method: str, request: bytes, timeout_s: float, context: Context
@@ -154,7 +154,7 @@ async def renew_at(
             await call(
                 request.SerializeToString(),
                 timeout=RENEWAL_TIMEOUT_S,
-                metadata=passed_on(access, principal),
+                metadata=forwarding_metadata(access, principal),
             )
         )
     except (grpc.aio.AioRpcError, grpc.aio.UsageError) as error:
@@ -168,14 +168,14 @@ async def renew_at(
     return dict(reply.refused)
 
 
-async def _forth(call: Any, frames: AsyncIterator[bytes], login: Login) -> None:
+async def _forward_requests(call: Any, frames: AsyncIterator[bytes], login: Login) -> None:
     async for frame in frames:
         if not login.ended:
             await call.write(frame)
     await call.done_writing()
 
 
-async def _back(call: Any, login: Login, context: Context) -> None:
+async def _forward_replies(call: Any, login: Login, context: Context) -> None:
     while (frame := await call.read()) is not grpc.aio.EOF:
         if not login.ended:
             await context.write(frame)

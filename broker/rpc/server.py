@@ -74,19 +74,19 @@ class GrpcHandler:
             raise cannot_listen(address, option) from error
         return Address(address.host, port)
 
-    async def serve(self, served: HandlerContext) -> None:
+    async def serve(self, context: HandlerContext) -> None:
         assert self._server is not None, "not open"
         self._service = BrokerService(
-            served.broker, served.cluster_id, self._settings.limits.relays, self._open_channel
+            context.broker, context.cluster_id, self._settings.limits.relays, self._open_channel
         )
-        self._admin = AdminService(served.administration, served.broker)
+        self._admin = AdminService(context.administration, context.broker)
         self._server.add_generic_rpc_handlers(
             [
-                WithRequestIds(handlers, served.broker.random)
+                WithRequestIds(handlers, context.broker.random)
                 for handlers in (self._service.handlers(), self._admin.handlers())
             ]
         )
-        add_standard_services(self._server, served.broker)
+        add_standard_services(self._server, context.broker)
         await self._server.start()
 
     async def close(self, grace_s: float | None) -> None:

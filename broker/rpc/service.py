@@ -50,19 +50,19 @@ _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class _Conversation:
+class _StreamKind:
     """What one kind of stream has of its own."""
 
     method: str
-    party: str
+    endpoint: str
     request: Callable[[bytes], Any]
     stream: Callable[[Broker, Principal, Context], Any]
     reply: Callable[..., Any]
 
 
-_PRODUCE = _Conversation("Produce", "producer", produce_request, ProducerStream, pb.ProduceReply)
-_CONSUME = _Conversation("Consume", "consumer", consume_request, ConsumerStream, pb.ConsumeReply)
-_REPLICATE = _Conversation(
+_PRODUCE = _StreamKind("Produce", "producer", produce_request, ProducerStream, pb.ProduceReply)
+_CONSUME = _StreamKind("Consume", "consumer", consume_request, ConsumerStream, pb.ConsumeReply)
+_REPLICATE = _StreamKind(
     "Replicate", "replication link", replicate_request, ReplicationStream, pb.ReplicateReply
 )
 
@@ -159,23 +159,23 @@ class BrokerService:
             )
 
     async def _produce(self, frames: AsyncIterator[bytes], context: Context) -> None:
-        await self._converse(_PRODUCE, frames, context)
+        await self._serve_stream(_PRODUCE, frames, context)
 
     async def _consume(self, frames: AsyncIterator[bytes], context: Context) -> None:
-        await self._converse(_CONSUME, frames, context)
+        await self._serve_stream(_CONSUME, frames, context)
 
     async def _replicate(self, frames: AsyncIterator[bytes], context: Context) -> None:
-        await self._converse(_REPLICATE, frames, context)
+        await self._serve_stream(_REPLICATE, frames, context)
 
-    async def _converse(
-        self, kind: _Conversation, frames: AsyncIterator[bytes], context: Context
+    async def _serve_stream(
+        self, kind: _StreamKind, frames: AsyncIterator[bytes], context: Context
     ) -> None:
         """A stream that its first frame opens, here or, relayed, at the topic's owner."""
         self.streams += 1
         try:
             request = kind.request(await anext(frames, b""))
             if not request.HasField("open"):
-                raise InvalidFrame(f"the first frame of a stream must open the {kind.party}")
+                raise InvalidFrame(f"the first frame of a stream must open the {kind.endpoint}")
             opening, owner = request.open, None
             async with self._renewals.login(context) as principal:
                 if opening.relay:
@@ -193,12 +193,12 @@ class BrokerService:
             await self._redirect(kind, moved, context)
         except Exception as error:
             if not isinstance(error, MagnetarError):
-                _log.exception("the stream of a %s failed", kind.party)
+                _log.exception("the stream of a %s failed", kind.endpoint)
             await context.write(kind.reply(error=error_of(error)).SerializeToString())
         finally:
             self.streams -= 1
 
-    async def _redirect(self, kind: _Conversation, moved: TopicMoved, context: Context) -> None:
+    async def _redirect(self, kind: _StreamKind, moved: TopicMoved, context: Context) -> None:
         error = error_of(moved)
         addresses = ClientAddresses.of(self._broker.directory.all(), context)
         error.owner_address = addresses.outward(moved.owner_address) or ""

@@ -68,12 +68,12 @@ class _Health(health_pb2_grpc.HealthServicer):  # type: ignore[misc]
             self._poll(), name="health watches"
         )
         try:
-            told = None
+            reported = None
             while True:
-                if (status := _status(request.service, self._ready)) == told:
+                if (status := _status(request.service, self._ready)) == reported:
                     await self._changed.wait()
                 else:
-                    told = status
+                    reported = status
                     await context.write(_Response(status=status))
         finally:
             self._watches -= 1

@@ -39,9 +39,9 @@ def error_of(error: BaseException) -> pb.Error:
     """What the client is told."""
     if isinstance(error, ChecksumMismatch):
         return pb.Error(code=pb.CHECKSUM_MISMATCH, message=str(error))
-    told = to_error(error)
-    told.message = shortened(told.message)
-    return told
+    encoded = to_error(error)
+    encoded.message = shortened(encoded.message)
+    return encoded
 
 
 def produce_request(frame: bytes) -> pb.ProduceRequest:
@@ -140,7 +140,7 @@ def receipts_frame(receipts: Sequence[Receipt]) -> bytes:
     reply = pb.ProduceReply()
     add = reply.receipts.add
     for receipt in receipts:
-        told = add(
+        encoded = add(
             first_sequence_id=receipt.first_sequence_id,
             count=receipt.count,
             ledger_id=receipt.ledger_id,
@@ -148,11 +148,11 @@ def receipts_frame(receipts: Sequence[Receipt]) -> bytes:
             scheduled=receipt.scheduled,
         )
         for first, count, ledger_id, entry_id in receipt.parts:
-            told.parts.add(
+            encoded.parts.add(
                 first_sequence_id=first, count=count, ledger_id=ledger_id, entry_id=entry_id
             )
         if receipt.error is not None:
-            told.error.CopyFrom(error_of(receipt.error))
+            encoded.error.CopyFrom(error_of(receipt.error))
     return reply.SerializeToString()
 
 

@@ -11,13 +11,13 @@ from magnetar.runtime.clock import Clock
 
 Context = Any  # grpc.aio.ServicerContext[bytes, bytes], of which the stubs know no raw form
 CALL_KINDS = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
-CROWDED_BYTES = 8 << 20
-LEAST_KEEP_ALIVE_MS = 50
+MAX_PENDING_BYTES = 8 << 20
+MIN_KEEP_ALIVE_MS = 50
 
 
 def keep_alive_interval_ms(wanted_ms: int) -> int:
     """How often to send something to a client that asked for it at this interval; 0: never."""
-    return wanted_ms and max(wanted_ms, LEAST_KEEP_ALIVE_MS)
+    return wanted_ms and max(wanted_ms, MIN_KEEP_ALIVE_MS)
 
 
 async def repeat(clock: Clock, interval_ms: int, action: Callable[[], object]) -> None:
@@ -34,11 +34,11 @@ class StreamWriter:
         self, context: Context, drained: Callable[[], None] = lambda: None, low_bytes: int = 0
     ) -> None:
         self._low_bytes = low_bytes
-        self._room: asyncio.Event | None = None
+        self._has_capacity: asyncio.Event | None = None
         self._context = context
         self._drained = drained
         self._frames: deque[bytes | Callable[[], bytes]] = deque()
-        self._something = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._finished = False
         self._error: Exception | None = None
         self._keeping_alive: asyncio.Future[None] | None = None
@@ -48,12 +48,12 @@ class StreamWriter:
         """One frame more."""
         self._frames.append(frame)
         self.pending_bytes += len(frame)
-        self._something.set()
+        self._wakeup.set()
 
     def put_later(self, make: Callable[[], bytes]) -> None:
         """A frame made when its turn comes, from what has collected until then."""
         self._frames.append(make)
-        self._something.set()
+        self._wakeup.set()
 
     def keep_alive(self, clock: Clock, wanted_ms: int, frame: Callable[[], bytes | None]) -> int:
         """From now on send `frame`, None for nothing, whenever nothing else waits at the end of an
@@ -73,7 +73,7 @@ class StreamWriter:
             if frame is not None:
                 self.put(frame)
             self._finished = True
-            self._something.set()
+            self._wakeup.set()
 
     def fail(self, error: Exception) -> None:
         """Write what waits, then let `run_beside` raise this."""
@@ -101,8 +101,8 @@ class StreamWriter:
     async def _run(self) -> None:
         """Write until finished."""
         while True:
-            await self._something.wait()
-            self._something.clear()
+            await self._wakeup.wait()
+            self._wakeup.clear()
             while self._frames:
                 frame = self._frames.popleft()
                 if isinstance(frame, bytes):
@@ -112,19 +112,19 @@ class StreamWriter:
                         self._drained()
                 else:
                     await self._context.write(frame())
-                if self._room is not None and not self.crowded:
-                    self._room.set()
+                if self._has_capacity is not None and not self.is_full:
+                    self._has_capacity.set()
             if self._finished:
                 return
             self._drained()
 
     @property
-    def crowded(self) -> bool:
+    def is_full(self) -> bool:
         """The client does not read what it asked for: take no more of its requests."""
-        return self.pending_bytes > CROWDED_BYTES
+        return self.pending_bytes > MAX_PENDING_BYTES
 
-    async def room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Wait until not crowded."""
-        while self.crowded:
-            self._room = asyncio.Event()
-            await self._room.wait()
+        while self.is_full:
+            self._has_capacity = asyncio.Event()
+            await self._has_capacity.wait()

@@ -22,7 +22,7 @@ class TopicWatchStream:
         self._broker = broker
         self._principal = principal
         self._context = context
-        self._news = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._topics: list[CatalogTopic] | None = None
         self._error: MagnetarError | None = None
 
@@ -37,37 +37,37 @@ class TopicWatchStream:
             request.namespace,
             request.pattern,
             request.topics,
-            self._told,
-            self._ended,
+            self._on_topics,
+            self._on_ended,
         )
         interval_ms = keep_alive_interval_ms(request.keep_alive_ms)
         keeping_alive = asyncio.ensure_future(
-            repeat(self._broker.clock, interval_ms, self._news.set)
+            repeat(self._broker.clock, interval_ms, self._wakeup.set)
         )
-        told = False
+        sent_topics = False
         try:
             while True:
-                await self._news.wait()
-                self._news.clear()
+                await self._wakeup.wait()
+                self._wakeup.clear()
                 if self._error is not None:
                     raise self._error
                 topics, self._topics = self._topics, None
                 if topics is not None:
                     await self._context.write(_reply(topics, interval_ms))
-                    told = True
-                elif told:
+                    sent_topics = True
+                elif sent_topics:
                     await self._context.write(_UNCHANGED)
         finally:
             keeping_alive.cancel()
             cancel()
 
-    def _told(self, topics: list[CatalogTopic]) -> None:
+    def _on_topics(self, topics: list[CatalogTopic]) -> None:
         self._topics = topics
-        self._news.set()
+        self._wakeup.set()
 
-    def _ended(self, error: MagnetarError) -> None:
+    def _on_ended(self, error: MagnetarError) -> None:
         self._error = error
-        self._news.set()
+        self._wakeup.set()
 
 
 def _reply(topics: list[CatalogTopic], interval_ms: int) -> bytes:

@@ -182,12 +182,12 @@ async def test_levels_that_do_not_fit_together_name_the_topic(session: EmbeddedS
 
 
 async def test_only_so_many_levels_are_kept(session: EmbeddedSession) -> None:
-    resolver = PolicyResolver(session, max_kept_levels=4)
+    resolver = PolicyResolver(session, max_cached_levels=4)
 
     for number in range(20):
         await resolver.resolve(TopicName.parse(f"shop/orders/topic-{number}"))
 
-    assert len(resolver._kept) == 4
+    assert len(resolver._cache) == 4
 
 
 async def test_a_stopped_resolver_calls_nobody(

@@ -85,10 +85,10 @@ class TokenKeysProvider:
                 keys.append(file.read())
             except InvalidArgument as error:
                 problem = error
-        self._note(keys, problem)
+        self._track_changes(keys, problem)
         return keys, problem
 
-    def _note(self, keys: list[Key], problem: InvalidArgument | None) -> None:
+    def _track_changes(self, keys: list[Key], problem: InvalidArgument | None) -> None:
         if removed := [key for key in self._current if key not in keys]:
             self._former.extend(key for key in removed if key not in self._former)
             self._removed_s = self._clock.monotonic_s()

@@ -58,7 +58,7 @@ ROUTES: Final = (
         "access.list",
         "Revoked tokens, by id",
         _revoked,
-        answer=dict[str, TokenExpiry],
+        response=dict[str, TokenExpiry],
     ),
     Route(
         "PUT",
@@ -77,6 +77,6 @@ ROUTES: Final = (
         "access.list",
         "Clients that were refused, or would have been",
         _refused,
-        answer=list[RefusedClient],
+        response=list[RefusedClient],
     ),
 )

@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
 
 class RestApi:
-    """Every route; `served` returns None while the broker starts."""
+    """Every route; `context` returns None while the broker starts."""
 
-    def __init__(self, served: Callable[[], HandlerContext | None]) -> None:
-        self._served = served
+    def __init__(self, context: Callable[[], HandlerContext | None]) -> None:
+        self._context = context
         self._router: Router | None = None
         self._loading = asyncio.Lock()
         self.calls = 0
@@ -43,7 +43,7 @@ class RestApi:
         if self._router is None:
             async with self._loading:
                 self._router = await asyncio.to_thread(_load_router)
-        response = await self._router.answer(request, self._served())
+        response = await self._router.handle(request, self._context())
         self.failed_calls += response.status >= HTTPStatus.BAD_REQUEST
         return response
 

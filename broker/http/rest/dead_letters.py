@@ -13,7 +13,7 @@ from broker.http.rest.models import Model, Position
 from broker.http.rest.route import Call, Route
 from magnetar.dead_letter import REDRIVE, DeadLetter
 
-PATIENCE_S: Final = 30.0
+STALL_TIMEOUT_S: Final = 30.0
 """How long nothing may move; less than a call may take."""
 
 
@@ -80,7 +80,7 @@ async def _redrive(call: Call) -> Redriven:
             wanted.subscription,
             wanted.to,
             max_messages=wanted.max_messages,
-            patience_s=PATIENCE_S,
+            patience_s=STALL_TIMEOUT_S,
         ),
     )
     return Redriven(
@@ -99,7 +99,7 @@ ROUTES: Final = (
         "subscriptions.peek",
         "The oldest dead letters of a dead-letter topic that are not redriven yet",
         _list,
-        answer=list[Letter],
+        response=list[Letter],
         query=Oldest,
         subscription=lambda query, _body: query.subscription,
     ),
@@ -109,7 +109,7 @@ ROUTES: Final = (
         "topics.redrive",
         "Move messages of a dead-letter topic back; call it again as long as any are moved",
         _redrive,
-        answer=Redriven,
+        response=Redriven,
         body=Redrive | None,
         subscription=lambda _query, body: (body or Redrive()).subscription,
     ),

@@ -42,7 +42,7 @@ def _routes(
         "policies.get",
         f"{name}: always {shown if is_set else 'not set'}",
         get,
-        answer=body if is_set else body | None,
+        response=body if is_set else body | None,
     )
     yield Route(method, path, "policies.set", f"Confirm that {name} is {shown}", confirm, body=body)
     if not is_set:

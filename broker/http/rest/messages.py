@@ -50,11 +50,11 @@ def message_response(message: StoredMessage) -> web.Response:
 
 def _property_headers(properties: Mapping[str, str]) -> dict[str, str]:
     """Return the properties that fit into a header, and the number of the others."""
-    shown, room = {}, MAX_HEADER_BYTES
+    shown, remaining = {}, MAX_HEADER_BYTES
     for name, value in properties.items():
-        if (size := len(json.dumps(name)) + len(json.dumps(value)) + len(": , ")) <= room:
+        if (size := len(json.dumps(name)) + len(json.dumps(value)) + len(": , ")) <= remaining:
             shown[name] = value
-            room -= size
+            remaining -= size
     headers = {"X-Pulsar-PROPERTY": json.dumps(shown)}
     if omitted := len(properties) - len(shown):
         headers["X-Magnetar-Omitted-Properties"] = str(omitted)

@@ -83,9 +83,9 @@ def _parameters(route: Route, schemas: _Schemas) -> list[Json]:
 
 
 def _successes(route: Route, schemas: _Schemas) -> Json:
-    if route.answer is None:
+    if route.response is None:
         return {"204": {"description": "Done."}}
-    schema = {} if route.media == BYTES else schemas.of(route.answer, "serialization")
+    schema = {} if route.media == BYTES else schemas.of(route.response, "serialization")
     found: Json = {}
     if _may_be_null(schema):
         schema["anyOf"].remove({"type": "null"})

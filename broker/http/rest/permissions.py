@@ -126,7 +126,7 @@ ROUTES: Final = tuple(
             "permissions.list",
             f"What each role may do with {what}",
             _list,
-            answer=dict[str, list[str]],
+            response=dict[str, list[str]],
         ),
         Route(
             "POST",

@@ -20,11 +20,11 @@ from broker.http.rest.models import (
 )
 from broker.http.rest.pulsar_policies import PULSAR_POLICIES, RETENTION, TTL, PulsarPolicy
 from broker.http.rest.quotas import (
-    Found,
+    PolicyValues,
     QuotaChanges,
     check_eviction,
     quota_changes,
-    quota_taken_back,
+    quota_removal,
     quotas_of,
 )
 from broker.http.rest.route import TEXT, Call, Route
@@ -55,7 +55,7 @@ class Ttl(Model):
     message_ttl: Count = Field(alias="messageTTL")
 
 
-async def _found(call: Call) -> Found:
+async def _own_policies(call: Call) -> PolicyValues:
     policies = call.administration.policies
     if "topic" in call.path:
         return await policies.of_topic(TopicName.parse(call.topic))
@@ -65,13 +65,13 @@ async def _found(call: Call) -> Found:
     return await policies.of_cluster()
 
 
-async def _set_or_applied(call: Call) -> Found:
+async def _set_or_applied(call: Call) -> PolicyValues:
     if not call.query.applied:
-        return await _found(call)
+        return await _own_policies(call)
     return await _applied(call)
 
 
-async def _applied(call: Call) -> Found:
+async def _applied(call: Call) -> PolicyValues:
     return {
         one.name: one.value
         for one in await _effective(call)
@@ -80,7 +80,7 @@ async def _applied(call: Call) -> Found:
 
 
 async def _change(
-    call: Call, changes: Mapping[str, object], check: Callable[[Found], None] | None = None
+    call: Call, changes: Mapping[str, object], check: Callable[[PolicyValues], None] | None = None
 ) -> None:
     tenants = call.administration.tenants
     if "topic" in call.path:
@@ -102,10 +102,10 @@ def _routes_of(policy: PulsarPolicy, name: str, level: str) -> Iterator[Route]:
         found = policy.of(settings)
         return policy.unset if found is None else found
 
-    async def set_anew(call: Call) -> None:
+    async def set_policy(call: Call) -> None:
         await _change(call, policy.write(call.body))
 
-    async def take_back(call: Call) -> None:
+    async def remove_policy(call: Call) -> None:
         await _change(call, dict.fromkeys(policy.settings))
 
     path = f"{LEVELS[level]}/{name}"
@@ -115,7 +115,7 @@ def _routes_of(policy: PulsarPolicy, name: str, level: str) -> Iterator[Route]:
         "policies.get",
         f"{name} of a {level}",
         get,
-        answer=policy.body | None,
+        response=policy.body | None,
         query=Applied,
     )
     yield Route(
@@ -123,11 +123,11 @@ def _routes_of(policy: PulsarPolicy, name: str, level: str) -> Iterator[Route]:
         path,
         "policies.set",
         f"Set {name} of a {level}",
-        set_anew,
+        set_policy,
         body=policy.body,
         bad_value=policy.bad_value,
     )
-    yield Route("DELETE", path, "policies.set", f"Take {name} of a {level} back", take_back)
+    yield Route("DELETE", path, "policies.set", f"Take {name} of a {level} back", remove_policy)
 
 
 async def _get_quotas(call: Call) -> dict[QuotaType, BacklogQuota]:
@@ -136,12 +136,14 @@ async def _get_quotas(call: Call) -> dict[QuotaType, BacklogQuota]:
 
 async def _set_quota(call: Call) -> None:
     await _change_quota(
-        call, quota_changes(call.query.backlog_quota_type, call.body, await _found(call))
+        call, quota_changes(call.query.backlog_quota_type, call.body, await _own_policies(call))
     )
 
 
-async def _take_quota_back(call: Call) -> None:
-    await _change_quota(call, quota_taken_back(call.query.backlog_quota_type, await _found(call)))
+async def _remove_quota(call: Call) -> None:
+    await _change_quota(
+        call, quota_removal(call.query.backlog_quota_type, await _own_policies(call))
+    )
 
 
 async def _change_quota(call: Call, changes: QuotaChanges) -> None:
@@ -162,8 +164,8 @@ async def _set_ttl_of_topic(call: Call) -> None:
     await _change(call, TTL.write(call.query.message_ttl))
 
 
-async def _get(call: Call) -> Found:
-    return await _found(call)
+async def _get(call: Call) -> PolicyValues:
+    return await _own_policies(call)
 
 
 async def _set(call: Call) -> None:
@@ -188,7 +190,7 @@ def _quota_routes(level: str) -> Iterator[Route]:
         "policies.get",
         f"Backlog quotas of a {level}",
         _get_quotas,
-        answer=dict[QuotaType, BacklogQuota],
+        response=dict[QuotaType, BacklogQuota],
         query=Applied,
     )
     yield Route(
@@ -205,20 +207,20 @@ def _quota_routes(level: str) -> Iterator[Route]:
         f"{base}/backlogQuota",
         "policies.set",
         f"Take a backlog quota of a {level} back",
-        _take_quota_back,
+        _remove_quota,
         query=Quota,
     )
 
 
 def _anti_affinity_routes() -> Iterator[Route]:
     async def get(call: Call) -> object:
-        return (await _found(call)).get("anti_affinity_group", "")
+        return (await _own_policies(call)).get("anti_affinity_group", "")
 
     async def change(call: Call) -> None:
         await _change(call, {"anti_affinity_group": call.body or None})
 
     path, what = f"{LEVELS['namespace']}/antiAffinity", "anti-affinity group of a namespace"
-    yield Route("GET", path, "policies.get", f"The {what}", get, answer=str, media=TEXT)
+    yield Route("GET", path, "policies.get", f"The {what}", get, response=str, media=TEXT)
     yield Route("POST", path, "policies.set", f"Set the {what}", change, body=str)
     yield Route("DELETE", path, "policies.set", f"Take the {what} back", change)
 
@@ -231,7 +233,7 @@ def _own_routes(what: str, base: str) -> Iterator[Route]:
         "policies.get",
         f"What is set for {what}, by our names",
         _get,
-        answer=Policies,
+        response=Policies,
     )
     yield Route(
         "POST",
@@ -247,7 +249,7 @@ def _own_routes(what: str, base: str) -> Iterator[Route]:
         "policies.get",
         f"What holds for {what}, and where it comes from",
         _effective,
-        answer=list[Effective],
+        response=list[Effective],
     )
 
 
@@ -257,7 +259,7 @@ def _routes() -> Iterator[Route]:
             name = policy.topic_path if level == "topic" else policy.path
             for route in _routes_of(policy, name, level) if name is not None else ():
                 if level == "topic" and policy is TTL and route.method == "POST":
-                    route = replace(route, body=None, query=Ttl, do=_set_ttl_of_topic)
+                    route = replace(route, body=None, query=Ttl, handler=_set_ttl_of_topic)
                 yield route
         yield from _quota_routes(level)
         yield from _own_routes(f"a {level}", LEVELS[level])

@@ -144,7 +144,7 @@ ROUTES: Final = (
         "topics.lookup",
         "Which broker serves a topic",
         _lookup,
-        answer=Lookup,
+        response=Lookup,
         query=LookupQuery,
     ),
     Route(
@@ -153,7 +153,7 @@ ROUTES: Final = (
         "namespaces.get",
         "The one range of topic names of its namespace",
         _bundle,
-        answer=str,
+        response=str,
         media=TEXT,
     ),
     Route(
@@ -162,7 +162,7 @@ ROUTES: Final = (
         "cluster.get",
         "Brokers that are alive",
         _brokers,
-        answer=list[str],
+        response=list[str],
     ),
     Route(
         "GET",
@@ -170,7 +170,7 @@ ROUTES: Final = (
         "cluster.get",
         "The broker that balances load",
         _leader,
-        answer=Leader,
+        response=Leader,
     ),
     Route(
         "POST",
@@ -178,7 +178,7 @@ ROUTES: Final = (
         "brokers.drain",
         "Move all topics to other brokers; repeat until none is left",
         _drain,
-        answer=Drain,
+        response=Drain,
     ),
     Route(
         "DELETE",
@@ -193,7 +193,7 @@ ROUTES: Final = (
         "cluster.health",
         "`ok` while this broker serves",
         _health,
-        answer=str,
+        response=str,
         media=TEXT,
     ),
     Route(
@@ -202,7 +202,7 @@ ROUTES: Final = (
         "cluster.health",
         "`ok` while this broker serves and is connected to the metadata",
         _ready,
-        answer=str,
+        response=str,
         media=TEXT,
     ),
     Route(
@@ -211,7 +211,7 @@ ROUTES: Final = (
         "cluster.get",
         "Settings of this broker, as they hold",
         _configuration,
-        answer=dict[str, str],
+        response=dict[str, str],
     ),
     Route(
         "GET",
@@ -219,7 +219,7 @@ ROUTES: Final = (
         "cluster.get",
         "Settings that were changed while brokers ran: always none",
         _changed_configuration,
-        answer=dict[str, str],
+        response=dict[str, str],
     ),
     Route(
         "GET",
@@ -227,7 +227,7 @@ ROUTES: Final = (
         "cluster.state",
         "Statistics of the topics that this broker serves",
         _loaded_topics,
-        answer=LoadedTopics,
+        response=LoadedTopics,
         query=ShortPage,
     ),
     Route(
@@ -236,7 +236,7 @@ ROUTES: Final = (
         "cluster.get",
         "Magnetar's version",
         _version,
-        answer=str,
+        response=str,
         media=TEXT,
     ),
     Route(
@@ -245,7 +245,7 @@ ROUTES: Final = (
         "cluster.get",
         "Brokers that are alive",
         _brokers,
-        answer=list[str],
+        response=list[str],
     ),
     Route(
         "GET",
@@ -253,6 +253,6 @@ ROUTES: Final = (
         "cluster.get",
         "All bookies, those that are down too",
         _bookies,
-        answer=Bookies,
+        response=Bookies,
     ),
 )

@@ -24,7 +24,7 @@ from broker.http.rest.models import (
     Retention,
     SubscribeRate,
 )
-from broker.http.rest.quotas import Found, check_eviction, quota_changes, quotas_of
+from broker.http.rest.quotas import PolicyValues, check_eviction, quota_changes, quotas_of
 from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument
 from tenants.policies import MIB, PolicyValue
@@ -41,13 +41,13 @@ class PulsarPolicy:
     topic_path: str | None
     body: Any
     settings: tuple[str, ...]
-    read: Callable[[Found], object]
+    read: Callable[[PolicyValues], object]
     write: Callable[[Any], Changes]
     bad_value: HTTPStatus = HTTPStatus.PRECONDITION_FAILED
     unset: object = None
     """What its own route answers while it is not set."""
 
-    def of(self, found: Found) -> object:
+    def of(self, found: PolicyValues) -> object:
         """None: not set."""
         return self.read(found) if any(name in found for name in self.settings) else None
 
@@ -63,7 +63,7 @@ def _units(amount: PolicyValue, unit: int) -> int:
     return -(-amount // unit) if amount > 0 else amount
 
 
-def _retention(found: Found) -> Retention:
+def _retention(found: PolicyValues) -> Retention:
     """A size alone keeps messages whatever their age."""
     by_size = int(found.get("retention_bytes", -1)) > 0
     minutes = int(found.get("retention_minutes", -1 if by_size else 0))
@@ -90,7 +90,7 @@ def _retention_changes(wanted: Retention) -> Changes:
     return {"retention_minutes": minutes, "retention_bytes": _scaled(size, MIB)}
 
 
-def _persistence(found: Found) -> Persistence:
+def _persistence(found: PolicyValues) -> Persistence:
     """What of the three is not set is shown as 0: inherited."""
     return Persistence.model_validate(
         {
@@ -101,7 +101,7 @@ def _persistence(found: Found) -> Persistence:
     )
 
 
-def _auto_creation(found: Found) -> AutoTopicCreation:
+def _auto_creation(found: PolicyValues) -> AutoTopicCreation:
     partitions = found.get("auto_create_partitions", 0)
     return AutoTopicCreation.model_validate(
         {
@@ -278,7 +278,7 @@ MAX_MESSAGE_SIZE: Final = replace(
 PULSAR_POLICIES: Final = (REPLICATION, *OF_NAMESPACE.values(), MAX_MESSAGE_SIZE)
 
 
-def namespace_policies(found: Found, cluster: str) -> NamespacePolicies:
+def namespace_policies(found: PolicyValues, cluster: str) -> NamespacePolicies:
     """What of ours Pulsar has a name for."""
     fields = {
         field: {cluster: value} if field in RATES else value
@@ -288,7 +288,7 @@ def namespace_policies(found: Found, cluster: str) -> NamespacePolicies:
     return NamespacePolicies.model_validate({**fields, "backlog_quota_map": quotas_of(found)})
 
 
-def changes_of(wanted: NamespacePolicies, cluster: str, inherited: Found) -> Changes:
+def changes_of(wanted: NamespacePolicies, cluster: str, inherited: PolicyValues) -> Changes:
     """For a namespace that is made with policies. Raises InvalidArgument."""
     changes: Changes = {}
     for field, policy in OF_NAMESPACE.items():

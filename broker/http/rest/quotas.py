@@ -24,11 +24,11 @@ _OTHER: Final[dict[QuotaType, QuotaType]] = {
     "message_age": "destination_storage",
 }
 
-Found = Mapping[str, PolicyValue]
+PolicyValues = Mapping[str, PolicyValue]
 QuotaChanges = dict[str, int | str | None]
 
 
-def quotas_of(found: Found) -> dict[QuotaType, BacklogQuota]:
+def quotas_of(found: PolicyValues) -> dict[QuotaType, BacklogQuota]:
     """Return those that are set, by type."""
     ours = found.get(POLICY, BacklogQuotaPolicy.PRODUCER_HOLD)
     policy = next(name for name, value in POLICIES.items() if value == ours)
@@ -49,7 +49,7 @@ def quotas_of(found: Found) -> dict[QuotaType, BacklogQuota]:
     return quotas
 
 
-def quota_changes(kind: QuotaType, wanted: BacklogQuota, own: Found) -> QuotaChanges:
+def quota_changes(kind: QuotaType, wanted: BacklogQuota, own: PolicyValues) -> QuotaChanges:
     """`own` is what is set at the level. Raises InvalidArgument."""
     size = wanted.limit if wanted.limit_size is None else wanted.limit_size
     by_age = kind == "message_age"
@@ -71,7 +71,7 @@ def quota_changes(kind: QuotaType, wanted: BacklogQuota, own: Found) -> QuotaCha
     return {LIMITS[kind]: limit, POLICY: policy}
 
 
-def quota_taken_back(kind: QuotaType, own: Found) -> QuotaChanges:
+def quota_removal(kind: QuotaType, own: PolicyValues) -> QuotaChanges:
     """The policy goes with the last of the two."""
     changes: QuotaChanges = {LIMITS[kind]: None}
     return changes if LIMITS[_OTHER[kind]] in own else {**changes, POLICY: None}
@@ -80,9 +80,9 @@ def quota_taken_back(kind: QuotaType, own: Found) -> QuotaChanges:
 def check_eviction(
     kind: QuotaType,
     changes: QuotaChanges,
-    above: Sequence[Found],
-    own: Found,
-    below: Sequence[Found] = (),
+    above: Sequence[PolicyValues],
+    own: PolicyValues,
+    below: Sequence[PolicyValues] = (),
 ) -> None:
     """Raise InvalidArgument if changing one quota would make a quota evict that was set not to, or
     the reverse. `above` are the wider levels, widest first; `below` the policies of topics."""
@@ -103,12 +103,12 @@ def check_eviction(
         )
 
 
-def _evicts(levels: Sequence[Found]) -> bool:
+def _evicts(levels: Sequence[PolicyValues]) -> bool:
     found = [level[POLICY] for level in levels if POLICY in level]
     return bool(found) and found[-1] == BacklogQuotaPolicy.EVICT_OLDEST
 
 
-def _overruled(levels: Sequence[Found]) -> set[QuotaType]:
+def _overruled(levels: Sequence[PolicyValues]) -> set[QuotaType]:
     """Return the quotas that a narrower level's policy makes evict, or keeps from it."""
     found: set[QuotaType] = set()
     for kind, name in LIMITS.items():

@@ -62,7 +62,9 @@ def refusal(error: Exception, route: Route) -> web.Response:
     if isinstance(error, ValidationError):
         errors = error.errors(include_url=False, include_input=False, include_context=False)
         well_formed = any(one["type"] in OUT_OF_RANGE for one in errors)
-        return refused(route.bad_value if well_formed else HTTPStatus.BAD_REQUEST, _told(errors))
+        return refused(
+            route.bad_value if well_formed else HTTPStatus.BAD_REQUEST, _describe(errors)
+        )
     if isinstance(error, web.HTTPException):
         return refused(error.status, error.text or error.reason)
     if isinstance(error, TimeoutError):
@@ -82,7 +84,7 @@ def refusal(error: Exception, route: Route) -> web.Response:
     return refused(HTTPStatus.INTERNAL_SERVER_ERROR, f"{what} failed; the broker's log says why")
 
 
-def _told(errors: Sequence[Mapping[str, Any]]) -> str:
+def _describe(errors: Sequence[Mapping[str, Any]]) -> str:
     """Where and what, of the first few."""
     found = [f"{'.'.join(map(str, one['loc'])) or 'the value'}: {one['msg']}" for one in errors[:3]]
     more = f"; and {len(errors) - 3} more" if len(errors) > 3 else ""
@@ -93,11 +95,11 @@ def no_route(method: str, path: str, allowed: Collection[str]) -> web.Response:
     """For a request that no route fits; `allowed` are the methods that its path has."""
     if allowed:
         methods = ", ".join(sorted(allowed))
-        answer = refused(
+        response = refused(
             HTTPStatus.METHOD_NOT_ALLOWED, f"{method} is not possible here; use {methods}"
         )
-        answer.headers["Allow"] = methods
-        return answer
+        response.headers["Allow"] = methods
+        return response
     if missing := missing_feature(path):
         return refused(HTTPStatus.NOT_IMPLEMENTED, f"Magnetar does not support {missing}")
     return refused(

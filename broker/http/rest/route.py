@@ -47,9 +47,9 @@ class Route:
     operation: str
     """What it does in terms of the administration, as `noun.verb`: what permission is asked for."""
     summary: str
-    do: Callable[[Call], Awaitable[object]]
-    answer: Any = None
-    """The type of what `do` returns; a result of None is answered with 204."""
+    handler: Callable[[Call], Awaitable[object]]
+    response: Any = None
+    """The type of what `handler` returns; a result of None is answered with 204."""
     body: Any = None
     """The type that the body is read as; one that allows None may be left out."""
     query: Any = None

@@ -67,7 +67,7 @@ ROUTES: Final = (
         "schedule.list",
         "Messages that wait for their time",
         _list,
-        answer=Schedule,
+        response=Schedule,
         query=Window,
     ),
     Route(
@@ -76,7 +76,7 @@ ROUTES: Final = (
         "schedule.cancel",
         "Do not deliver a message",
         _cancel,
-        answer=Outcome,
+        response=Outcome,
     ),
     Route(
         "POST",
@@ -84,7 +84,7 @@ ROUTES: Final = (
         "schedule.move",
         "Deliver a message at another time",
         _move,
-        answer=Outcome,
+        response=Outcome,
         body=Due,
     ),
 )

@@ -51,21 +51,21 @@ class _Endpoint:
     def __init__(self, route: Route) -> None:
         self.route = route
         self._body = None if route.body is None else _adapter(route.body)
-        self._answer = None if route.answer is None else _adapter(route.answer)
+        self._response_type = None if route.response is None else _adapter(route.response)
 
     async def call(
-        self, request: web.Request, parts: Mapping[str, str], served: HandlerContext | None
+        self, request: web.Request, parts: Mapping[str, str], context: HandlerContext | None
     ) -> web.StreamResponse:
-        if served is None:
+        if context is None:
             raise NotOwner("this broker is starting; try again, or ask another")
         route = self.route
-        principal = await principal_of(served.broker.access, request)
+        principal = await principal_of(context.broker.access, request)
         parser = _RequestParser(request, parts, principal, route, self._body)
-        async with served.administration.request(
+        async with context.administration.request(
             principal, route.operation, parser.resource, audit=parser.read_and_describe
         ) as api:
-            call = Call(principal, api, served.broker, parser.path, parser.query, parser.body)
-            return _response(route, self._answer, await route.do(call))
+            call = Call(principal, api, context.broker, parser.path, parser.query, parser.body)
+            return _response(route, self._response_type, await route.handler(call))
 
 
 class _RequestParser:
@@ -127,10 +127,10 @@ class Router:
     def __init__(self, routes: Iterable[Route]) -> None:
         self._endpoints = [(path_pattern(route.path), _Endpoint(route)) for route in routes]
 
-    async def answer(
-        self, request: web.Request, served: HandlerContext | None
+    async def handle(
+        self, request: web.Request, context: HandlerContext | None
     ) -> web.StreamResponse:
-        """`served` is None while the broker starts."""
+        """`context` is None while the broker starts."""
         allowed, path = set(), request.rel_url.raw_path
         if request.method == "GET":  # in a change, it may stand for a name that was left empty
             path = path.removesuffix("/")
@@ -138,7 +138,7 @@ class Router:
             if match := pattern.fullmatch(path):
                 if endpoint.route.method == request.method:
                     try:
-                        return await endpoint.call(request, match.groupdict(), served)
+                        return await endpoint.call(request, match.groupdict(), context)
                     except Exception as error:
                         return refusal(error, endpoint.route)
                 allowed.add(endpoint.route.method)
@@ -194,10 +194,12 @@ def _check_size(text: str) -> None:
         )
 
 
-def _response(route: Route, answer: TypeAdapter[Any] | None, result: object) -> web.StreamResponse:
+def _response(
+    route: Route, response: TypeAdapter[Any] | None, result: object
+) -> web.StreamResponse:
     if isinstance(result, web.StreamResponse):
         return result
-    if answer is None or result is None:
+    if response is None or result is None:
         return web.Response(status=HTTPStatus.NO_CONTENT)
     if route.media != JSON:
         return web.Response(text=str(result), content_type=route.media)
@@ -206,5 +208,5 @@ def _response(route: Route, answer: TypeAdapter[Any] | None, result: object) -> 
         result, link = result
         headers = {"Link": link} if link else {}
     # What a handler made needs no second check, except that a list may be a tuple.
-    body = answer.dump_json(result, by_alias=True, exclude_none=True, warnings=False)
+    body = response.dump_json(result, by_alias=True, exclude_none=True, warnings=False)
     return web.Response(body=body, content_type=JSON, headers=headers)

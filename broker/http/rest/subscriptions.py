@@ -110,7 +110,7 @@ ROUTES: Final = (
         "subscriptions.list",
         "Subscriptions of a topic",
         _list,
-        answer=list[str],
+        response=list[str],
         query=Page,
     ),
     Route(
@@ -179,7 +179,7 @@ ROUTES: Final = (
         "subscriptions.stats",
         "Whether the subscription is replicated",
         _is_replicated,
-        answer=dict[str, bool],
+        response=dict[str, bool],
     ),
     Route(
         "POST",
@@ -195,7 +195,7 @@ ROUTES: Final = (
         "subscriptions.peek",
         "The payload of the Nth message that is not acknowledged, from 1",
         _peek,
-        answer=bytes,
+        response=bytes,
         media=BYTES,
     ),
 )

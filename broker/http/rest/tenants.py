@@ -142,10 +142,10 @@ ROUTES: Final = (
         "tenants.list",
         "All tenants",
         _tenants,
-        answer=list[str],
+        response=list[str],
         query=Page,
     ),
-    Route("GET", TENANT, "tenants.get", "A tenant", _tenant, answer=Tenant),
+    Route("GET", TENANT, "tenants.get", "A tenant", _tenant, response=Tenant),
     Route("PUT", TENANT, "tenants.create", "Create a tenant", _create_tenant, body=Tenant | None),
     Route("POST", TENANT, "tenants.update", "Change a tenant", _update_tenant, body=Tenant),
     Route(
@@ -163,7 +163,7 @@ ROUTES: Final = (
         "namespaces.list",
         "Namespaces of a tenant",
         _namespaces,
-        answer=list[str],
+        response=list[str],
         query=Page,
     ),
     Route(
@@ -172,7 +172,7 @@ ROUTES: Final = (
         "namespaces.get",
         "A namespace's policies, by Pulsar's names",
         _namespace,
-        answer=NamespacePolicies,
+        response=NamespacePolicies,
     ),
     Route(
         "PUT",
@@ -197,7 +197,7 @@ ROUTES: Final = (
         "namespaces.get",
         "The clusters that have a namespace",
         _replication,
-        answer=list[str],
+        response=list[str],
     ),
     Route(
         "POST",
@@ -214,6 +214,6 @@ ROUTES: Final = (
         "namespaces.get",
         "Its ranges of topic names: one, since brokers own topics one by one",
         _bundles,
-        answer=Bundles,
+        response=Bundles,
     ),
 )

@@ -260,7 +260,7 @@ ROUTES: Final = (
         "topics.list",
         "Topics of a namespace, each partition by itself",
         _topics_of_namespace,
-        answer=list[str],
+        response=list[str],
         query=Domains,
     ),
     Route(
@@ -269,7 +269,7 @@ ROUTES: Final = (
         "topics.list",
         "Topics of a namespace, each partition by itself",
         _topics,
-        answer=list[str],
+        response=list[str],
         query=Page,
     ),
     Route(
@@ -278,7 +278,7 @@ ROUTES: Final = (
         "topics.list",
         "Partitioned topics of a namespace",
         _partitioned_topics,
-        answer=list[str],
+        response=list[str],
         query=Page,
     ),
     Route(
@@ -298,7 +298,7 @@ ROUTES: Final = (
         "topics.get",
         "How many partitions a topic has; 0: it is not partitioned",
         _partitions,
-        answer=PartitionedTopic,
+        response=PartitionedTopic,
         query=Creation,
     ),
     Route(
@@ -307,7 +307,7 @@ ROUTES: Final = (
         "topics.get",
         "What was noted when a topic was created",
         _properties,
-        answer=dict[str, str],
+        response=dict[str, str],
     ),
     Route(
         "PUT",
@@ -341,7 +341,7 @@ ROUTES: Final = (
         "topics.stats",
         "Rates, sizes, producers and subscriptions",
         _statistics,
-        answer=Topic,
+        response=Topic,
         query=Details,
     ),
     Route(
@@ -350,7 +350,7 @@ ROUTES: Final = (
         "topics.stats",
         "The same of a partitioned topic",
         _partitioned_statistics,
-        answer=Partitioned,
+        response=Partitioned,
         query=EachPartition,
     ),
     Route(
@@ -359,7 +359,7 @@ ROUTES: Final = (
         "topics.stats",
         "A topic's ledgers",
         _internal_statistics,
-        answer=Internal,
+        response=Internal,
     ),
     Route(
         "GET",
@@ -367,7 +367,7 @@ ROUTES: Final = (
         "topics.stats",
         "The ledgers of each partition",
         _partitioned_internal_statistics,
-        answer=PartitionedInternal,
+        response=PartitionedInternal,
     ),
     Route(
         "GET",
@@ -375,7 +375,7 @@ ROUTES: Final = (
         "messages.last_ids",
         "The newest message; -1: none",
         _last_message_id,
-        answer=Position,
+        response=Position,
     ),
     Route(
         "GET",
@@ -383,7 +383,7 @@ ROUTES: Final = (
         "messages.first_ids",
         "The first message stored at or after a time",
         _first_message_id,
-        answer=Position,
+        response=Position,
     ),
     Route(
         "PUT", f"{TOPIC}/unload", "topics.unload", "Have a topic closed and loaded anew", _unload
@@ -394,7 +394,7 @@ ROUTES: Final = (
         "topics.terminate",
         "Let a topic take no more messages, for ever; answers its last one",
         _terminate,
-        answer=Position,
+        response=Position,
     ),
     Route(
         "POST",
@@ -402,7 +402,7 @@ ROUTES: Final = (
         "topics.terminate",
         "The same of a partitioned topic; answers the last message of each partition that has one",
         _terminate_partitions,
-        answer=dict[int, Position],
+        response=dict[int, Position],
     ),
     Route(
         "DELETE",
@@ -417,7 +417,7 @@ ROUTES: Final = (
         "messages.get",
         "The payload of a message; its properties are in headers",
         _message,
-        answer=bytes,
+        response=bytes,
         media=BYTES,
         query=InBatch,
     ),

@@ -55,22 +55,22 @@ class GrpcPeer:
 
     async def load(self) -> BrokerLoad:
         request = pb.BrokerRequest(broker_id=self._id)
-        reply = await self._ask("GetBrokerLoad", request, pb.BrokerLoadReply)
+        reply = await self._call("GetBrokerLoad", request, pb.BrokerLoadReply)
         return read(BrokerLoad, reply.load)
 
     async def drain(self, draining: bool) -> int:
         request = pb.DrainBrokerRequest(broker_id=self._id, resume=not draining)
-        return (await self._ask("DrainBroker", request, pb.CountReply)).count
+        return (await self._call("DrainBroker", request, pb.CountReply)).count
 
     async def expect(self, topic: str) -> None:
         request = pb.MoveTopicRequest(broker_id=self._id, topic=topic)
-        await self._ask("ExpectTopic", request, pb.DoneReply)
+        await self._call("ExpectTopic", request, pb.DoneReply)
 
     async def hand_off(self, topic: str, target_id: str) -> None:
         request = pb.MoveTopicRequest(broker_id=self._id, topic=topic, target_id=target_id)
-        await self._ask("HandOffTopic", request, pb.DoneReply, self._limits.settle_s)
+        await self._call("HandOffTopic", request, pb.DoneReply, self._limits.settle_s)
 
-    async def _ask(
+    async def _call(
         self, method: str, request: Message, kind: type[Reply], extra_s: float = 0.0
     ) -> Reply:
         timeout_s = self._limits.call_timeout_s + extra_s

@@ -12,11 +12,11 @@ from google.protobuf.message import Message
 
 from broker.access.context import require_principal
 from broker.access.control import AccessControl
-from broker.administration.limits import REACH_S
+from broker.administration.limits import CONNECT_TIMEOUT_S
 from broker.administration.operation_values import PeerAdministration
 from broker.administration.routing import OwnerUnreachable
 from broker.rpc.administration.operation_calls import RemoteOperations
-from broker.rpc.credentials import Metadata, passed_on
+from broker.rpc.credentials import Metadata, forwarding_metadata
 from broker.rpc.peer_channels import OpenChannel, plain_channel
 from magnetar.admin.transport import SERVICE, Transport
 from magnetar.errors import ConnectionFailed, OperationTimeout
@@ -45,7 +45,7 @@ class Peers:
         return PeerAdministration(transport, RemoteOperations(transport))
 
     def transport(self, address: str) -> Transport:
-        return _Passing(self, address)
+        return _ForwardingTransport(self, address)
 
     def peer(self, address: str) -> _Peer:
         """The link to a broker, made when it is first needed."""
@@ -57,9 +57,9 @@ class Peers:
 
     def metadata(self) -> Metadata:
         """The gRPC metadata for a call made by the current task."""
-        return passed_on(self._access(), require_principal())
+        return forwarding_metadata(self._access(), require_principal())
 
-    async def let_go(self) -> None:
+    async def close_idle(self) -> None:
         """Close what is above the limit."""
         idle = [name for name, peer in self._channels.items() if not peer.calls]
         for name in idle[: max(len(self._channels) - MAX_CHANNELS, 0)]:
@@ -84,7 +84,7 @@ class _Peer:
         self.calls = 0
 
 
-class _Passing:
+class _ForwardingTransport:
     """A `Transport` to one broker, which is told not to pass the call on again."""
 
     def __init__(self, peers: Peers, address: str) -> None:
@@ -97,9 +97,9 @@ class _Passing:
         peer = self._peers.peer(self._address)
         peer.calls += 1
         try:
-            await self._reach(peer)
-            made: Any = peer.channel.unary_unary(f"/{SERVICE}/{method}")
-            reply: bytes = await made(
+            await self._connect(peer)
+            invoke: Any = peer.channel.unary_unary(f"/{SERVICE}/{method}")
+            reply: bytes = await invoke(
                 request.SerializeToString(),
                 timeout=self._peers.timeout_s,
                 metadata=metadata,
@@ -126,11 +126,11 @@ class _Passing:
             ) from error
         finally:
             peer.calls -= 1
-            await self._peers.let_go()
+            await self._peers.close_idle()
 
-    async def _reach(self, peer: _Peer) -> None:
+    async def _connect(self, peer: _Peer) -> None:
         try:
-            async with asyncio.timeout(REACH_S):
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 await peer.channel.channel_ready()
         except (TimeoutError, grpc.aio.AioRpcError) as error:
             await self._peers.forget(self._address)

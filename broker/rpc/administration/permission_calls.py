@@ -19,7 +19,7 @@ class PermissionCalls:
         self, request: pb.GrantPermissionRequest, reply: pb.PermissionsReply
     ) -> None:
         _check_one_place(request)
-        _answer(
+        _fill_reply(
             reply,
             await self._permissions.grant(
                 request.role,
@@ -35,7 +35,7 @@ class PermissionCalls:
         self, request: pb.RevokePermissionRequest, reply: pb.PermissionsReply
     ) -> None:
         _check_one_place(request)
-        _answer(
+        _fill_reply(
             reply,
             await self._permissions.revoke(
                 request.role,
@@ -49,7 +49,7 @@ class PermissionCalls:
         self, request: pb.ListPermissionsRequest, reply: pb.PermissionsReply
     ) -> None:
         _check_one_place(request)
-        _answer(
+        _fill_reply(
             reply, await self._permissions.list(tenant=request.tenant, namespace=request.namespace)
         )
 
@@ -62,6 +62,6 @@ def _check_one_place(
         raise InvalidArgument("name one of a tenant, a namespace and a topic")
 
 
-def _answer(reply: pb.PermissionsReply, found: tuple[Permission, ...]) -> None:
+def _fill_reply(reply: pb.PermissionsReply, found: tuple[Permission, ...]) -> None:
     for one in found:
         fill(reply.permissions.add(), one)

@@ -176,7 +176,7 @@ def _failed(name: str, reply: Any, error: Exception) -> bytes:
         error = NotOwner(str(error))  # certainly not done: another broker may
     if not isinstance(error, MagnetarError):
         _log.error("%s failed", name, exc_info=error)
-    told: broker_pb2.Error = reply.error
-    told.CopyFrom(error_of(error))
+    field: broker_pb2.Error = reply.error
+    field.CopyFrom(error_of(error))
     encoded: bytes = reply.SerializeToString()
     return encoded

@@ -13,6 +13,6 @@ from tests.broker.machine import Machine, machine
 @pytest.fixture
 async def made(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Machine]:
     monkeypatch.setenv("CLUSTER_KEY", SECRET)
-    monkeypatch.setattr("broker.access.reauthorization.AGAIN_S", 0.05)
+    monkeypatch.setattr("broker.access.reauthorization.CHECK_INTERVAL_S", 0.05)
     async with machine() as one:
         yield one

@@ -97,12 +97,12 @@ async def test_brokers_pass_on_who_asks_and_not_the_token(made: Machine) -> None
         caller = await two.broker.access.principal(
             "ipv4:1.2.3.4:5", f"Bearer {KEY.sign({'sub': 'app'})}"
         )
-        passed = two.broker.access.passed_on(caller)
+        passed = two.broker.access.forwarding_header(caller)
         assert KEY.sign({"sub": "app"}) not in passed
         seen = await one.broker.access.principal("ipv4:9.9.9.9:9", passed)
         assert (seen.role, seen.peer, seen.via, seen.is_broker) == ("app", caller.peer, "b2", False)
         assert (
-            await one.broker.access.principal("p", two.broker.access.passed_on(SYSTEM))
+            await one.broker.access.principal("p", two.broker.access.forwarding_header(SYSTEM))
         ).is_broker
         head, _, _ = passed.partition(".")
         _, claims, signature = KEY.sign({"sub": "b2", "iss": "magnetar-brokers"}).split(".")
@@ -138,8 +138,8 @@ async def test_what_is_revoked_while_a_stream_opens_ends_it() -> None:
     admissions = Reauthorizer(Taken(AccessControlMode.ENFORCE), SystemClock())
     ended: list[MagnetarError] = []
     admissions.add(Principal("peer", "app"), "topics.produce", Resource(), Ending(ended.append))
-    await admissions.judge()
-    await admissions.judge()
+    await admissions.reauthorize()
+    await admissions.reauthorize()
     assert [str(one) for one in ended] == ["revoked"]
 
 
@@ -250,7 +250,7 @@ async def test_the_suggested_grant_takes_nothing_away(made: Machine) -> None:
 async def test_a_grant_that_left_the_cache_is_still_watched(
     made: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tenants.grants.MAX_KEPT", 1)
+    monkeypatch.setattr("tenants.grants.MAX_CACHED", 1)
     async with made.broker("b1", access=access()) as node:
         await prepare(node)
         async with client(node, "root") as root, client(node, "boss") as boss:

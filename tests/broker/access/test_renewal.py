@@ -75,7 +75,7 @@ class Cluster(SimpleNamespace):
         await self.root.admin.access.revoke_token(token_id(old))
         for node in self.nodes:
             node.broker._admissions._note_change()
-            await node.broker._admissions.judge()
+            await node.broker._admissions.reauthorize()
 
     async def lapse(self, new=None):
         """End the streams, as when their token expires without a renewal."""
@@ -302,11 +302,13 @@ async def test_a_producer_keeps_its_place_over_its_reconnect(start, relayed, mod
     door = it.owner.broker.registry.get(it.topic).publishing.door
     await until(lambda: door.waiting)
     if relayed:  # as when only the relay can tell, because a password changed
-        judge = admissions.Reauthorizer.judge
+        reauthorize = admissions.Reauthorizer.reauthorize
         monkeypatch.setattr(
             admissions.Reauthorizer,
-            "judge",
-            lambda self: asyncio.sleep(0) if self is it.owner.broker._admissions else judge(self),
+            "reauthorize",
+            lambda self: (
+                asyncio.sleep(0) if self is it.owner.broker._admissions else reauthorize(self)
+            ),
         )
     await it.lapse()
     await leader.send(b"1")

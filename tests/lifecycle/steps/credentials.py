@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from broker.access.reauthorization import AGAIN_S
+from broker.access.reauthorization import CHECK_INTERVAL_S
 from magnetar.errors import Unauthorized
 from tests.lifecycle.checks import check_topic
 from tests.lifecycle.model import Subscription
@@ -51,7 +51,7 @@ async def renew_token(world: World, subscription: Subscription) -> None:
     await world.publish(subscription.topic, 6)
     if waits:  # otherwise it expires during the next steps
         # A renewal that works shows nowhere, so there is no condition to wait for.
-        await asyncio.sleep(token.expires_s + AGAIN_S + 0.1 - time.time())
+        await asyncio.sleep(token.expires_s + CHECK_INTERVAL_S + 0.1 - time.time())
         await check_topic(world, subscription.topic)
 
 

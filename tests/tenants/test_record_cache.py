@@ -1,10 +1,10 @@
 """Reading one more record must not look like a change of all the others."""
 
-from tenants.kept_records import KeptRecords
+from tenants.record_cache import RecordCache
 
 
 async def test_a_callback_during_the_first_read_repeats_it_and_is_not_reported():
-    kept, watches, reports, values = KeptRecords(10), [], [], ["new", "old"]
+    kept, watches, reports, values = RecordCache(10), [], [], ["new", "old"]
     kept.on_change(lambda: reports.append("changed"))
 
     async def read():

@@ -18,7 +18,7 @@ Watch = Callable[[Callable[[], None]], Cancel]
 
 
 @dataclass(slots=True, eq=False)
-class _Kept(Generic[Value]):
+class _Entry(Generic[Value]):
     """One value, once read, and the watch over it."""
 
     cancel: Cancel | None = None
@@ -30,19 +30,19 @@ class _Kept(Generic[Value]):
     calls back every new watch, and a report has the broker visit all its topics."""
 
 
-class KeptRecords(Generic[Value]):
-    """Bounded: past `most` the one used longest ago is read anew when needed."""
+class RecordCache(Generic[Value]):
+    """Bounded: past `max_size` the one used longest ago is read anew when needed."""
 
-    def __init__(self, most: int) -> None:
-        self._most = most
-        self._kept: OrderedDict[str, _Kept[Value]] = OrderedDict()
+    def __init__(self, max_size: int) -> None:
+        self._max_size = max_size
+        self._cache: OrderedDict[str, _Entry[Value]] = OrderedDict()
         self._callbacks: dict[int, Callable[[], None]] = {}
         self._next_callback = 0
         self.on_dropped: Callable[[], None] = lambda: None
         """Called when a record loses its watch, so that its next change would go unnoticed."""
 
     def __len__(self) -> int:
-        return len(self._kept)
+        return len(self._cache)
 
     def on_change(self, callback: Callable[[], None]) -> Cancel:
         """Call back after a record that was read changed, or may have."""
@@ -58,50 +58,50 @@ class KeptRecords(Generic[Value]):
     def stop(self) -> None:
         """End every watch; nothing is called back any more."""
         self._callbacks.clear()
-        while self._kept:
-            self._drop(next(iter(self._kept)))
+        while self._cache:
+            self._drop(next(iter(self._cache)))
 
     async def get(self, name: str, read: Callable[[], Awaitable[Value]], watch: Watch) -> Value:
         """What is kept under the name, else what `read` answers. Raises what that raises."""
-        kept = self._kept.get(name)
-        if kept is None:
-            kept = self._keep(name, watch)
-        self._kept.move_to_end(name)
-        if kept.value is not None:
-            return kept.value
-        seen, silent = kept.changes, not kept.reported
+        entry = self._cache.get(name)
+        if entry is None:
+            entry = self._add(name, watch)
+        self._cache.move_to_end(name)
+        if entry.value is not None:
+            return entry.value
+        seen, silent = entry.changes, not entry.reported
         try:
             value = await read()
-            kept.reported = True
-            if silent and kept.changes != seen:
-                seen = kept.changes
+            entry.reported = True
+            if silent and entry.changes != seen:
+                seen = entry.changes
                 value = await read()
         except BaseException:
-            if self._kept.get(name) is kept:  # else it is gone, or another stands in its place
+            if self._cache.get(name) is entry:  # else it is gone, or another stands in its place
                 self._drop(name)
             raise
-        if kept.changes == seen:  # otherwise it may be older than the change: not kept
-            kept.value = value
+        if entry.changes == seen:  # otherwise it may be older than the change: not kept
+            entry.value = value
         return value
 
-    def _keep(self, name: str, watch: Watch) -> _Kept[Value]:
-        while len(self._kept) >= self._most:
-            self._drop(next(iter(self._kept)))
-        kept = self._kept[name] = _Kept[Value]()
+    def _add(self, name: str, watch: Watch) -> _Entry[Value]:
+        while len(self._cache) >= self._max_size:
+            self._drop(next(iter(self._cache)))
+        entry = self._cache[name] = _Entry[Value]()
 
         def changed() -> None:
             # The watch stays: setting it anew may call back without a change, hence for ever.
-            kept.changes += 1
-            kept.value = None
-            if kept.reported and self._kept.get(name) is kept:
+            entry.changes += 1
+            entry.value = None
+            if entry.reported and self._cache.get(name) is entry:
                 for callback in [*self._callbacks.values()]:
                     callback()
 
-        kept.cancel = watch(changed)
-        return kept
+        entry.cancel = watch(changed)
+        return entry
 
     def _drop(self, name: str) -> None:
-        cancel = self._kept.pop(name).cancel
+        cancel = self._cache.pop(name).cancel
         if cancel is not None:
             cancel()
         self.on_dropped()
