@@ -29,13 +29,13 @@ async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
             continue
         first = start.offset if file_id == start.file_id else 0
         for found in scan_file(files[file_id], file_id, first):
-            if isinstance(found, Damage) or not _tells_all(found):
+            if isinstance(found, Damage) or not _is_indexable(found):
                 # Without the missing records the index would deny entries. The next start examines
                 # the damage.
                 raise CorruptRecord(f"{file_name(file_id)} is damaged; restart this bookie")
             if found.end > reached:
                 break
-            _take(batch, found)
+            _add_commit(batch, found)
             if len(batch.locations) >= _BATCH_RECORDS:
                 index.write(batch)
                 batch = IndexBatch(is_repeated=True)
@@ -49,15 +49,15 @@ async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
     index.write(batch)
 
 
-def _tells_all(commit: FoundCommit) -> bool:
+def _is_indexable(commit: FoundCommit) -> bool:
     """Whether every record of the commit is identified, and every record other than an entry is
     intact."""
     return commit.damaged_at is None and all(
-        record.body_holds or record.header.kind == RecordKind.ADD for record in commit.records
+        record.body_is_intact or record.header.kind == RecordKind.ADD for record in commit.records
     )
 
 
-def _take(batch: IndexBatch, commit: FoundCommit) -> None:
+def _add_commit(batch: IndexBatch, commit: FoundCommit) -> None:
     """Keep the newest state of each ledger, merged with the earlier ones."""
     for record in commit.records:
         header = record.header

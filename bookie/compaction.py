@@ -26,7 +26,7 @@ from typing import Final
 from bookie.index import IndexBatch
 from bookie.log import LogRecord, files_record, place_records
 from bookie.log_files import file_name, is_run
-from bookie.pace import PATIENCE_S, Pace
+from bookie.pace import MAX_TOTAL_PAUSE_S, Pace
 from bookie.record import (
     COMMIT_HEADER_BYTES,
     FILE_HEADER_BYTES,
@@ -42,7 +42,7 @@ from bookie.record import (
 )
 from bookie.scan import Damage, scan_file
 from bookie.storage import BookieStorage
-from bookie.turns import in_turns
+from bookie.yielding import with_yields
 from magnetar.errors import StorageError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.disk import AppendFile
@@ -51,11 +51,11 @@ from magnetar.runtime.network import Buffer
 _COMMIT_BYTES: Final = 1 << 20  # short, for the log's commits wait behind them
 _LOOKUP_BYTES: Final = 2 << 10
 """The assumed cost of one entry of the index, in bytes read from a file."""
-_DEAD_AT_ONCE: Final = 16
-_SMALL_PART: Final = 16
-_MANY_SMALL: Final = 32
-_WORTH_ENDING_BYTES: Final = 1 << 20
-_WORTH_RATIO: Final = 0.9
+_MAX_DEAD_FILES_PER_BATCH: Final = 16
+_SMALL_RUN_DIVISOR: Final = 16
+_MIN_SMALL_RUNS: Final = 32
+_MIN_DEAD_BYTES_TO_ROLL: Final = 1 << 20
+_MAX_LIVE_RATIO: Final = 0.9
 """A file with a higher share of live bytes is not rewritten: that would free almost nothing."""
 
 _log = logging.getLogger(__name__)
@@ -65,11 +65,11 @@ _LIVE: Final = struct.Struct(">QQQQI")
 """An entry to move, as bytes that sort by ledger and entry. There may be a million of them."""
 
 
-def _live(ledger_id: LedgerId, entry_id: EntryId, location: Location) -> bytes:
+def _pack_live(ledger_id: LedgerId, entry_id: EntryId, location: Location) -> bytes:
     return _LIVE.pack(ledger_id, entry_id, *location)
 
 
-def _opened(live: bytes) -> tuple[LedgerId, EntryId, Location]:
+def _unpack_live(live: bytes) -> tuple[LedgerId, EntryId, Location]:
     ledger_id, entry_id, file_id, offset, length = _LIVE.unpack(live)
     return LedgerId(ledger_id), EntryId(entry_id), Location(FileId(file_id), offset, length)
 
@@ -105,13 +105,13 @@ class Compactor:
         self._disk_ratio = disk_ratio
         self._max_victims = max_victims
         self._unmovable: set[FileId] = set()
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     def _new_pace(self) -> Pace:
         """Writers come first, unless they may soon need the space."""
         storage = self._storage
-        urgent = storage.space.is_short or self._room() < storage.files.total_bytes() // 2
-        return Pace(storage.clock, lambda: storage.log.commits, 0 if urgent else PATIENCE_S)
+        urgent = storage.space.is_short or self._usable_bytes() < storage.files.total_bytes() // 2
+        return Pace(storage.clock, lambda: storage.log.commits, 0 if urgent else MAX_TOTAL_PAUSE_S)
 
     def _candidates(self) -> list[FileId]:
         """Files that may be rewritten, emptiest first; never the current file or one that is not
@@ -145,7 +145,7 @@ class Compactor:
 
     def _is_victim(self, file_id: FileId) -> bool:
         share = self._live_share(file_id)
-        return share < self._live_ratio or (share < _WORTH_RATIO and self.excess_bytes > 0)
+        return share < self._live_ratio or (share < _MAX_LIVE_RATIO and self.excess_bytes > 0)
 
     def _in_limbo(self) -> bool:
         return self._storage.states.node_state.in_limbo
@@ -157,23 +157,26 @@ class Compactor:
         """Replace a damaged file. False if it must stay for now: it has a damaged live entry, the
         disk is too full, or a limbo may depend on it. Raises StorageError."""
         storage = self._storage
-        async with self._turn:
+        async with self._lock:
             if file_id == storage.log.active_file_id:
                 await self._roll()
             storage.indexer.write_all()
             self._unmovable.discard(file_id)
-            if file_id in self._candidates() and storage.files.live_bytes(file_id) <= self._room():
+            if (
+                file_id in self._candidates()
+                and storage.files.live_bytes(file_id) <= self._usable_bytes()
+            ):
                 await self._compact([file_id], self._new_pace())
             return file_id not in storage.files
 
     async def compact(self) -> CompactionResult:
         """Run one round. Raises StorageError when a step failed; no data is lost by that."""
-        async with self._turn:
+        async with self._lock:
             return await self._round()
 
     async def _round(self) -> CompactionResult:
         if self._storage.space.is_short:
-            await self._end_file_in_use()
+            await self._roll_if_mostly_dead()
         done, pace = CompactionResult(), self._new_pace()
         tried: set[FileId] = set()
         while len(tried) < self._max_victims:
@@ -193,14 +196,14 @@ class Compactor:
             )
         return done
 
-    async def _end_file_in_use(self) -> None:
+    async def _roll_if_mostly_dead(self) -> None:
         """End the current file if compacting it would free enough: it is never compacted while it
         is current, and on a full disk it would stay current."""
         storage = self._storage
         file_id = storage.log.active_file_id
         size_bytes = storage.files[file_id].size_bytes
         dead_bytes = size_bytes - storage.files.live_bytes(file_id)
-        if dead_bytes >= max(size_bytes // 2, _WORTH_ENDING_BYTES):
+        if dead_bytes >= max(size_bytes // 2, _MIN_DEAD_BYTES_TO_ROLL):
             await self._roll()
 
     async def _roll(self) -> None:
@@ -215,36 +218,36 @@ class Compactor:
         candidates = [one for one in self._candidates() if one not in tried]
         dead = [one for one in candidates if not files.live_bytes(one)]
         if dead:
-            return dead[:_DEAD_AT_ONCE], 0
-        room = self._room()
+            return dead[:_MAX_DEAD_FILES_PER_BATCH], 0
+        usable_bytes = self._usable_bytes()
         batch: list[FileId] = []
         size_bytes = short_of = 0
         for file_id in candidates:
             if not self._is_victim(file_id):
                 break
             live = files.live_bytes(file_id)
-            if live > room - size_bytes:
-                short_of = short_of or live - (room - size_bytes)
+            if live > usable_bytes - size_bytes:
+                short_of = short_of or live - (usable_bytes - size_bytes)
                 continue
             if batch and size_bytes + live > self._storage.limits.file_bytes:
                 break
             batch.append(file_id)
             size_bytes += live
         if not batch:
-            batch = self._small_runs(candidates, room)
+            batch = self._small_runs(candidates, usable_bytes)
         if short_of and not batch:
             _log.warning("%d bytes more of free space are needed to compact what is left", short_of)
         return batch, short_of
 
-    def _small_runs(self, candidates: list[FileId], room: int) -> list[FileId]:
+    def _small_runs(self, candidates: list[FileId], usable_bytes: int) -> list[FileId]:
         """Runs to merge once many of them are small: each keeps a file descriptor open."""
-        files, limit = self._storage.files, self._storage.limits.file_bytes // _SMALL_PART
+        files, limit = self._storage.files, self._storage.limits.file_bytes // _SMALL_RUN_DIVISOR
         small = [one for one in candidates if is_run(one) and files[one].size_bytes < limit]
-        if len(small) < _MANY_SMALL or sum(map(files.live_bytes, small)) > room:
+        if len(small) < _MIN_SMALL_RUNS or sum(map(files.live_bytes, small)) > usable_bytes:
             return []
         return small
 
-    def _room(self) -> int:
+    def _usable_bytes(self) -> int:
         """Free bytes that compaction may use; the rest is reserved for fences and recovery."""
         disk = self._storage.disk
         return disk.free_bytes() - self._storage.limits.reserve_at(disk.total_bytes())
@@ -255,7 +258,7 @@ class Compactor:
         ledgers: set[LedgerId] = set()
         victims: list[FileId] = []
         for file_id in batch:
-            found = await self._live_of(file_id, ledgers, pace)
+            found = await self._live_entries(file_id, ledgers, pace)
             if found is None:
                 self._unmovable.add(file_id)
                 continue
@@ -279,25 +282,25 @@ class Compactor:
         _log.info("compacted %s", ", ".join(map(file_name, victims)))
         return CompactionResult(tuple(victims), len(live), freed)
 
-    async def _live_of(
+    async def _live_entries(
         self, file_id: FileId, ledgers: set[LedgerId], pace: Pace
     ) -> list[bytes] | None:
         """Entries of this file that are in the index, or None if one of them is damaged. Adds the
         ledgers whose states may be in the file to `ledgers`."""
         storage = self._storage
         live: list[bytes] = []
-        stated = storage.files.stated.get(file_id)
-        if stated is not None and await self._index_is_faster(file_id):
+        with_state = storage.files.ledgers_with_state.get(file_id)
+        if with_state is not None and await self._index_is_faster(file_id):
             # The whole file was written and indexed since the start, so nothing in it is unknown.
-            ledgers |= stated
+            ledgers |= with_state
             return await self._live_by_index(file_id, pace)
         for found in scan_file(storage.files[file_id], file_id):
-            if isinstance(found, Damage) or not found.whole:
+            if isinstance(found, Damage) or not found.is_intact:
                 # Only the index knows what the damage hides. It has all of that, or else the replay
                 # that built it declared a limbo (R17).
-                ledgers.update([one async for one, _ in in_turns(storage.index.states())])
+                ledgers.update([one async for one, _ in with_yields(storage.index.states())])
                 return await self._live_by_index(file_id, pace)
-            async for record in in_turns(found.records):
+            async for record in with_yields(found.records):
                 header = record.header
                 if header.kind in (RecordKind.ADD, RecordKind.LEDGER_STATE):
                     ledgers.add(header.ledger_id)
@@ -305,14 +308,14 @@ class Compactor:
                     continue
                 location = Location(file_id, record.offset, header.length)
                 if self._is_live(header.ledger_id, header.entry_id, location):
-                    live.append(_live(header.ledger_id, header.entry_id, location))
+                    live.append(_pack_live(header.ledger_id, header.entry_id, location))
             await pace.step()
         return live
 
     async def _index_is_faster(self, file_id: FileId) -> bool:
         """A scan reads the dead bytes too; the index is read for whole ledgers."""
         files, index = self._storage.files, self._storage.index
-        ledgers = in_turns([*files.usage.in_file(file_id)])
+        ledgers = with_yields([*files.usage.in_file(file_id)])
         entries = sum([index.last_entry(one) + 1 async for one in ledgers])
         return entries * _LOOKUP_BYTES <= files[file_id].size_bytes - files.live_bytes(file_id)
 
@@ -323,7 +326,7 @@ class Compactor:
             if storage.files.is_damaged(location):
                 _log.error("%s contains a damaged entry and is kept", file_name(file_id))
                 return None
-            live.append(_live(ledger_id, entry_id, location))
+            live.append(_pack_live(ledger_id, entry_id, location))
             await pace.step()
         return live
 
@@ -344,7 +347,7 @@ class Compactor:
             files.listed.discard(run_id)
             return False
         for start in range(0, len(live), 256):
-            self._point(run_id, live[start : start + 256], moved[start : start + 256])
+            self._update_index(run_id, live[start : start + 256], moved[start : start + 256])
             await pace.step()
         storage.index.flush()
         return True
@@ -360,7 +363,7 @@ class Compactor:
             batch: list[LogRecord] = []
             size = 0
             while at < len(live) and size < _COMMIT_BYTES:
-                _, _, location = _opened(live[at])
+                _, _, location = _unpack_live(live[at])
                 for header, body in self._storage.files.read([location]):
                     batch.append(
                         LogRecord(
@@ -393,13 +396,13 @@ class Compactor:
             moved += [Location(run_id, record.offset, len(record.body)) for record in batch]
         return moved
 
-    def _point(self, run_id: FileId, live: list[bytes], moved: list[Location]) -> None:
+    def _update_index(self, run_id: FileId, live: list[bytes], moved: list[Location]) -> None:
         """The entries that are still at the place where they were found; a ledger may have been
         deleted meanwhile."""
         batch = IndexBatch()
         usage = self._storage.files.usage
         for entry, location in zip(live, moved, strict=True):
-            ledger_id, entry_id, before = _opened(entry)
+            ledger_id, entry_id, before = _unpack_live(entry)
             if self._is_live(ledger_id, entry_id, before):
                 batch.locations.append((ledger_id, entry_id, location))
                 size = usage.get(run_id, ledger_id) + location.length + RECORD_HEADER_BYTES

@@ -46,8 +46,8 @@ class EntryReader:
                 _log.error("ledger %d: %s", ledger.ledger_id, error)
                 status = Status.UNKNOWN
                 if isinstance(error, DamagedRecord):
-                    given_up = request.fence and self.damage_accepted
-                    status = Status.NO_ENTRY if given_up else Status.DAMAGED
+                    loss_accepted = request.fence and self.damage_accepted
+                    status = Status.NO_ENTRY if loss_accepted else Status.DAMAGED
         if entries:
             self._counters.entries_read += len(entries)
             self._counters.read_bytes += sum(len(entry.body) for entry in entries)
@@ -60,35 +60,42 @@ class EntryReader:
         """Append the available entries. A damaged record raises CorruptRecord after those before
         it."""
         recent = ledger.recent
-        most = min(request.max_entries, self._limits.max_read_entries)
-        room = min(request.max_bytes, self._limits.max_read_bytes)
+        entry_limit = min(request.max_entries, self._limits.max_read_entries)
+        bytes_left = min(request.max_bytes, self._limits.max_read_bytes)
         entry_id = request.first_entry_id
-        while len(entries) < most and (room > 0 or not entries):
+        while len(entries) < entry_limit and (bytes_left > 0 or not entries):
             record = recent.get(entry_id)
             if record is None:
                 count = len(entries)
-                room = self._gather_stored(ledger, entry_id, most - count, room, entries)
+                bytes_left = self._gather_stored(
+                    ledger, entry_id, entry_limit - count, bytes_left, entries
+                )
                 if len(entries) == count:
                     return
                 entry_id = EntryId(entries[-1].entry_id + 1)
                 continue
             size = len(record.body)
-            if record.stage == PENDING or (entries and size > room):
+            if record.stage == PENDING or (entries and size > bytes_left):
                 return
             entries.append(
                 StoredEntry(entry_id, record.last_add_confirmed, record.body, record.digest)
             )
             self._counters.cache_hits += 1
-            room -= size
+            bytes_left -= size
             entry_id = EntryId(entry_id + 1)
 
     def _gather_stored(
-        self, ledger: Ledger, first: EntryId, most: int, room: int, entries: list[StoredEntry]
+        self,
+        ledger: Ledger,
+        first: EntryId,
+        entry_limit: int,
+        bytes_left: int,
+        entries: list[StoredEntry],
     ) -> int:
-        if entries and room <= 0:
+        if entries and bytes_left <= 0:
             return 0
-        locations = self._index.locate(ledger.ledger_id, first, most, room)
-        if entries and locations and locations[0].length > room:
+        locations = self._index.locate(ledger.ledger_id, first, entry_limit, bytes_left)
+        if entries and locations and locations[0].length > bytes_left:
             return 0
         expected = first
         for header, body in self._files.read(locations):
@@ -97,9 +104,9 @@ class EntryReader:
                     f"the index has the place of another record for entry {expected}"
                 )
             entries.append(StoredEntry(expected, header.last_add_confirmed, body, header.digest))
-            room -= len(body)
+            bytes_left -= len(body)
             expected = EntryId(expected + 1)
-        return room
+        return bytes_left
 
     def _negative(self, ledger: Ledger) -> Status:
         if self._table.in_limbo(ledger):

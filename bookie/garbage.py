@@ -30,10 +30,10 @@ FOLDER_BITS: Final = 12
 NEWEST_LISTS: Final = 256
 OTHER_LISTS: Final = 256
 """Lists read in a round: those of the newest ledgers, and others in turn."""
-ROUNDS_A_WALK: Final = 240
+ROUNDS_PER_FULL_SCAN: Final = 240
 """The whole index is read once in this many rounds, for ledgers that have only a state here and for
 old tombstones."""
-DELETED_AT_ONCE: Final = 32
+DELETE_BATCH_SIZE: Final = 32
 ABSENT_FOR_S: Final = 12.0
 """A ZooKeeper leader that has lost its quorum steps down within `syncLimit` ticks and one more. Its
 followers can give outdated answers for that long, with the usual 5 ticks of 2 s."""
@@ -79,7 +79,7 @@ class GarbageCollector:
         self._absent_for_s = absent_for_s
         self._absent_since_s: dict[LedgerId, float] = {}
         """Ledgers on this disk that did not exist when last checked."""
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._others_from = 0
         self.rounds = 0
         self.last = GarbageResult()
@@ -89,20 +89,20 @@ class GarbageCollector:
         while True:
             await self._clock.sleep(self._interval_s)
             try:
-                await self.collect(whole=self.rounds % ROUNDS_A_WALK == 0)
+                await self.collect(full_scan=self.rounds % ROUNDS_PER_FULL_SCAN == 0)
             except StorageError as error:
                 _log.warning("garbage collection: %s", error)
             except Exception:
                 # The next round must run: a bookie that never frees space becomes read-only.
                 _log.exception("garbage collection failed")
 
-    async def collect(self, *, whole: bool = True) -> GarbageResult:
-        """Run one round, over all ledgers if `whole`. Raises StorageError when the disk or the
+    async def collect(self, *, full_scan: bool = True) -> GarbageResult:
+        """Run one round, over all ledgers if `full_scan`. Raises StorageError when the disk or the
         index failed."""
-        async with self._turn:
-            ledgers = await self._storage.ledger_ids() if whole else self._stored()
-            deleted, complete = await self._delete_absent(self._by_list(ledgers, whole))
-            if whole:
+        async with self._lock:
+            ledgers = await self._storage.ledger_ids() if full_scan else self._stored()
+            deleted, complete = await self._delete_absent(self._by_list(ledgers, full_scan))
+            if full_scan:
                 now_ms = self._clock.wall_ms()
                 await self._storage.states.prune_tombstones(now_ms - TOMBSTONE_AGE_MS)
             compaction = await self._compactor.compact()
@@ -115,13 +115,13 @@ class GarbageCollector:
         garbage."""
         return sorted(self._storage.files.usage.ledgers())
 
-    def _by_list(self, ledgers: list[LedgerId], whole: bool) -> list[list[LedgerId]]:
+    def _by_list(self, ledgers: list[LedgerId], full_scan: bool) -> list[list[LedgerId]]:
         """The ledgers on this disk, grouped by the lists that this round reads."""
         lists: dict[int, list[LedgerId]] = {}
         for ledger_id in ledgers:
             lists.setdefault(ledger_id >> FOLDER_BITS, []).append(ledger_id)
         found = list(lists.values())
-        if whole or len(found) <= NEWEST_LISTS + OTHER_LISTS:
+        if full_scan or len(found) <= NEWEST_LISTS + OTHER_LISTS:
             return found
         newest, others = found[-NEWEST_LISTS:], found[:-NEWEST_LISTS]
         start = self._others_from % len(others)
@@ -137,8 +137,8 @@ class GarbageCollector:
                 for ledger_id in self._absent_since_s.keys() & listed:
                     del self._absent_since_s[ledger_id]  # an outdated answer
                 suspects = [ledger_id for ledger_id in ledgers if ledger_id not in listed]
-                for start in range(0, len(suspects), DELETED_AT_ONCE):
-                    some = suspects[start : start + DELETED_AT_ONCE]
+                for start in range(0, len(suspects), DELETE_BATCH_SIZE):
+                    some = suspects[start : start + DELETE_BATCH_SIZE]
                     absent = await self._absent(some)
                     done = await asyncio.gather(*map(self._storage.states.delete_ledger, absent))
                     deleted += sum(done)
@@ -159,12 +159,12 @@ class GarbageCollector:
         absent = []
         for ledger_id in suspects:
             since_s = self._absent_since_s.pop(ledger_id, None)
-            asked_s = self._clock.monotonic_s()
+            requested_s = self._clock.monotonic_s()
             if await self._exists(ledger_id):
                 continue
             if since_s is None:
                 since_s = self._clock.monotonic_s()
-            if asked_s - since_s >= self._absent_for_s:
+            if requested_s - since_s >= self._absent_for_s:
                 absent.append(ledger_id)
             self._absent_since_s[ledger_id] = since_s
         return absent

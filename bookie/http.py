@@ -79,8 +79,8 @@ class BookieHttp:
     async def _readiness(self, _: web.Request) -> web.Response:
         """Whether it serves, and if not, why."""
         if self._node.ready:
-            because = self._node.storage.space.room.because
-            text = f"ready, but read-only: {because}" if because else "ready"
+            reason = self._node.storage.space.write_status.reason
+            text = f"ready, but read-only: {reason}" if reason else "ready"
             if self._guard.warning:
                 text += f"\nWARNING: {self._guard.warning}"
             return web.Response(text=f"{text}\n")
@@ -101,7 +101,7 @@ class BookieHttp:
                 "serving": storage.serving,
                 "registered": self._node.registered,
                 "read_only": storage.space.read_only,
-                "read_only_because": storage.space.room.because,
+                "read_only_because": storage.space.write_status.reason,
                 "free_bytes": storage.disk.free_bytes(),
                 "total_bytes": storage.disk.total_bytes(),
                 "log_bytes": storage.files.total_bytes(),

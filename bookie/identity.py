@@ -97,7 +97,7 @@ async def establish_identity(
         return None
     if known is None:
         has_log = has_log and not (newer_than_metadata and local is not None)
-        await _settle_new(disk, bookies, bookie_id, cluster_id, random_, local, has_log)
+        await _register_new(disk, bookies, bookie_id, cluster_id, random_, local, has_log)
         return None
     if local is not None:
         raise WrongIdentity(
@@ -110,7 +110,7 @@ async def establish_identity(
             " Bring the right disk back; or, if it is lost for good, start once with"
             " --accept-loss, which keeps the bookie from denying entries it once held"
         )
-    fresh = _fresh(bookie_id, cluster_id, random_)
+    fresh = _new_cookie(bookie_id, cluster_id, random_)
     await bookies.update_cookie(bookie_id, fresh.encode(), version)
     return fresh
 
@@ -132,7 +132,7 @@ async def adopt(disk: Disk, cookie: Cookie) -> None:
     await disk.replace(COOKIE_NAME, cookie.encode())
 
 
-async def _settle_new(
+async def _register_new(
     disk: Disk,
     bookies: BookieRepository,
     bookie_id: BookieId,
@@ -149,7 +149,7 @@ async def _settle_new(
         )
     cookie = local
     if cookie is None:
-        cookie = _fresh(bookie_id, cluster_id, random_)
+        cookie = _new_cookie(bookie_id, cluster_id, random_)
         await adopt(disk, cookie)
     try:
         await bookies.create_cookie(bookie_id, cookie.encode())
@@ -177,5 +177,5 @@ def _read_local(disk: Disk) -> Cookie | None:
         ) from error
 
 
-def _fresh(bookie_id: BookieId, cluster_id: str, random_: random.Random) -> Cookie:
+def _new_cookie(bookie_id: BookieId, cluster_id: str, random_: random.Random) -> Cookie:
     return Cookie(bookie_id, cluster_id, f"{random_.getrandbits(64):016x}")

@@ -91,16 +91,16 @@ class Indexer:
         if len(self._waiting) >= self._limits.index_batch_records:
             self._scheduled = True
             self._end_pause()
-            loop.call_soon(self._turn)
+            loop.call_soon(self._write_scheduled)
         elif self._pause is None:
-            self._pause = loop.call_later(self._limits.index_pause_s, self._turn)
+            self._pause = loop.call_later(self._limits.index_pause_s, self._write_scheduled)
 
     def _end_pause(self) -> None:
         if self._pause is not None:
             self._pause.cancel()
             self._pause = None
 
-    def _turn(self) -> None:
+    def _write_scheduled(self) -> None:
         self._scheduled = False
         self._end_pause()
         try:
@@ -157,9 +157,9 @@ class Indexer:
 
     def _add_state(self, batch: IndexBatch, record: LogRecord) -> None:
         if record.kind == RecordKind.LEDGER_STATE:
-            stated = self._files.stated.get(record.file_id)
-            if stated is not None:
-                stated.add(record.ledger_id)
+            with_state = self._files.ledgers_with_state.get(record.file_id)
+            if with_state is not None:
+                with_state.add(record.ledger_id)
             state = LedgerState.decode(record.body)
             known = batch.states.get(record.ledger_id) or self._index.state(record.ledger_id)
             if known is not None:

@@ -23,17 +23,17 @@ class Ledger:
         "known",
         "last_add_confirmed",
         "last_entry",
+        "latest_state",
         "ledger_id",
         "recent",
         "state",
-        "wanted",
     )
 
     def __init__(self, ledger_id: LedgerId, state: LedgerState | None) -> None:
         self.ledger_id = ledger_id
         self.state = state if state is not None else LedgerState()
         """The durable state."""
-        self.wanted = self.state
+        self.latest_state = self.state
         """The newest state, which may not be durable yet."""
         self.fenced = self.state.fenced or self.state.deleted
         """Whether normal adds are refused: from the arrival of a fence, even before it is

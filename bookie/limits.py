@@ -12,8 +12,8 @@ MIB: Final = 1 << 20
 GIB: Final = 1 << 30
 TIB: Final = 1 << 40
 
-_FILES_A_DISK: Final = 32
-_SHORTEST_FILE_BYTES: Final = 1 << 20
+_MIN_FILES_PER_DISK: Final = 32
+_MIN_FILE_BYTES: Final = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,5 +122,5 @@ class BookieLimits:
 
     def fitted(self, total_bytes: int) -> BookieLimits:
         """The same with shorter files on a small disk, because space is freed by whole files."""
-        longest = max(total_bytes // _FILES_A_DISK, _SHORTEST_FILE_BYTES)
+        longest = max(total_bytes // _MIN_FILES_PER_DISK, _MIN_FILE_BYTES)
         return replace(self, file_bytes=min(self.file_bytes, longest))

@@ -41,25 +41,25 @@ from magnetar.runtime.disk import AppendFile, DiskFull
 from magnetar.runtime.network import Buffer
 from serverlib.histogram import SECONDS, Histogram
 
-_NOBODY = LedgerId(0)
+_NO_LEDGER = LedgerId(0)
 
 
 class LogRecord:
     """One record on its way through the log. Its commit sets `file_id` and `offset`."""
 
     __slots__ = (
-        "also",
         "body",
         "digest",
         "entry_id",
         "file_id",
+        "is_message",
         "kind",
         "last_add_confirmed",
         "ledger_id",
-        "may_wait",
         "offset",
         "on_done",
         "stage",
+        "waiters",
     )
     file_id: FileId
     offset: int
@@ -80,36 +80,36 @@ class LogRecord:
         self.digest = digest
         self.body = body
         self.stage = PENDING
-        self.may_wait = False
+        self.is_message = False
         """A message: others may store it, or it can be sent again once there is space."""
         self.on_done: Callable[[Status], None] | None = None
         """Called with OK when durable, READ_ONLY when certainly not stored, UNKNOWN when the log
         failed."""
-        self.also: list[Callable[[Status], None]] | None = None
+        self.waiters: list[Callable[[Status], None]] | None = None
         """Others that wait for the same record."""
 
     def settle(self, status: Status) -> None:
         """Call all waiting callbacks, once."""
-        on_done, also = self.on_done, self.also
-        self.on_done = self.also = None
+        on_done, waiters = self.on_done, self.waiters
+        self.on_done = self.waiters = None
         if on_done is not None:
             on_done(status)
-        if also is not None:
-            for waiter in also:
+        if waiters is not None:
+            for waiter in waiters:
                 waiter(status)
 
     def wait(self, waiter: Callable[[Status], None]) -> None:
         """Add a callback while the record is PENDING."""
-        if self.also is None:
-            self.also = []
-        self.also.append(waiter)
+        if self.waiters is None:
+            self.waiters = []
+        self.waiters.append(waiter)
 
     @classmethod
-    def about(cls, kind: RecordKind, body: bytes, ledger_id: LedgerId = _NOBODY) -> LogRecord:
+    def control(cls, kind: RecordKind, body: bytes, ledger_id: LedgerId = _NO_LEDGER) -> LogRecord:
         """A record that is not an entry."""
-        nowhere = EntryId(-1)
-        digest = entry_digest(ledger_id, nowhere, nowhere, body)
-        return cls(kind, ledger_id, nowhere, nowhere, digest, body)
+        no_entry = EntryId(-1)
+        digest = entry_digest(ledger_id, no_entry, no_entry, body)
+        return cls(kind, ledger_id, no_entry, no_entry, digest, body)
 
 
 PENDING, LOGGED, INDEXED, DROPPED = range(4)
@@ -225,14 +225,14 @@ class Log:
                     self._wake.clear()
                     await self._wake.wait()
                 else:
-                    await self._settle()
+                    await self._mark_when_idle()
         except DiskFull:
             return  # only the final mark found no space: everything accepted is durable
         except Exception as error:
             # After any error the outcome of pending records is unknown, so never continue.
             self._owner.log_failed(error)
 
-    async def _settle(self) -> None:
+    async def _mark_when_idle(self) -> None:
         """Nothing waits: give new records a moment, then mark the last ones as durable."""
         self._wake.clear()
         # A plain timer, since this runs between any two commits: asyncio.timeout costs far more.
@@ -282,17 +282,17 @@ class Log:
         try:
             return await self._write(batch)
         except DiskFull:
-            messages = [record for record in batch if record.may_wait]
+            messages = [record for record in batch if record.is_message]
             if not messages or len(messages) == len(batch):
                 raise
             self._owner.dropped(messages)
-            return await self._write([record for record in batch if not record.may_wait])
+            return await self._write([record for record in batch if not record.is_message])
 
     def _take(self) -> list[LogRecord]:
         batch: list[LogRecord] = []
         size, waiting = 0, self._waiting
-        most_bytes, most_records = self._limits.max_commit_bytes, self._limits.max_commit_records
-        while waiting and size < most_bytes and len(batch) < most_records:
+        max_bytes, max_records = self._limits.max_commit_bytes, self._limits.max_commit_records
+        while waiting and size < max_bytes and len(batch) < max_records:
             record = waiting.popleft()
             batch.append(record)
             size += len(record.body)
@@ -354,7 +354,7 @@ class Log:
 
 def files_record(files: LogFiles) -> LogRecord:
     """The record that lists the files that belong to the log from here on."""
-    return LogRecord.about(RecordKind.FILES, encode_files(tuple(sorted(files.listed))))
+    return LogRecord.control(RecordKind.FILES, encode_files(tuple(sorted(files.listed))))
 
 
 def place_records(

@@ -54,7 +54,7 @@ class LogFiles:
         self.disk = disk
         self._open: dict[FileId, AppendFile] = {}
         self.usage = Usage()
-        self.stated: dict[FileId, set[LedgerId]] = {}
+        self.ledgers_with_state: dict[FileId, set[LedgerId]] = {}
         """Ledgers whose states were written to a file, for files started since the start."""
         self.listed: set[FileId] = set()
         """Files that belong to the log. A run that is not published yet exists but is not
@@ -83,14 +83,14 @@ class LogFiles:
         self._open[file_id] = file
         if not run:
             self.listed.add(file_id)
-            self.stated[file_id] = set()
+            self.ledgers_with_state[file_id] = set()
         return file_id, file
 
     async def unlink(self, file_id: FileId) -> None:
         """Delete the file. Nothing may refer to it any more."""
         file = self._open.pop(file_id, None)
         self.usage.drop_file(file_id)
-        self.stated.pop(file_id, None)
+        self.ledgers_with_state.pop(file_id, None)
         self.listed.discard(file_id)
         if file is not None:
             file.close()  # first, since the last close of a deleted file waits for the device
@@ -163,6 +163,6 @@ def _record(location: Location, data: bytes, at: int) -> tuple[RecordHeader, byt
     except InvalidFrame as error:
         place = f"{file_name(location.file_id)} at {location.offset}"
         raise DamagedRecord(f"{place}: {error}") from error
-    if header.length != location.length or not header.body_holds(body):
+    if header.length != location.length or not header.body_is_intact(body):
         raise DamagedRecord(f"{file_name(location.file_id)} at {location.offset}: body is damaged")
     return header, body

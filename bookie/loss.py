@@ -13,7 +13,7 @@ from bookie.replay import ReplayOutcome
 _log = logging.getLogger(__name__)
 
 
-def answer_loss(
+def handle_loss(
     outcome: ReplayOutcome, node_state: NodeState, *, only_copy: bool
 ) -> tuple[NodeState, LogRecord]:
     """The new state of the bookie, and the record that stores it.
@@ -22,26 +22,28 @@ def answer_loss(
     restored snapshot, such a copy lacks only its newest end, so denying that end cuts off nothing
     that is still here.
     """
-    if outcome.set_back:
-        _tell_set_back(outcome, only_copy=only_copy)
+    if outcome.rolled_back:
+        _log_rollback(outcome, only_copy=only_copy)
         if only_copy and not outcome.damaged:
-            text = f"the log was set back from {outcome.promised} to {outcome.end}"
-            return node_state, LogRecord.about(RecordKind.AUDIT, text.encode())
+            text = f"the log was set back from {outcome.reported_mark} to {outcome.end}"
+            return node_state, LogRecord.control(RecordKind.AUDIT, text.encode())
     else:
         _log.error(
             "something of this bookie is lost: it denies nothing (limbo), so recovery waits for"
             " other copies. If there are none, start it once with --accept-loss"
         )
     node_state = node_state.entered_limbo(tuple(damage.start for damage in outcome.corrupt))
-    return node_state, LogRecord.about(RecordKind.NODE_STATE, node_state.encode())
+    return node_state, LogRecord.control(RecordKind.NODE_STATE, node_state.encode())
 
 
-def _tell_set_back(outcome: ReplayOutcome, *, only_copy: bool) -> None:
+def _log_rollback(outcome: ReplayOutcome, *, only_copy: bool) -> None:
     if outcome.end == LOG_START:
         found = "this disk is empty, but the bookie has stored data before"
     else:
         found = f"the log ends at {_place(outcome.end)}, but was synced up to"
-        found += f" {_place(outcome.promised)} once: this disk was set back to an earlier moment"
+        found += (
+            f" {_place(outcome.reported_mark)} once: this disk was set back to an earlier moment"
+        )
     if only_copy:
         _log.error(
             "%s, or its folder was copied while it was in use. The newest messages and"

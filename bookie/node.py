@@ -208,7 +208,7 @@ class BookieNode:
         settings = self.settings
         cluster = await read_cluster(self._store)
         self.keys.update(cluster)
-        promised = await self._restore_detector.recall()
+        reported_mark = await self._restore_detector.load_mark()
         replaced = await establish_identity(
             self._disk,
             self._bookies,
@@ -216,9 +216,9 @@ class BookieNode:
             cluster.cluster_id,
             self._random,
             accept_loss=settings.accept_loss,
-            newer_than_metadata=await self._restore_detector.knows_more(),
+            newer_than_metadata=await self._restore_detector.disk_is_newer(),
         )
-        await self.storage.start(promised, only_copy=settings.only_copy)
+        await self.storage.start(reported_mark, only_copy=settings.only_copy)
         if replaced is not None:
             if not await self.storage.states.enter_limbo("the disk was lost and its loss accepted"):
                 raise DiskFull(
@@ -226,7 +226,7 @@ class BookieNode:
                 )
             await adopt(self._disk, replaced)
         self._cookie, _ = await self._bookies.get_cookie(settings.bookie_id)
-        await self._restore_detector.check_held()
+        await self._restore_detector.check_stored_ledgers()
         await self._bound_limbo()
         if settings.accept_loss and (replaced is None or settings.only_copy):
             self.storage.reader.damage_accepted = True
@@ -310,7 +310,7 @@ class BookieNode:
         started = self.storage.serving
         await self.storage.stop()
         if started:
-            await self._restore_detector.tell_last()
+            await self._restore_detector.report_final()
 
     async def _close_admin(self) -> None:
         admin, self._admin = self._admin, None
@@ -359,16 +359,16 @@ class BookieNode:
                 await self._clock.sleep(_RETRY_S)
 
     async def _announce(self) -> None:
-        room = self.storage.space.room
+        write_status = self.storage.space.write_status
         registration = BookieRegistration(
             self.settings.bookie_id,
             self.address,
             self._admin_address,
             self.settings.rack,
-            read_only=room.read_only,
+            read_only=write_status.read_only,
             incarnation=self._incarnation,
-            read_only_because=room.because,
-            takes_state=room.read_only and room.takes_state,
+            read_only_because=write_status.reason,
+            takes_state=write_status.read_only and write_status.takes_state,
             limbo=self.storage.states.node_state.in_limbo,
             free_bytes=self.storage.space.rough_free_bytes,
         )

@@ -10,18 +10,18 @@ from magnetar.runtime.clock import Clock, yield_to_loop
 SLICE_S: Final = 0.002
 PAUSE_PER_WORK: Final = 9
 """The work gets a tenth of the time."""
-LONGEST_PAUSE_S: Final = 0.2
-PATIENCE_S: Final = 15.0
+MAX_PAUSE_S: Final = 0.2
+MAX_TOTAL_PAUSE_S: Final = 15.0
 
 
 class Pace:
-    """For one round of work. It pauses only while `commits` grows, and for `patience_s` in all, so
-    that work which piles up is done at full speed."""
+    """Paces one round of work. It pauses only while `commits` grows, and for at most
+    `max_total_pause_s` in all, so that work which piles up is done at full speed."""
 
-    def __init__(self, clock: Clock, commits: Callable[[], int], patience_s: float) -> None:
+    def __init__(self, clock: Clock, commits: Callable[[], int], max_total_pause_s: float) -> None:
         self._clock = clock
         self._commits = commits
-        self._patience_s = patience_s
+        self._pause_budget_s = max_total_pause_s
         self._seen = commits()
         self._resumed_s = clock.monotonic_s()
 
@@ -32,8 +32,8 @@ class Pace:
         if worked_s < SLICE_S:
             return
         seen, self._seen = self._seen, self._commits()
-        if seen != self._seen and self._patience_s > 0:
-            pause_s = min(worked_s * PAUSE_PER_WORK, LONGEST_PAUSE_S)
-            self._patience_s -= pause_s
+        if seen != self._seen and self._pause_budget_s > 0:
+            pause_s = min(worked_s * PAUSE_PER_WORK, MAX_PAUSE_S)
+            self._pause_budget_s -= pause_s
             await self._clock.sleep(pause_s)
         self._resumed_s = self._clock.monotonic_s()

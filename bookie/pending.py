@@ -85,7 +85,7 @@ class PendingRecords:
                     ledger.last_add_confirmed = record.last_add_confirmed
                 counters.adds += 1
                 counters.added_bytes += len(record.body)
-            self._tell(record, Status.OK)
+            self._notify(record, Status.OK)
         self._indexer.put(records, position)
 
     def dropped(self, records: list[LogRecord]) -> None:
@@ -104,7 +104,7 @@ class PendingRecords:
                     del ledger.recent[record.entry_id]
         self._space.disk_was_full()
         for record in records:
-            self._tell(record, Status.READ_ONLY)
+            self._notify(record, Status.READ_ONLY)
 
     def log_failed(self, error: BaseException) -> None:
         """See `LogOwner`: the outcome of all pending records is unknown, and the process must
@@ -113,10 +113,10 @@ class PendingRecords:
         self.accepting = False
         pending, self._records = self._records, {}
         for record in pending:
-            self._tell(record, Status.UNKNOWN)
+            self._notify(record, Status.UNKNOWN)
         self._on_fatal(error)
 
-    def _tell(self, record: LogRecord, status: Status) -> None:
+    def _notify(self, record: LogRecord, status: Status) -> None:
         try:
             record.settle(status)
         except Exception:

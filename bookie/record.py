@@ -103,7 +103,7 @@ class RecordHeader(NamedTuple):
     last_add_confirmed: EntryId
     digest: int
 
-    def body_holds(self, body: Buffer) -> bool:
+    def body_is_intact(self, body: Buffer) -> bool:
         """Whether `body` is the one this header was made for."""
         return len(body) == self.length and self.digest == entry_digest(
             self.ledger_id, self.entry_id, self.last_add_confirmed, body
@@ -137,12 +137,12 @@ class CommitHeader:
 
 def encode_file_header(header: FileHeader) -> bytes:
     """The inverse of `parse_file_header`."""
-    return _sealed(_FILE_HEADER.pack(_FILE_MAGIC, FORMAT_VERSION, header.file_id, header.nonce))
+    return _with_crc(_FILE_HEADER.pack(_FILE_MAGIC, FORMAT_VERSION, header.file_id, header.nonce))
 
 
 def parse_file_header(data: Buffer) -> FileHeader:
     """Raises InvalidFrame, also for a version this code does not know."""
-    magic, version, file_id, nonce = _FILE_HEADER.unpack(_opened(data, FILE_HEADER_BYTES))
+    magic, version, file_id, nonce = _FILE_HEADER.unpack(_check_crc(data, FILE_HEADER_BYTES))
     if magic != _FILE_MAGIC:
         raise InvalidFrame("not a log file of a bookie")
     if version != FORMAT_VERSION:
@@ -152,7 +152,7 @@ def parse_file_header(data: Buffer) -> FileHeader:
 
 def encode_commit_header(header: CommitHeader) -> bytes:
     """The inverse of `parse_commit_header`."""
-    return _sealed(
+    return _with_crc(
         _COMMIT_HEADER.pack(
             COMMIT_MAGIC,
             header.nonce,
@@ -169,7 +169,7 @@ def encode_commit_header(header: CommitHeader) -> bytes:
 def parse_commit_header(data: Buffer) -> CommitHeader:
     """Raises InvalidFrame."""
     magic, nonce, sequence, offset, length, count, mark_file, mark_offset = _COMMIT_HEADER.unpack(
-        _opened(data, COMMIT_HEADER_BYTES)
+        _check_crc(data, COMMIT_HEADER_BYTES)
     )
     if magic != COMMIT_MAGIC:
         raise InvalidFrame("not the start of a commit")
@@ -192,7 +192,7 @@ def encode_record_header(
 
 def parse_record_header(data: Buffer) -> RecordHeader:
     """Raises InvalidFrame."""
-    return RecordHeader._make(_RECORD_HEADER.unpack(_opened(data, RECORD_HEADER_BYTES)))
+    return RecordHeader._make(_RECORD_HEADER.unpack(_check_crc(data, RECORD_HEADER_BYTES)))
 
 
 def encode_files(file_ids: tuple[FileId, ...]) -> bytes:
@@ -207,11 +207,11 @@ def parse_files(body: Buffer) -> tuple[FileId, ...]:
     return struct.unpack_from(f">{(len(body) - 4) // 8}Q", body, 4)
 
 
-def _sealed(head: bytes) -> bytes:
+def _with_crc(head: bytes) -> bytes:
     return head + _CRC.pack(crc32c(head))
 
 
-def _opened(data: Buffer, length: int) -> Buffer:
+def _check_crc(data: Buffer, length: int) -> Buffer:
     if len(data) < length:
         raise InvalidFrame(f"{len(data)} bytes where a header of {length} belongs")
     head = data[: length - _CRC.size]

@@ -51,7 +51,7 @@ class ReplayOutcome:
     mark: LogPosition = LOG_START
     end: LogPosition = LOG_START
     """The log is readable up to here."""
-    promised: LogPosition = LOG_START
+    reported_mark: LogPosition = LOG_START
     """The log was synced up to here once, as the metadata says."""
     next_sequence: int = 0
     node_state: NodeState = field(default_factory=NodeState)
@@ -66,9 +66,9 @@ class ReplayOutcome:
     index_rebuilt: bool = False
 
     @property
-    def set_back(self) -> bool:
+    def rolled_back(self) -> bool:
         """Whether the end of the log is missing."""
-        return self.end < self.promised
+        return self.end < self.reported_mark
 
     @property
     def damaged(self) -> bool:
@@ -79,16 +79,18 @@ class ReplayOutcome:
     @property
     def limbo(self) -> bool:
         """Whether an unknown amount of data is missing."""
-        return self.set_back or self.damaged
+        return self.rolled_back or self.damaged
 
 
 class Replay:
     """One pass over the part of the log that is not indexed yet."""
 
-    def __init__(self, files: LogFiles, index: Index, promised: LogPosition = LOG_START) -> None:
+    def __init__(
+        self, files: LogFiles, index: Index, reported_mark: LogPosition = LOG_START
+    ) -> None:
         self._files = files
         self._index = index
-        self._outcome = ReplayOutcome(promised=promised)
+        self._outcome = ReplayOutcome(reported_mark=reported_mark)
         self._batch = IndexBatch()
         self._reached: LogPosition | None = None
         self._deleted: set[LedgerId] = set()
@@ -103,15 +105,15 @@ class Replay:
         self._begin()
         start = outcome.mark
         logs = [file_id for file_id in self._files.ids() if not is_run(file_id)]
-        turn = before = 0
+        scanned = before = 0
         for file_id in logs:
             if file_id < start.file_id:
                 continue
             first = start.offset if file_id == start.file_id else 0
             for found in scan_file(self._files[file_id], file_id, first):
-                self._take(found)
-                turn += 1
-                if turn % 64 == 0:
+                self._process(found)
+                scanned += 1
+                if scanned % 64 == 0:
                     end = found.end if isinstance(found, Damage) else found.header.end
                     self._files.replayed_bytes = before + end - first
                     await yield_to_loop()  # let sessions and health checks run meanwhile
@@ -121,7 +123,7 @@ class Replay:
         for file_id in sorted(self._files.listed):
             # Damage can set RocksDB back to before a compaction, without any error.
             if is_run(file_id) and not self._files.live_bytes(file_id):
-                await self._take_run(file_id)
+                await self._index_run(file_id)
         if not outcome.limbo:
             # After a loss, the index stays before it until the limbo is recorded, so that a crash
             # until then finds the damage again.
@@ -151,7 +153,7 @@ class Replay:
                 continue
             self._files.usage.set(file_id, ledger_id, size)
 
-    def _take(self, found: FoundCommit | Damage) -> None:
+    def _process(self, found: FoundCommit | Damage) -> None:
         if isinstance(found, Damage):
             self._damages.append(found)
             return
@@ -160,7 +162,7 @@ class Replay:
         file_id, offset = header.mark
         self._marks[file_id] = max(self._marks.get(file_id, 0), offset)
         outcome.mark = max(outcome.mark, header.mark)
-        if found.whole:
+        if found.is_intact:
             outcome.end = max(outcome.end, found.end)
         if found.damaged_at is not None:
             start = LogPosition(found.file_id, found.damaged_at)
@@ -184,7 +186,7 @@ class Replay:
             (outcome.corrupt if damage.start < outcome.mark else outcome.torn).append(damage)
         for commit in self._tail:
             self._carry(commit)
-        self._judge_files(logs)
+        self._classify_files(logs)
         for damage in outcome.corrupt:
             name = file_name(damage.start.file_id)
             _log.error("%s is damaged from %d to %d", name, damage.start.offset, damage.end)
@@ -192,7 +194,7 @@ class Replay:
     def _carry(self, commit: FoundCommit) -> None:
         for record in commit.records:
             header = record.header
-            if not record.body_holds:
+            if not record.body_is_intact:
                 start = LogPosition(commit.file_id, record.offset)
                 end = record.offset + RECORD_HEADER_BYTES + header.length
                 self._outcome.torn.append(Damage(start, end))
@@ -210,7 +212,7 @@ class Replay:
                     )
                 )
 
-    def _judge_files(self, logs: list[FileId]) -> None:
+    def _classify_files(self, logs: list[FileId]) -> None:
         outcome = self._outcome
         present = set(self._files.ids())
         # Files started after the mark: their records are carried, so they are deleted.
@@ -234,7 +236,7 @@ class Replay:
             kind = record.header.kind
             if kind == RecordKind.ADD:
                 self._apply_add(commit.file_id, record)
-            elif not record.body_holds:
+            elif not record.body_is_intact:
                 place = LogPosition(commit.file_id, record.offset)
                 self._damages.append(Damage(place, commit.header.end))
             elif kind == RecordKind.LEDGER_STATE:
@@ -256,7 +258,7 @@ class Replay:
         ledger_id = header.ledger_id
         if ledger_id in self._deleted:
             return
-        if not record.body_holds:
+        if not record.body_is_intact:
             self._outcome.corrupt_entries.append((ledger_id, header.entry_id))
             if self._index.locate(ledger_id, header.entry_id, 1, 0):
                 return  # an intact copy is already known
@@ -281,7 +283,7 @@ class Replay:
             self._files.usage.drop_ledger(ledger_id)
             self._batch.forgotten.append(ledger_id)
 
-    async def _take_run(self, file_id: FileId) -> None:
+    async def _index_run(self, file_id: FileId) -> None:
         """Runs are complete when they are listed, so any unreadable part is corruption."""
         self._write()
         for found in scan_file(self._files[file_id], file_id):

@@ -27,13 +27,13 @@ from metadata.ledgers import LedgerRepository
 from metadata.restorations import Restorations
 from metadata.store import MetadataStore
 
-TOLD_NAME: Final = "told.json"
-REMEMBER_EVERY: Final = 10
+REPORTED_MARK_NAME: Final = "told.json"
+SAVE_EVERY: Final = 10
 """On a busy log, only every n-th mark is also written to the disk: each takes two syncs."""
-_LAST_WORD_TIMEOUT_S: Final = 1.0
+_FINAL_REPORT_TIMEOUT_S: Final = 1.0
 """A stop waits at most this long for metadata that does not answer."""
 _MAX_READS: Final = 4
-_NOTHING: Final = BookieMark(0, 0)
+_NO_MARK: Final = BookieMark(0, 0)
 
 _log = logging.getLogger(__name__)
 
@@ -57,25 +57,25 @@ class RestoreDetector:
         self._restorations = Restorations(store)
         self._clock = clock
         self._interval_s = interval_s
-        self._told = self._remembered = _NOTHING
-        self._since_remembered = 0
+        self._reported = self._saved = _NO_MARK
+        self._reports_since_save = 0
 
-    async def recall(self) -> LogPosition:
+    async def load_mark(self) -> LogPosition:
         """Before the replay: the position up to which the log was once synced, as either side
         knows."""
-        self._told = self._remembered = _read(self._disk)
-        recorded = await self._marks.read() or _NOTHING
-        newest = max(recorded, self._told)
+        self._reported = self._saved = _read(self._disk)
+        recorded = await self._marks.read() or _NO_MARK
+        newest = max(recorded, self._reported)
         return LogPosition(FileId(newest.file), newest.offset) if newest.file else LOG_START
 
-    async def knows_more(self) -> bool:
+    async def disk_is_newer(self) -> bool:
         """Before the replay: whether the metadata is certainly older than this disk."""
-        seen = self._told.next_ledger
+        seen = self._reported.next_ledger
         if seen > await self._ledgers.next_id():
             return True
         return 0 < seen < (await self._restorations.read()).end
 
-    async def check_held(self) -> None:
+    async def check_stored_ledgers(self) -> None:
         """Like `check`, after the replay and before the bookie answers. The ledgers on the disk
         count too, also on a disk of a release without marks."""
         held = max(self._storage.files.usage.ledgers(), default=-1)
@@ -84,13 +84,15 @@ class RestoreDetector:
     async def check(self, seen: int = 0) -> LedgerId:
         """Record it if the metadata was set back; returns the id of the next ledger. Ledgers below
         `seen` were created. Raises MetadataError."""
-        told = self._told  # before the reads, because another task may report more meanwhile
-        seen = max(seen, told.next_ledger)
+        reported = (
+            self._reported
+        )  # before the reads, because another task may report more meanwhile
+        seen = max(seen, reported.next_ledger)
         is_settled = False
         for _ in range(_MAX_READS):
             recorded = await self._marks.read()
             next_ledger = await self._ledgers.next_id()
-            if next_ledger >= seen and (recorded or _NOTHING) >= told:
+            if next_ledger >= seen and (recorded or _NO_MARK) >= reported:
                 return next_ledger
             if is_settled:
                 break
@@ -115,9 +117,9 @@ class RestoreDetector:
         while True:
             await self._clock.sleep(self._interval_s)
             try:
-                self._since_remembered += 1
-                if not await self.tell() or self._since_remembered >= REMEMBER_EVERY:
-                    await self._remember()
+                self._reports_since_save += 1
+                if not await self.report() or self._reports_since_save >= SAVE_EVERY:
+                    await self._save()
             except MetadataError as error:
                 _log.info(
                     "cannot record in the metadata how far the log is synced, trying again: %s",
@@ -127,44 +129,44 @@ class RestoreDetector:
                 # Without marks nobody would notice a restored disk.
                 _log.exception("recording how far the log is synced failed")
 
-    async def tell(self) -> bool:
+    async def report(self) -> bool:
         """Report once; False if there is nothing new. Raises MetadataError."""
         next_ledger = await self.check()
-        if (*self._storage.log.durable, next_ledger) == _values(self._told):
+        if (*self._storage.log.durable, next_ledger) == _values(self._reported):
             return False
         await self._write(next_ledger)
         return True
 
-    async def tell_last(self) -> None:
+    async def report_final(self) -> None:
         """Report the end after the log was closed."""
         try:
-            async with asyncio.timeout(_LAST_WORD_TIMEOUT_S):
-                await self.tell()
-                await self._remember()
+            async with asyncio.timeout(_FINAL_REPORT_TIMEOUT_S):
+                await self.report()
+                await self._save()
         except (MetadataError, TimeoutError) as error:
             _log.info("cannot record in the metadata where the log ends: %r", error)
 
     def check_file(self) -> None:
         """Have the file written again if it no longer holds the mark."""
-        if _read(self._disk) != self._remembered:
-            self._remembered = _NOTHING
+        if _read(self._disk) != self._saved:
+            self._saved = _NO_MARK
 
     async def _write(self, next_ledger: LedgerId) -> None:
         mark = BookieMark(*self._storage.log.durable, next_ledger)
         await self._marks.write(mark)
-        self._told = mark
+        self._reported = mark
 
-    async def _remember(self) -> None:
+    async def _save(self) -> None:
         """Write only positions that the metadata certainly has."""
-        told = self._told
-        if _values(told) == _values(self._remembered):
+        reported = self._reported
+        if _values(reported) == _values(self._saved):
             return
         try:
-            await self._disk.replace(TOLD_NAME, with_checksum(encode_mark(told)))
+            await self._disk.replace(REPORTED_MARK_NAME, with_checksum(encode_mark(reported)))
         except StorageError as error:
-            _log.warning("%s is not renewed: %s", TOLD_NAME, error)
+            _log.warning("%s is not renewed: %s", REPORTED_MARK_NAME, error)
             return
-        self._remembered, self._since_remembered = told, 0
+        self._saved, self._reports_since_save = reported, 0
 
 
 def _values(mark: BookieMark) -> tuple[int, int, int]:
@@ -173,9 +175,9 @@ def _values(mark: BookieMark) -> tuple[int, int, int]:
 
 def _read(disk: Disk) -> BookieMark:
     try:
-        return decode_mark(verified(disk.read(TOLD_NAME)))
+        return decode_mark(verified(disk.read(REPORTED_MARK_NAME)))
     except FileNotFoundError:
-        return _NOTHING
+        return _NO_MARK
     except InvalidFrame as error:
-        _log.error("%s is damaged, and will be written anew: %s", TOLD_NAME, error)
-        return _NOTHING
+        _log.error("%s is damaged, and will be written anew: %s", REPORTED_MARK_NAME, error)
+        return _NO_MARK

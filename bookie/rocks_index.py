@@ -46,11 +46,11 @@ class RocksIndex:
         few descriptors."""
         self._unreadable = folder.with_name(folder.name + _UNREADABLE)
         self._folder = folder
-        self._lacks_up_to: LogPosition | None = None
+        self._incomplete_until: LogPosition | None = None
         try:
             if self._unreadable.exists():
                 raise CorruptRecord(f"{folder} could not be read when it was last used")
-            self._files = self._opened(folder)
+            self._files = self._open(folder)
         except CorruptRecord as error:
             aside = folder.with_name(folder.name + ".damaged")
             _log.error("%s; it is kept as %s, and built anew from the log", error, aside.name)
@@ -58,12 +58,12 @@ class RocksIndex:
             if folder.exists():
                 folder.rename(aside)
             self._unreadable.unlink(missing_ok=True)
-            self._files = self._opened(folder)
+            self._files = self._open(folder)
         self.damaged = False
         self._options = WriteOptions()
         self._options.disable_wal = True  # type: ignore[method-assign, assignment]
 
-    def _opened(self, folder: Path) -> RocksFolder:
+    def _open(self, folder: Path) -> RocksFolder:
         """Open it and read everything that a start needs, because an index with damaged states is
         useless."""
         files = RocksFolder(
@@ -99,18 +99,18 @@ class RocksIndex:
         return RocksIndex(self._folder)
 
     def reopen(self, reached: LogPosition | None) -> None:
-        self._lacks_up_to = reached
+        self._incomplete_until = reached
         self._files.reopen()
         if self.position() == reached:
-            self._lacks_up_to = None
+            self._incomplete_until = None
 
-    def _check_whole(self) -> None:
-        if self._lacks_up_to is not None:
+    def _check_complete(self) -> None:
+        if self._incomplete_until is not None:
             raise CorruptRecord("the index is being brought up to date; try again soon")
 
     def write(self, batch: IndexBatch) -> None:
         if not batch.is_repeated:
-            self._check_whole()
+            self._check_complete()
         changes = WriteBatch(raw_mode=True)
         put = changes.put
         for ledger_id, entry_id, location in batch.locations:
@@ -136,8 +136,8 @@ class RocksIndex:
         if batch.position is not None:
             put(b"p", _POSITION.pack(*batch.position))
         self._files.write(changes, self._options)
-        if batch.position is not None and batch.position == self._lacks_up_to:
-            self._lacks_up_to = None
+        if batch.position is not None and batch.position == self._incomplete_until:
+            self._incomplete_until = None
 
     def flush(self) -> None:
         self._files.flush()
@@ -154,7 +154,7 @@ class RocksIndex:
     def locate(
         self, ledger_id: LedgerId, first: EntryId, max_entries: int, max_bytes: int
     ) -> list[Location]:
-        self._check_whole()
+        self._check_complete()
         if max_entries == 1:
             value = self._files.get(_ENTRY_KEY.pack(b"e", ledger_id, first))
             return [] if value is None else [_location(value)]
@@ -170,7 +170,7 @@ class RocksIndex:
         return found
 
     def last_entry(self, ledger_id: LedgerId) -> EntryId:
-        self._check_whole()
+        self._check_complete()
         key = self._files.last_key_to(_ENTRY_KEY.pack(b"e", ledger_id, _HIGHEST))
         prefix = _LEDGER_KEY.pack(b"e", ledger_id)
         if key is None or len(key) != _ENTRY_KEY.size or not key.startswith(prefix):
@@ -178,16 +178,16 @@ class RocksIndex:
         return EntryId(_ENTRY_KEY.unpack(key)[2])
 
     def state(self, ledger_id: LedgerId) -> bytes | None:
-        self._check_whole()
+        self._check_complete()
         return self._files.get(_LEDGER_KEY.pack(b"s", ledger_id))
 
     def states(self) -> Iterator[tuple[LedgerId, bytes]]:
-        self._check_whole()
+        self._check_complete()
         for key, value in self._files.scan(b"s"):
             yield LedgerId(_LEDGER_KEY.unpack(key)[1]), value
 
     def ledgers(self) -> Iterator[LedgerId]:
-        self._check_whole()
+        self._check_complete()
         ledger_id = 0
         while True:
             key = self._files.first_key_from(_ENTRY_KEY.pack(b"e", ledger_id, 0))

@@ -27,12 +27,12 @@ _SEARCH_BYTES: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class FoundRecord:
-    """A record with an intact header; `body_holds` says whether its body is intact."""
+    """A record with an intact header; `body_is_intact` says whether its body is intact."""
 
     offset: int
     header: RecordHeader
     body: bytes
-    body_holds: bool
+    body_is_intact: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,9 +46,9 @@ class FoundCommit:
     """From here to the end of the commit nothing can be identified."""
 
     @property
-    def whole(self) -> bool:
+    def is_intact(self) -> bool:
         """Whether the whole commit is intact."""
-        return self.damaged_at is None and all(record.body_holds for record in self.records)
+        return self.damaged_at is None and all(record.body_is_intact for record in self.records)
 
     @property
     def end(self) -> LogPosition:
@@ -140,6 +140,6 @@ def _commit(file: AppendFile, file_id: FileId, header: CommitHeader) -> FoundCom
         except InvalidFrame:
             return FoundCommit(file_id, header, records, start + at)
         body = data[body_at : body_at + found.length]
-        records.append(FoundRecord(start + at, found, body, found.body_holds(body)))
+        records.append(FoundRecord(start + at, found, body, found.body_is_intact(body)))
         at = body_at + found.length
     return FoundCommit(file_id, header, records, None)

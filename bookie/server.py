@@ -126,21 +126,23 @@ class _ServerLink:
         self._ready = False
         self._closed = False
         self._loop = asyncio.get_running_loop()
-        self._answers: list[tuple[int, Status]] = []
+        self._add_replies: list[tuple[int, Status]] = []
         self._reads: dict[asyncio.Task[None], None] = {}
-        self._patience = self._loop.call_later(server.limits.handshake_timeout_s, self._too_slow)
+        self._handshake_timer = self._loop.call_later(
+            server.limits.handshake_timeout_s, self._on_handshake_timeout
+        )
 
     def on_frame(self, frame: memoryview) -> None:
         if self._closed:
             return
         try:
             if not self._ready:
-                self._shake(frame)
+                self._on_handshake_frame(frame)
             elif frame[:1] == _ADD_KIND:
                 add = decode_add(frame)
                 request_id = int.from_bytes(frame[1:9], "big")
-                answer = partial(self._answer_add, request_id, self._now_s())
-                self._storage.add(add, _logged(add, answer) if self._logs_adds else answer)
+                on_done = partial(self._reply_to_add, request_id, self._now_s())
+                self._storage.add(add, _logged(add, on_done) if self._logs_adds else on_done)
             else:
                 self._dispatch(frame)
         except InvalidFrame as error:
@@ -162,14 +164,14 @@ class _ServerLink:
         if self._closed:
             return
         self._closed = True
-        self._patience.cancel()
-        self._answers.clear()
+        self._handshake_timer.cancel()
+        self._add_replies.clear()
         for task in list(self._reads):
             task.cancel()
         self._link.close()
         self._forget(self)
 
-    def _shake(self, frame: memoryview) -> None:
+    def _on_handshake_frame(self, frame: memoryview) -> None:
         if len(frame) > _MAX_HANDSHAKE_FRAME_BYTES:
             raise InvalidFrame("a frame before the handshake is too long")
         step = self._handshake.receive(frame)
@@ -181,9 +183,9 @@ class _ServerLink:
             self.end()
         elif self._handshake.state is HandshakeState.READY:
             self._ready = True
-            self._patience.cancel()
+            self._handshake_timer.cancel()
 
-    def _too_slow(self) -> None:
+    def _on_handshake_timeout(self) -> None:
         self.refuse(Status.UNAUTHORIZED, "the client did not complete the handshake in time")
 
     def _dispatch(self, frame: memoryview) -> None:
@@ -191,7 +193,7 @@ class _ServerLink:
         if not isinstance(message, ReadRequest | ReadLacRequest):
             raise InvalidFrame(f"{type(message).__name__} is no request")
         if len(self._reads) >= self._server.limits.max_reads_in_flight:
-            self._answer_read(request_id, message, None)
+            self._reply_to_read(request_id, message, None)
             return
         task = self._loop.create_task(self._read(request_id, message))
         self._reads[task] = None
@@ -211,9 +213,9 @@ class _ServerLink:
                 self._server.read_seconds.observe(self._now_s() - began_s)
         else:
             reply = await self._storage.read_lac(request)
-        self._answer_read(request_id, request, reply)
+        self._reply_to_read(request_id, request, reply)
 
-    def _answer_read(
+    def _reply_to_read(
         self,
         request_id: int,
         request: ReadRequest | ReadLacRequest,
@@ -228,39 +230,39 @@ class _ServerLink:
             known = reply if isinstance(reply, ReadLacReply) else ReadLacReply(Status.OVERLOADED)
             self._link.send(encode_read_lac_reply(request_id, known))
 
-    def _answer_add(self, request_id: int, began_s: float, status: Status) -> None:
+    def _reply_to_add(self, request_id: int, began_s: float, status: Status) -> None:
         if status is Status.OK:
             self._server.add_seconds.observe(self._now_s() - began_s)
         if self._closed:
             return
-        if not self._answers:
-            self._loop.call_soon(self._send_answers)
-        self._answers.append((request_id, status))
+        if not self._add_replies:
+            self._loop.call_soon(self._send_add_replies)
+        self._add_replies.append((request_id, status))
 
-    def _send_answers(self) -> None:
+    def _send_add_replies(self) -> None:
         """One frame for each run of consecutive requests with the same answer."""
-        answers, self._answers = self._answers, []
-        if self._closed or not answers:
+        replies, self._add_replies = self._add_replies, []
+        if self._closed or not replies:
             return
-        first, status = answers[0]
+        first, status = replies[0]
         count = 0
-        for request_id, answer in answers:
-            if request_id == first + count and answer is status:
+        for request_id, next_status in replies:
+            if request_id == first + count and next_status is status:
                 count += 1
             else:
                 self._link.send(encode_add_reply(first, status, count))
-                first, status, count = request_id, answer, 1
+                first, status, count = request_id, next_status, 1
         self._link.send(encode_add_reply(first, status, count))
         if self._link.pending_bytes > self._server.limits.max_unsent_replies_bytes:
             self.refuse(Status.OVERLOADED, "the client does not read its replies")
 
 
-def _logged(add: AddRequest, answer: Callable[[Status], None]) -> Callable[[Status], None]:
-    """`answer`, with a log record that has the request id of the producer's batch."""
+def _logged(add: AddRequest, on_done: Callable[[Status], None]) -> Callable[[Status], None]:
+    """`on_done`, with a log record that has the request id of the producer's batch."""
     place, extra = f"{add.ledger_id}:{add.entry_id}", {"request_id": of_entry(add.body)}
 
-    def log_and_answer(status: Status) -> None:
+    def log_and_reply(status: Status) -> None:
         _log.debug("adding entry %s: %s", place, status.name, extra=extra)
-        answer(status)
+        on_done(status)
 
-    return log_and_answer
+    return log_and_reply

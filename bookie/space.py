@@ -20,20 +20,20 @@ _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Room:
+class WriteStatus:
     """What a bookie accepts now, as it announces.
 
-    `because` says why it refuses messages, and is empty while it accepts them. It may still accept
+    `reason` says why it refuses messages, and is empty while it accepts them. It may still accept
     the state of topics then.
     """
 
-    because: str = ""
+    reason: str = ""
     takes_state: bool = True
 
     @property
     def read_only(self) -> bool:
         """Whether normal adds are refused."""
-        return bool(self.because)
+        return bool(self.reason)
 
 
 class SpaceGuard:
@@ -63,14 +63,14 @@ class SpaceGuard:
         self._index_fails = False
         self._left_bytes = 0
         """Bytes that may be accepted before the disk must be checked again."""
-        self.room = Room()
+        self.write_status = WriteStatus()
         self.rough_free_bytes = 0
         self.on_free_bytes: Callable[[], None] = lambda: None
 
     @property
     def read_only(self) -> bool:
         """Whether messages are refused."""
-        return self.room.read_only
+        return self.write_status.read_only
 
     @property
     def forced(self) -> bool:
@@ -112,8 +112,8 @@ class SpaceGuard:
         if self._left_bytes < 0:
             self.check()
         if state:
-            return not self.room.takes_state
-        return self._no_reserve if recovery else self.room.read_only
+            return not self.write_status.takes_state
+        return self._no_reserve if recovery else self.write_status.read_only
 
     def check(self) -> None:
         """Check the disk, and refuse or accept messages accordingly; called at intervals."""
@@ -133,35 +133,38 @@ class SpaceGuard:
         )
         # Accept messages again only with some spare space, so that the state does not alternate.
         wanted = entries * 11 // 10 if self.read_only else entries
-        because = ""
+        reason = ""
         if self.leaving:
-            because = "it is being decommissioned"
+            reason = "it is being decommissioned"
         elif self._forced:
-            because = "an operator made it read-only"
+            reason = "an operator made it read-only"
         elif self._index_fails:
-            because = "its index cannot be written"
+            reason = "its index cannot be written"
         elif full or free < wanted:
-            because = (
+            reason = (
                 f"its disk is full: {max(free, 0)} of {total} bytes are free, and it takes messages"
                 f" again once {entries * 11 // 10} are"
             )
-        self._become(Room(because, not (self._forced or self.leaving) and free >= state))
+        self._set_status(WriteStatus(reason, not (self._forced or self.leaving) and free >= state))
 
     def _note_free(self, free: int) -> None:
         if abs(free - self.rough_free_bytes) > self.rough_free_bytes * _ANNOUNCED_CHANGE:
             self.rough_free_bytes = free
             self.on_free_bytes()
 
-    def _become(self, room: Room) -> None:
-        before, self.room = self.room, room
-        if (before.read_only, before.takes_state) == (room.read_only, room.takes_state):
+    def _set_status(self, write_status: WriteStatus) -> None:
+        before, self.write_status = self.write_status, write_status
+        if (before.read_only, before.takes_state) == (
+            write_status.read_only,
+            write_status.takes_state,
+        ):
             return
-        if room.read_only:
-            rest = "" if room.takes_state else "; it stores no acknowledgements either"
-            _log.warning("read-only: %s%s", room.because, rest)
+        if write_status.read_only:
+            rest = "" if write_status.takes_state else "; it stores no acknowledgements either"
+            _log.warning("read-only: %s%s", write_status.reason, rest)
         else:
             _log.warning("writable, %d bytes free", self._disk.free_bytes())
-        self._on_change(room.read_only)
+        self._on_change(write_status.read_only)
 
     def _still_full(self, free: int) -> bool:
         """Free bytes do not show every limit, so after some checks a write is tried again."""

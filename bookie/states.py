@@ -13,7 +13,7 @@ from bookie.ledger_table import Ledger, LedgerTable
 from bookie.log import LogRecord
 from bookie.pending import PendingRecords
 from bookie.record import RecordKind
-from bookie.turns import in_turns
+from bookie.yielding import with_yields
 from ledger.wire import Status
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
@@ -43,13 +43,15 @@ class StoredStates:
         if ledger.state.fenced:
             return True
         self._counters.fences += 1
-        return await self._change(ledger, replace(ledger.wanted, fenced=True))
+        return await self._change(ledger, replace(ledger.latest_state, fenced=True))
 
     async def _change(self, ledger: Ledger, state: LedgerState) -> bool:
-        state = replace(state, version=ledger.wanted.version + 1, changed_ms=self._clock.wall_ms())
-        ledger.wanted = state
+        state = replace(
+            state, version=ledger.latest_state.version + 1, changed_ms=self._clock.wall_ms()
+        )
+        ledger.latest_state = state
         ledger.known = True
-        record = LogRecord.about(RecordKind.LEDGER_STATE, state.encode(), ledger.ledger_id)
+        record = LogRecord.control(RecordKind.LEDGER_STATE, state.encode(), ledger.ledger_id)
         self._table.pin(ledger.ledger_id)
         self._pending.append(record)
         if await self._pending.settled(record) is not Status.OK:
@@ -64,7 +66,7 @@ class StoredStates:
         ledger.fenced = True
         if ledger.deleted:
             return True
-        if not await self._change(ledger, replace(ledger.wanted, deleted=True)):
+        if not await self._change(ledger, replace(ledger.latest_state, deleted=True)):
             return False
         ledger.recent.clear()
         self._counters.ledgers_deleted += 1
@@ -73,7 +75,7 @@ class StoredStates:
     async def prune_tombstones(self, older_than_ms: int) -> int:
         """Remove tombstones of ledgers deleted before this wall time; returns how many."""
         pruned: list[LedgerId] = []
-        async for ledger_id, stored in in_turns(self._index.states()):
+        async for ledger_id, stored in with_yields(self._index.states()):
             state = LedgerState.decode(stored)
             if state.deleted and state.changed_ms < older_than_ms:
                 pruned.append(ledger_id)
@@ -103,7 +105,7 @@ class StoredStates:
         _log.warning("%s", text)
         if ledger_id is None:
             return await self._change_node(self.node_state.accepted(), text)
-        if not await self._pending.write([LogRecord.about(RecordKind.AUDIT, text.encode())]):
+        if not await self._pending.write([LogRecord.control(RecordKind.AUDIT, text.encode())]):
             return False
         return await self.clear_limbo(ledger_id)
 
@@ -118,13 +120,13 @@ class StoredStates:
     async def clear_limbo(self, ledger_id: LedgerId) -> bool:
         """All entries that this ledger should have here were checked against the other copies."""
         ledger = self._table.get(ledger_id)
-        cleared = replace(ledger.wanted, limbo_cleared=self.node_state.limbo_epoch)
+        cleared = replace(ledger.latest_state, limbo_cleared=self.node_state.limbo_epoch)
         return await self._change(ledger, cleared)
 
     async def _change_node(self, state: NodeState, audit: str = "") -> bool:
-        records = [LogRecord.about(RecordKind.NODE_STATE, state.encode())]
+        records = [LogRecord.control(RecordKind.NODE_STATE, state.encode())]
         if audit:
-            records.append(LogRecord.about(RecordKind.AUDIT, audit.encode()))
+            records.append(LogRecord.control(RecordKind.AUDIT, audit.encode()))
         if not await self._pending.write(records):
             return False
         self._table.set_node_state(state)
@@ -133,11 +135,11 @@ class StoredStates:
 
     async def carry_states(self, ledger_ids: list[LedgerId]) -> bool:
         """Write the newest states again, so that files with older ones can be deleted."""
-        records = [LogRecord.about(RecordKind.NODE_STATE, self.node_state.encode())]
+        records = [LogRecord.control(RecordKind.NODE_STATE, self.node_state.encode())]
         for ledger_id in ledger_ids:
             ledger = self._table.loaded(ledger_id)
-            state = ledger.wanted.encode() if ledger else self._index.state(ledger_id)
+            state = ledger.latest_state.encode() if ledger else self._index.state(ledger_id)
             if state is not None:
-                records.append(LogRecord.about(RecordKind.LEDGER_STATE, state, ledger_id))
+                records.append(LogRecord.control(RecordKind.LEDGER_STATE, state, ledger_id))
                 self._table.pin(ledger_id)
         return await self._pending.write(records)

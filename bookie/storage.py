@@ -30,13 +30,13 @@ from bookie.ledger_table import Ledger, LedgerTable
 from bookie.limits import BookieLimits
 from bookie.log import PENDING, Log, LogRecord, files_record
 from bookie.log_files import LogFiles, file_name
-from bookie.loss import answer_loss
+from bookie.loss import handle_loss
 from bookie.pending import PendingRecords
 from bookie.record import LOG_START, FileId, Location, LogPosition, RecordKind
 from bookie.replay import Replay, ReplayOutcome
 from bookie.space import SpaceGuard
 from bookie.states import StoredStates
-from bookie.turns import in_turns
+from bookie.yielding import with_yields
 from ledger.wire import AddRequest, ReadLacReply, ReadLacRequest, ReadReply, ReadRequest, Status
 from magnetar.errors import CorruptRecord, DiskFailure, StorageError
 from magnetar.ids import EntryId, LedgerId
@@ -44,8 +44,8 @@ from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.disk import Disk
 
 _NEW: Final = Status.NO_ENTRY  # answer of `_repeated` for an entry that is not here
-_CHECKS_A_LISTING: Final = 5
-_LOCATED_AT_ONCE: Final = 256
+_CHECKS_PER_LISTING: Final = 5
+_LOCATE_BATCH_SIZE: Final = 256
 
 _log = logging.getLogger(__name__)
 
@@ -85,11 +85,13 @@ class BookieStorage:
 
     # life
 
-    async def start(self, promised: LogPosition = LOG_START, *, only_copy: bool = False) -> None:
-        """Replay the log, which was once synced up to `promised`, and start a new file."""
+    async def start(
+        self, reported_mark: LogPosition = LOG_START, *, only_copy: bool = False
+    ) -> None:
+        """Replay the log, which was once synced up to `reported_mark`, and start a new file."""
         await self.files.open_present()
-        self.files.reserve(promised.file_id)
-        outcome = await Replay(self.files, self.index, promised).run()
+        self.files.reserve(reported_mark.file_id)
+        outcome = await Replay(self.files, self.index, reported_mark).run()
         self.outcome = outcome
         node_state = outcome.node_state
         for record in outcome.carried:
@@ -97,9 +99,9 @@ class BookieStorage:
                 node_state = node_state.merged(NodeState.decode(record.body))
         carried = list(outcome.carried)
         if outcome.limbo:
-            node_state, told = answer_loss(outcome, node_state, only_copy=only_copy)
+            node_state, loss_record = handle_loss(outcome, node_state, only_copy=only_copy)
             # In the first commit, after which the log counts as complete again.
-            carried.insert(0, told)
+            carried.insert(0, loss_record)
         self._table.set_node_state(node_state)
         log = self.pending.log = Log(
             self.files,
@@ -176,7 +178,7 @@ class BookieStorage:
         if ledger.fenced:
             if not request.recovery:
                 return Status.FENCED
-            if ledger.wanted.deleted:
+            if ledger.latest_state.deleted:
                 return Status.NO_LEDGER
         entry_id = request.entry_id
         body = request.body if type(request.body) is bytes else bytes(request.body)
@@ -202,7 +204,7 @@ class BookieStorage:
             request.digest,
             body,
         )
-        record.may_wait = not (request.recovery or request.state)
+        record.is_message = not (request.recovery or request.state)
         record.on_done = on_done
         ledger.recent[entry_id] = record
         ledger.known = True
@@ -313,7 +315,7 @@ class BookieStorage:
             await self.clock.sleep(self._limits.space_check_interval_s)
             await self.indexer.retry()
             try:
-                if check % _CHECKS_A_LISTING == 0:
+                if check % _CHECKS_PER_LISTING == 0:
                     self._check_log_exists()
                 self.space.check()
             except OSError as error:
@@ -333,7 +335,7 @@ class BookieStorage:
             first, last = 0, self.index.last_entry(ledger_id)
             while first <= last:
                 found = self.index.locate(
-                    ledger_id, EntryId(first), _LOCATED_AT_ONCE, self._limits.max_read_bytes
+                    ledger_id, EntryId(first), _LOCATE_BATCH_SIZE, self._limits.max_read_bytes
                 )
                 for entry_id, location in enumerate(found, first):
                     if location.file_id == file_id:
@@ -344,11 +346,11 @@ class BookieStorage:
     async def ledger_ids(self) -> list[LedgerId]:
         """Existing ledgers with entries or a state here, ascending."""
         found: set[LedgerId] = set()
-        async for ledger_id in in_turns(self.index.ledgers()):
+        async for ledger_id in with_yields(self.index.ledgers()):
             found.add(ledger_id)
         found |= {ledger.ledger_id for ledger in self._table if ledger.known}
         deleted: set[LedgerId] = set()
-        async for ledger_id, stored in in_turns(self.index.states()):
+        async for ledger_id, stored in with_yields(self.index.states()):
             (deleted if LedgerState.decode(stored).deleted else found).add(ledger_id)
         deleted |= {ledger.ledger_id for ledger in self._table if ledger.deleted}
         return sorted(found - deleted)

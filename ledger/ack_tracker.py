@@ -23,10 +23,10 @@ class AckTracker:
 
     __slots__ = (
         "_acked",
-        "_followed",
         "_late",
         "_masks",
         "_sizes",
+        "_tracked",
         "ack_quorum",
         "behind_bytes",
         "ensemble_size",
@@ -45,7 +45,7 @@ class AckTracker:
         self.frozen = False
         self.pending_bytes = 0
         self.behind_bytes = [0] * quorums.ensemble_size
-        self._followed = (1 << quorums.ensemble_size) - 1
+        self._tracked = (1 << quorums.ensemble_size) - 1
         self._acked: dict[int, int] = {}
         self._late: dict[int, int] = {}
         self._sizes: dict[int, int] = {}
@@ -88,12 +88,12 @@ class AckTracker:
             return self.last_add_confirmed
         masks, size, quorum, acked = self._masks, self.ensemble_size, self.ack_quorum, self._acked
         entry_id = self.last_add_confirmed + 1
-        while (answers := acked.get(entry_id)) is not None:
+        while (acks := acked.get(entry_id)) is not None:
             mask = masks[entry_id % size]
-            if (answers & mask).bit_count() < quorum:
+            if (acks & mask).bit_count() < quorum:
                 break
             del acked[entry_id]
-            self._confirm(entry_id, mask & ~answers)
+            self._confirm(entry_id, mask & ~acks)
             entry_id += 1
         self.last_add_confirmed = entry_id - 1
         return self.last_add_confirmed
@@ -101,9 +101,9 @@ class AckTracker:
     def _confirm(self, entry_id: int, missing: int) -> None:
         length = self._sizes[entry_id]
         self.pending_bytes -= length
-        followed = missing & self._followed
-        if followed:
-            self._late[entry_id] = followed
+        tracked = missing & self._tracked
+        if tracked:
+            self._late[entry_id] = tracked
         else:
             del self._sizes[entry_id]
         behind = self.behind_bytes
@@ -121,15 +121,15 @@ class AckTracker:
         keep = ~(1 << slot)
         for entry_id, acked in self._acked.items():
             self._acked[entry_id] = acked & keep
-        self.give_up(slot)
-        self._followed |= ~keep
+        self.fail_slot(slot)
+        self._tracked |= ~keep
         self.behind_bytes[slot] = 0
 
-    def give_up(self, slot: int) -> None:
+    def fail_slot(self, slot: int) -> None:
         """The slot's bookie failed: nothing waits for it, and the bytes that it lacks only grow
         until the slot is replaced."""
         keep = ~(1 << slot)
-        self._followed &= keep
+        self._tracked &= keep
         for entry_id, missing in list(self._late.items()):
             if missing & keep:
                 self._late[entry_id] = missing & keep

@@ -81,7 +81,7 @@ class BookieLink:
         resolve: Callable[[BookieId], Address | None],
         keys: ClusterKeys,
         clock: Clock,
-        chance: random.Random,
+        random_: random.Random,
         limits: BookieClientLimits,
     ) -> None:
         self._bookie = bookie
@@ -89,7 +89,7 @@ class BookieLink:
         self._resolve = resolve
         self._keys = keys
         self._clock = clock
-        self._chance = chance
+        self._random = random_
         self._limits = limits
         self.state = LinkState.IDLE
         self._link: FrameLink | None = None
@@ -101,8 +101,8 @@ class BookieLink:
         self._early_bytes = 0
         self._backoff_s = 0.0
         self._retry_at_s = 0.0
-        self._heard_s = 0.0
-        self._unproven_since_s: float | None = None
+        self._last_received_s = 0.0
+        self._probe_started_s: float | None = None
         """When the first request after a silence was sent. None: the connection has proved
         itself."""
         self._handshake: ClientHandshake | None = None
@@ -166,7 +166,7 @@ class BookieLink:
 
     def _refusal(self, size_bytes: int) -> Status | None:
         """Why a request cannot be sent; opens the connection if possible."""
-        if self.state is LinkState.READY and self._unproven_since_s is None:
+        if self.state is LinkState.READY and self._probe_started_s is None:
             assert self._link is not None
             full = size_bytes and self._link.pending_bytes > self._limits.max_unsent_bytes
             return Status.OVERLOADED if full else None
@@ -194,10 +194,10 @@ class BookieLink:
         if self.state is LinkState.READY:
             assert self._link is not None
             self._link.send(*(parts if self._takes_state else without_state_flag(parts)))
-            if self._unproven_since_s is None:
-                if now_s - self._heard_s < self._limits.idle_s:
+            if self._probe_started_s is None:
+                if now_s - self._last_received_s < self._limits.idle_s:
                     return
-                self._unproven_since_s = now_s
+                self._probe_started_s = now_s
         self._early.append(parts)
         self._early_bytes += size_bytes
 
@@ -217,7 +217,7 @@ class BookieLink:
         if address is None:
             raise ConnectionFailed(f"bookie {self._bookie} is not registered")
         handshake = ClientHandshake(
-            self._keys.current, self._bookie, self._chance.randbytes(NONCE_BYTES)
+            self._keys.current, self._bookie, self._random.randbytes(NONCE_BYTES)
         )
         opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._handshake, self._opened = handshake, opened
@@ -248,17 +248,17 @@ class BookieLink:
         self._backoff_s = 0.0
         self._takes_state = bool(handshake.features & STATE_ADDS)
         early = self._early
-        self._proved()
+        self._mark_alive()
         for parts in early:
-            self._send(parts, sum(map(len, parts)), self._heard_s)
+            self._send(parts, sum(map(len, parts)), self._last_received_s)
 
-    def _proved(self) -> None:
+    def _mark_alive(self) -> None:
         """Data arrived, so sent requests need not be kept."""
-        self._heard_s = self._clock.monotonic_s()
-        self._unproven_since_s = None
+        self._last_received_s = self._clock.monotonic_s()
+        self._probe_started_s = None
         self._early, self._early_bytes = [], 0
 
-    def _shake(self, frame: memoryview) -> None:
+    def _on_handshake_frame(self, frame: memoryview) -> None:
         handshake, opened, link = self._handshake, self._opened, self._link
         if handshake is None or opened is None or link is None or opened.done():
             raise InvalidFrame("a frame before the handshake was done")
@@ -275,26 +275,26 @@ class BookieLink:
     def _on_frame(self, frame: memoryview) -> None:
         try:
             if self.state is LinkState.READY:
-                self._answer(frame)
+                self._on_reply_frame(frame)
             else:
-                self._shake(frame)
+                self._on_handshake_frame(frame)
         except InvalidFrame as error:
             _log.warning("bookie %s violated the protocol: %s", self._bookie, error)
             self._lost()
 
-    def _answer(self, frame: memoryview) -> None:
-        if self._unproven_since_s is None:
-            self._heard_s = self._clock.monotonic_s()
+    def _on_reply_frame(self, frame: memoryview) -> None:
+        if self._probe_started_s is None:
+            self._last_received_s = self._clock.monotonic_s()
         else:
-            self._proved()
+            self._mark_alive()
         kind, request_id = peek(frame)
         if kind == Kind.ADD_REPLY:
             reply = decode_add_reply(frame)
             adds, status = self._adds, reply.status
             if reply.count > self._request_id:
                 raise InvalidFrame(f"an answer to {reply.count} adds, which were not sent")
-            for answered in range(request_id, request_id + reply.count):
-                add = adds.pop(answered, None)
+            for add_id in range(request_id, request_id + reply.count):
+                add = adds.pop(add_id, None)
                 if add is not None:
                     add.on_reply(status)
             return
@@ -316,7 +316,7 @@ class BookieLink:
 
     def sweep(self, now_s: float) -> None:
         """Answer requests past their deadline with UNKNOWN, and drop a silent connection."""
-        since_s = self._unproven_since_s
+        since_s = self._probe_started_s
         if since_s is not None and now_s - since_s >= self._limits.ping_timeout_s:
             self._replace()
         expired = False
@@ -332,9 +332,9 @@ class BookieLink:
                 break
             expired = True
             _fail_read(self._reads.pop(request_id))
-        silent_s = now_s - self._heard_s
-        patience_s = min(self._limits.add_timeout_s, self._limits.read_timeout_s)
-        if expired and self.state is LinkState.READY and silent_s >= patience_s:
+        silent_s = now_s - self._last_received_s
+        timeout_s = min(self._limits.add_timeout_s, self._limits.read_timeout_s)
+        if expired and self.state is LinkState.READY and silent_s >= timeout_s:
             self._lost()
 
     def _replace(self) -> None:
@@ -342,7 +342,7 @@ class BookieLink:
         _log.info(
             "the connection to bookie %s died while it was idle; opening a new one", self._bookie
         )
-        link, self._link, self._unproven_since_s = self._link, None, None
+        link, self._link, self._probe_started_s = self._link, None, None
         self._begin_connecting()
         if link is not None:
             link.close()
@@ -355,7 +355,7 @@ class BookieLink:
             return
         limits = self._limits
         self._backoff_s = min(max(self._backoff_s * 2, limits.backoff_min_s), limits.backoff_max_s)
-        pause_s = self._backoff_s * (0.5 + self._chance.random())
+        pause_s = self._backoff_s * (0.5 + self._random.random())
         self._retry_at_s = self._clock.monotonic_s() + pause_s
         self.state = LinkState.BACKOFF
         self._drop()
@@ -377,7 +377,7 @@ class BookieLink:
             with contextlib.suppress(asyncio.InvalidStateError):
                 opened.set_exception(ConnectionFailed(f"the link to {self._bookie} was lost"))
                 opened.exception()
-        self._early, self._early_bytes, self._unproven_since_s = [], 0, None
+        self._early, self._early_bytes, self._probe_started_s = [], 0, None
         adds, self._adds = self._adds, {}
         reads, self._reads = self._reads, {}
         soon = asyncio.get_running_loop().call_soon

@@ -47,7 +47,7 @@ OnAppended = Callable[[Position | LedgerError], None]
 """Called once for each append, in order, with its position, LedgerFenced (outcome unknown) or
 LedgerClosed (certainly not stored)."""
 
-CLOSE_PATIENCE_S: Final = 5.0
+CLOSE_TIMEOUT_S: Final = 5.0
 """How long `close` waits for pending entries before it ends the ledger without them."""
 
 
@@ -80,7 +80,7 @@ class EndedLedger(NamedTuple):
     size_bytes: int
 
 
-class ChainKeeper(Protocol):
+class ChainRecorder(Protocol):
     """Records the chain of ledgers. Every method is a CAS and raises LedgerFenced."""
 
     async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
@@ -89,7 +89,7 @@ class ChainKeeper(Protocol):
     async def record_snapshot(self, opened: LedgerId | None) -> None:
         """From now on only this ledger counts."""
 
-    async def may_name(self, ledger_id: LedgerId) -> bool:
+    async def may_reference(self, ledger_id: LedgerId) -> bool:
         """False only if the record, as read now, certainly does not contain the ledger."""
 
 
@@ -115,7 +115,7 @@ class LedgerChain:
         name: str,
         ledgers: LedgerStore,
         quorums: Callable[[], Quorums],
-        keeper: ChainKeeper,
+        recorder: ChainRecorder,
         is_full: Callable[[LedgerWriterHandle, float], bool],
         on_fenced: Callable[[LedgerError], None],
         properties: tuple[tuple[str, str], ...] = (),
@@ -125,19 +125,19 @@ class LedgerChain:
         self._properties = properties
         self._ledgers = ledgers
         self._quorums = quorums
-        self._keeper = keeper
+        self._recorder = recorder
         self._is_full = is_full
         self._on_fenced = on_fenced
         self._pending: deque[_Pending] = deque()
         self._sent = 0
         self._ended: list[EndedLedger] = []
-        self._for_record: list[asyncio.Future[None]] = []
+        self._record_waiters: list[asyncio.Future[None]] = []
         """Called when the ends of ledgers are recorded."""
         self._open_wanted = False
         self._roll_wanted = False
         self._stuck = False
         self._close_wanted = False
-        self._patience_ends_s = 0.0
+        self._close_deadline_s = 0.0
         self._snapshot: _Snapshot | None = None
         self._opened_s = 0.0
         self._task: asyncio.Task[None] | None = None
@@ -173,7 +173,7 @@ class LedgerChain:
         writer = self.writer
         if self.state is ChainState.WRITING and writer is not None and not self._must_end:
             self._send(writer, body)
-            if self._is_full(writer, self._opened_s) and self._ledgers.metadata_answers:
+            if self._is_full(writer, self._opened_s) and self._ledgers.metadata_available:
                 self._roll_wanted = True
                 self._kick()
         else:
@@ -221,25 +221,25 @@ class LedgerChain:
         writer = self.writer
         if writer is None:
             return
-        while self.error is None and not self._ledgers.metadata_answers:
+        while self.error is None and not self._ledgers.metadata_available:
             await self._ledgers.clock.sleep(self._ledgers.limits.bookies_retry_s)
         self._roll_wanted |= self.writer is writer
         self._kick()
         while self._task is not None and (self.writer is writer or self._ended):
             # Do not wait for the task: it may need space that only the end of this ledger frees.
             recorded: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._for_record.append(recorded)
+            self._record_waiters.append(recorded)
             await asyncio.wait({self._task, recorded}, return_when=asyncio.FIRST_COMPLETED)
         if self.state is ChainState.FENCED:
             self._check()
 
-    async def replace_by(self, records: Sequence[bytes]) -> None:
+    async def replace_with_snapshot(self, records: Sequence[bytes]) -> None:
         """Write these entries to a new ledger and record that only it counts; appends wait
         meanwhile. Raises ConnectionLoss, and changes nothing, while the metadata are silent."""
         if self._snapshot is not None:
             raise AlreadyClosed(f"{self._name} is being replaced already")
         self._check()
-        if not self._ledgers.metadata_answers:
+        if not self._ledgers.metadata_available:
             raise ConnectionLoss("the metadata service does not answer")
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._snapshot = _Snapshot(records, done, len(self._pending))
@@ -251,7 +251,7 @@ class LedgerChain:
         if self.state in (ChainState.CLOSED, ChainState.FENCED):
             return
         self._close_wanted = True
-        self._patience_ends_s = asyncio.get_running_loop().time() + CLOSE_PATIENCE_S
+        self._close_deadline_s = asyncio.get_running_loop().time() + CLOSE_TIMEOUT_S
         self._wake.set()
         await self._finish()
 
@@ -264,10 +264,10 @@ class LedgerChain:
             self._check()
 
     @property
-    def _gives_up(self) -> bool:
+    def _close_timed_out(self) -> bool:
         """Closing has waited long enough for entries that cannot be stored."""
         loop = asyncio.get_running_loop()
-        return self._close_wanted and loop.time() >= self._patience_ends_s
+        return self._close_wanted and loop.time() >= self._close_deadline_s
 
     def _check(self) -> None:
         if self.error is not None:
@@ -340,7 +340,7 @@ class LedgerChain:
             await self._end_ledger(self.writer)
         elif self._snapshot is not None:
             await self._write_snapshot(self._snapshot)
-        elif (self._pending or ahead) and not self._gives_up:
+        elif (self._pending or ahead) and not self._close_timed_out:
             await self._open_ledger()
         elif self._ended:
             await self._record_ends()
@@ -350,12 +350,12 @@ class LedgerChain:
                 self._end_chain()
 
     async def _record_ends(self) -> None:
-        await self._keeper.record_chain(self._ended, None)
+        await self._recorder.record_chain(self._ended, None)
         self._ends_recorded()
 
     def _ends_recorded(self) -> None:
         self._ended.clear()
-        waiting, self._for_record = self._for_record, []
+        waiting, self._record_waiters = self._record_waiters, []
         for one in waiting:
             if not one.done():
                 one.set_result(None)
@@ -384,14 +384,16 @@ class LedgerChain:
         this one may free the space that they need."""
         loop, retry_s = asyncio.get_running_loop(), self._ledgers.limits.bookies_retry_s
         while self._sent and not self._stuck and self.state is ChainState.ENDING:
-            if self._gives_up or (not self._close_wanted and writer.blocked_reason is not None):
+            if self._close_timed_out or (
+                not self._close_wanted and writer.blocked_reason is not None
+            ):
                 return
             self._wake.clear()
-            look_again_s = loop.time() + retry_s
+            next_check_s = loop.time() + retry_s
             if self._close_wanted:
-                look_again_s = min(look_again_s, self._patience_ends_s)
+                next_check_s = min(next_check_s, self._close_deadline_s)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(look_again_s):
+                async with asyncio.timeout_at(next_check_s):
                     await self._wake.wait()
 
     async def _open_ledger(self) -> None:
@@ -401,7 +403,7 @@ class LedgerChain:
             if self.state is ChainState.OPENING:
                 self._move(ChainState.IDLE)
             return
-        await self._adopt(writer, self._keeper.record_chain(self._ended, writer.ledger_id))
+        await self._adopt(writer, self._recorder.record_chain(self._ended, writer.ledger_id))
         if self.error is not None:
             writer.abandon(str(self.error))
             return
@@ -418,7 +420,7 @@ class LedgerChain:
             await recorded
         except LedgerError:
             writer.abandon("it could not be recorded")
-            if not await self._keeper.may_name(writer.ledger_id):
+            if not await self._recorder.may_reference(writer.ledger_id):
                 await self._discard(writer)
             raise
 
@@ -456,7 +458,7 @@ class LedgerChain:
     async def _new_writer(self) -> LedgerWriterHandle | None:
         """Create a ledger as soon as there are bookies for it; None when it is no longer wanted."""
         limits = self._ledgers.limits
-        while self.error is None and not self._gives_up:
+        while self.error is None and not self._close_timed_out:
             self._wake.clear()
             reserved, self.reserved_id = self.reserved_id, None
             try:
@@ -480,7 +482,7 @@ class LedgerChain:
 
     async def _write_snapshot(self, snapshot: _Snapshot) -> None:
         if not snapshot.records:
-            await self._keeper.record_snapshot(None)
+            await self._recorder.record_snapshot(None)
             self._snapshot_done(snapshot, BEFORE_FIRST)
             return
         self._move(ChainState.OPENING)
@@ -495,7 +497,7 @@ class LedgerChain:
             return
         writer.on_stuck = self._writer_stuck
         stored = asyncio.ensure_future(_add_all(writer, snapshot.records))
-        if not await self._ends_in_time(stored):
+        if not await self._wait_until_stored(stored):
             stored.cancel()
             await self._discard(writer)
             self._stuck = False
@@ -503,22 +505,22 @@ class LedgerChain:
                 self._move(ChainState.IDLE)
             return
         stored.result()
-        await self._adopt(writer, self._keeper.record_snapshot(writer.ledger_id))
+        await self._adopt(writer, self._recorder.record_snapshot(writer.ledger_id))
         if self.error is not None:
             writer.abandon(str(self.error))
             return
         self._snapshot_done(snapshot, Position(writer.ledger_id, writer.last_add_confirmed))
         self._start_writing(writer)
 
-    async def _ends_in_time(self, stored: asyncio.Future[None]) -> bool:
+    async def _wait_until_stored(self, stored: asyncio.Future[None]) -> bool:
         """False when waiting is useless: its bookies are gone, the chain is fenced, or closing has
         waited long enough."""
         stored.add_done_callback(lambda _: self._wake.set())
         while not stored.done():
-            if self._stuck or self._gives_up or self.error is not None:
+            if self._stuck or self._close_timed_out or self.error is not None:
                 return False
             self._wake.clear()
-            deadline_s = self._patience_ends_s if self._close_wanted else None
+            deadline_s = self._close_deadline_s if self._close_wanted else None
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(deadline_s):
                     await self._wake.wait()

@@ -38,13 +38,13 @@ class QuorumCoverage:
     def __init__(self, quorums: Quorums) -> None:
         self._masks = write_masks(quorums.ensemble_size, quorums.write_quorum)
         self._ack_quorum = quorums.ack_quorum
-        self._answered = 0
+        self._responded = 0
 
-    def answered(self, slot: int) -> None:
+    def add_response(self, slot: int) -> None:
         """The bookie in this slot gave a certain answer."""
-        self._answered |= 1 << slot
+        self._responded |= 1 << slot
 
     @property
     def covered(self) -> bool:
         """Whether enough bookies have answered."""
-        return all((mask & ~self._answered).bit_count() < self._ack_quorum for mask in self._masks)
+        return all((mask & ~self._responded).bit_count() < self._ack_quorum for mask in self._masks)

@@ -18,8 +18,8 @@ from ledger.ledger_record import LedgerRecords
 from ledger.limits import LedgerLimits
 from ledger.placement import Placement
 from ledger.quorum import Quorums
-from ledger.range_reading import RangeReading
-from ledger.recovering import RecoveryAttempt, log_abort
+from ledger.range_reader import RangeReader
+from ledger.recovery_attempt import RecoveryAttempt, log_abort
 from ledger.wire import NEGATIVES, ReadLacRequest, ReadRequest, Status, StoredEntry
 from ledger.writer import LedgerWriter
 from ledger.writer_handle import LedgerWriterHandle
@@ -59,13 +59,13 @@ class ReadHandle:
     def __init__(
         self,
         records: LedgerRecords,
-        reading: RangeReading,
+        range_reader: RangeReader,
         metadata: LedgerMetadata,
         version: int,
         last_entry: EntryId,
     ) -> None:
         self._records = records
-        self._reading = reading
+        self._range_reader = range_reader
         self._version = version
         self.metadata = metadata
         self.last_entry = last_entry
@@ -90,7 +90,7 @@ class ReadHandle:
         return await self._read(first_entry, max_entries, max_bytes)
 
     async def _read(self, first: EntryId, max_entries: int, max_bytes: int) -> list[StoredEntry]:
-        return await self._reading.read(
+        return await self._range_reader.read(
             self.metadata, first, self.last_entry, max_entries, max_bytes
         )
 
@@ -130,7 +130,7 @@ class LedgerStore:
         self._placement = Placement(random)
         self._health = BookieHealth(bookies, clock, self.limits)
         self._records = LedgerRecords(ledgers, clock, self.limits)
-        self.reading = RangeReading(client, self._health)
+        self.range_reader = RangeReader(client, self._health)
         self._fresh_ids = FreshIds(ledgers, client, clock)
         self._restorations = Restorations(ledgers.store)
         self._unclaimed = UnclaimedLedgers(ledgers.store)
@@ -159,7 +159,7 @@ class LedgerStore:
             core,
             self._client,
             self._records,
-            self.reading,
+            self.range_reader,
             self._health,
             self.bookies,
             self.clock,
@@ -192,7 +192,7 @@ class LedgerStore:
             chosen += self._placement.extend(chosen, writable, fitted.ensemble_size - len(chosen))
         ensemble = tuple(one.bookie_id for one in chosen)
         if ledger_id is None:
-            ledger_id = await self._fresh_ids.draw(ensemble, fitted.ack_quorum)
+            ledger_id = await self._fresh_ids.allocate(ensemble, fitted.ack_quorum)
         return LedgerMetadata(
             ledger_id=ledger_id,
             ensemble_size=fitted.ensemble_size,
@@ -226,12 +226,12 @@ class LedgerStore:
             return False
         return metadata.properties == ADOPTED_PROPERTIES
 
-    async def disown(self, ledger_id: LedgerId) -> None:
+    async def undo_adoption(self, ledger_id: LedgerId) -> None:
         """Undo what `adopt` did, if anything."""
         if await self._is_adopted(ledger_id):
             await self._records.repository.delete(ledger_id)
 
-    async def look(self, ledger_id: LedgerId) -> tuple[int, bytes | None]:
+    async def inspect(self, ledger_id: LedgerId) -> tuple[int, bytes | None]:
         """For a ledger without metadata: how many entries the running bookies have, and the body of
         the first. Nothing is fenced."""
         names = [bookie.bookie_id for bookie in self.bookies.all()]
@@ -251,7 +251,7 @@ class LedgerStore:
         last_entry = metadata.last_entry
         if metadata.state is not LedgerState.CLOSED:
             last_entry = await self._confirmed(metadata)
-        return ReadHandle(self._records, self.reading, metadata, version, last_entry)
+        return ReadHandle(self._records, self.range_reader, metadata, version, last_entry)
 
     async def _confirmed(self, metadata: LedgerMetadata) -> EntryId:
         """The highest LAC, from so many bookies of the last ensemble that one which never had the
@@ -269,7 +269,7 @@ class LedgerStore:
             if reply.status is Status.OK:
                 confirmed = max(confirmed, reply.last_add_confirmed)
             if reply.status is Status.OK or reply.status in NEGATIVES:
-                coverage.answered(slot)
+                coverage.add_response(slot)
         if not coverage.covered:
             raise EntryUnknown(
                 "too few bookies answered to know the last confirmed entry of ledger"
@@ -283,7 +283,7 @@ class LedgerStore:
         SessionExpired."""
         for attempt in range(1, self.limits.recovery_attempts + 1):
             run = RecoveryAttempt(
-                self._client, self._records, self._health, self._placement, self._everyone
+                self._client, self._records, self._health, self._placement, self._bookies_to_search
             )
             try:
                 metadata, version = await run.run(ledger_id)
@@ -295,24 +295,24 @@ class LedgerStore:
                 await self.clock.sleep(pause_s)
             else:
                 return ReadHandle(
-                    self._records, self.reading, metadata, version, metadata.last_entry
+                    self._records, self.range_reader, metadata, version, metadata.last_entry
                 )
         raise RecoveryAborted(f"ledger {ledger_id}: no attempts are allowed")
 
-    async def _everyone(self, metadata: LedgerMetadata) -> tuple[BookieId, ...]:
+    async def _bookies_to_search(self, metadata: LedgerMetadata) -> tuple[BookieId, ...]:
         """All bookies if the metadata was set back after the ledger was created, because the ledger
         may have later ensembles that the metadata has forgotten. Otherwise none."""
         if metadata.ledger_id >= (await self._restorations.read()).end:
             return ()
         store = self._records.repository.store
-        asked = {bookie.bookie_id for bookie in self.bookies.all()}
-        asked.update(metadata.fragments[-1].ensemble)
+        to_search = {bookie.bookie_id for bookie in self.bookies.all()}
+        to_search.update(metadata.fragments[-1].ensemble)
         for name in await BookieRepository(store).known():
-            mark = None if name in asked else await BookieMarks(store, name).read()
+            mark = None if name in to_search else await BookieMarks(store, name).read()
             # A bookie that was last seen before the ledger was created never had it.
             if mark is None or not 0 < mark.next_ledger <= metadata.ledger_id:
-                asked.add(name)
-        return tuple(sorted(asked))
+                to_search.add(name)
+        return tuple(sorted(to_search))
 
     async def delete(self, ledger_id: LedgerId) -> None:
         """Delete the ledger; its bookies free the space. It may be absent already."""
@@ -334,7 +334,7 @@ class LedgerStore:
         return self.bookies.on_change(callback)
 
     @property
-    def metadata_answers(self) -> bool:
+    def metadata_available(self) -> bool:
         """False while a request to the metadata service would probably wait."""
         store = self._records.repository.store
         return store.state is SessionState.CONNECTED and not store.silence_s()

@@ -38,23 +38,23 @@ class FreshIds:
         self._restorations = Restorations(ledgers.store)
         self._client = client
         self._clock = clock
-        self._asked = False
+        self._verified = False
         self.connection = 0
         ledgers.store.on_session(self._session_changed)
 
     def _session_changed(self, _: SessionState) -> None:
-        self._asked = False
+        self._verified = False
         self.connection += 1
 
-    async def draw(self, ensemble: Sequence[BookieId], ack_quorum: int) -> LedgerId:
+    async def allocate(self, ensemble: Sequence[BookieId], ack_quorum: int) -> LedgerId:
         """Raises NotEnoughBookies when none of them answers, ConnectionLoss, SessionExpired."""
         for _ in range(_MAX_ATTEMPTS):
             ledger_id = await self._ledgers.allocate()
-            if not self._asked and await self._is_seen(ledger_id, ensemble, ack_quorum):
+            if not self._verified and await self._is_seen(ledger_id, ensemble, ack_quorum):
                 end = LedgerId(ledger_id + 1)
                 await self._restorations.note(ledger_id, end, self._clock.wall_ms())
                 continue
-            self._asked = True
+            self._verified = True
             if not (await self._restorations.read()).may_lack(ledger_id):
                 return ledger_id
         raise ConnectionLoss(
@@ -66,21 +66,21 @@ class FreshIds:
     ) -> bool:
         """Whether a bookie knows the ledger, according to an ack quorum or to all that answer."""
         request = ReadLacRequest(ledger_id)
-        asked = [
+        requests = [
             asyncio.ensure_future(self._client.read_lac(bookie, request)) for bookie in ensemble
         ]
-        answers = 0
+        negatives = 0
         try:
-            for answer in asyncio.as_completed(asked):
-                status = (await answer).status
+            for response in asyncio.as_completed(requests):
+                status = (await response).status
                 if status is Status.OK:
                     return True
-                answers += status in NEGATIVES
-                if answers >= ack_quorum:
+                negatives += status in NEGATIVES
+                if negatives >= ack_quorum:
                     return False
         finally:
-            for task in asked:
+            for task in requests:
                 task.cancel()
-        if not answers:
+        if not negatives:
             raise NotEnoughBookies(f"none of the bookies {', '.join(ensemble)} answered")
         return False

@@ -24,7 +24,7 @@ from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
 from ledger.schedule_log import ScheduleLog
 from ledger.state_log import StateLog
-from ledger.topic_record import MayTake, OwnedTopic, from_anybody
+from ledger.topic_record import MayTake, OwnedTopic, allow_any_owner
 from ledger.warm_start import WarmStart
 from ledger.wire import StoredEntry
 from magnetar.concurrency.together import all_done
@@ -35,7 +35,7 @@ from metadata.brokers import BrokerRegistration
 from metadata.topics import LedgerInfo, Owner, TopicRecord, TopicRepository
 
 MAX_OPEN_READERS: Final = 64
-TRIMMED_AT_ONCE: Final = 1_000
+TRIM_BATCH_SIZE: Final = 1_000
 """Number of ledgers that one write removes from the list."""
 
 
@@ -108,7 +108,7 @@ class ManagedLog(LogPositions):
         clock: Clock,
         policy: LogPolicy,
         on_fenced: Callable[[LedgerError], None],
-        may_take: MayTake = from_anybody,
+        may_take: MayTake = allow_any_owner,
         warm: WarmStart | None = None,
     ) -> ManagedLog:
         """Take ownership of the topic; `topic` is the full name of one that has a record.
@@ -178,7 +178,7 @@ class ManagedLog(LogPositions):
 
     def bytes_of(self, info: LedgerInfo) -> int:
         """Bytes of a ledger's entries; 0 while unknown, for a ledger recovered from another owner
-        before `learn_bytes`."""
+        before `set_ledger_size`."""
         writer = self._chain.writer
         if writer is not None and writer.ledger_id == info.ledger_id:
             return writer.length_bytes
@@ -190,8 +190,8 @@ class ManagedLog(LogPositions):
         """Written to the record with the end of the ledger."""
         self._first_ordinals[ledger_id] = ordinal
 
-    def learn_bytes(self, ledger_id: LedgerId, size_bytes: int) -> None:
-        """Set the length of a closed ledger that the record lacks; `tidy` writes it."""
+    def set_ledger_size(self, ledger_id: LedgerId, size_bytes: int) -> None:
+        """Set the length of a closed ledger that the record lacks; `maintain` writes it."""
         for info in self.record.ledgers:
             if info.ledger_id == ledger_id and info.entries > 0 and not info.size_bytes:
                 self._learned_bytes[ledger_id] = size_bytes
@@ -268,7 +268,7 @@ class ManagedLog(LogPositions):
         while True:
             gone = await self._trim_some(keep_from)
             count += len(gone)
-            if not await delete_doomed(self._owned, self._ledgers) or len(gone) < TRIMMED_AT_ONCE:
+            if not await delete_doomed(self._owned, self._ledgers) or len(gone) < TRIM_BATCH_SIZE:
                 return count
 
     async def _trim_some(self, keep_from: Position) -> list[LedgerId]:
@@ -277,8 +277,8 @@ class ManagedLog(LogPositions):
 
         def without_consumed(record: TopicRecord) -> TopicRecord:
             gone.clear()
-            for info in record.ledgers[:TRIMMED_AT_ONCE]:
-                if not _lies_before(info, keep_from):
+            for info in record.ledgers[:TRIM_BATCH_SIZE]:
+                if not _is_before(info, keep_from):
                     break
                 gone.append(info.ledger_id)
             if not gone:
@@ -299,7 +299,7 @@ class ManagedLog(LogPositions):
             self._first_ordinals.pop(ledger_id, None)
         return gone
 
-    async def tidy(self) -> None:
+    async def maintain(self) -> None:
         """Write newly known lengths of ledgers, and delete ledgers that could not be deleted
         earlier. Raises LedgerFenced."""
         if self._with_learned(self.record) != self.record:
@@ -339,7 +339,7 @@ class ManagedLog(LogPositions):
     # -- the record, as the chain keeps it -----------------------------------------------------
 
     async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
-        """See `ChainKeeper`. A hand-off records the last end together with the successor."""
+        """See `ChainRecorder`. A hand-off records the last end together with the successor."""
         self._unrecorded += ended
         if opened is not None or not self._handing_over:
             await self._record_ends(opened, self.owner)
@@ -360,12 +360,12 @@ class ManagedLog(LogPositions):
         if owner == self.owner and any(one.entries == 0 for one in ended):
             await delete_doomed(self._owned, self._ledgers)
 
-    async def may_name(self, ledger_id: LedgerId) -> bool:
-        """See `ChainKeeper`."""
-        return await self._owned.may_name(ledger_id)
+    async def may_reference(self, ledger_id: LedgerId) -> bool:
+        """See `ChainRecorder`."""
+        return await self._owned.may_reference(ledger_id)
 
     async def record_snapshot(self, opened: LedgerId | None) -> None:
-        """See `ChainKeeper`: a log is never replaced."""
+        """See `ChainRecorder`: a log is never replaced."""
         raise NotImplementedError("a topic's log has no snapshots")
 
     # -- reading -------------------------------------------------------------------------------
@@ -390,7 +390,7 @@ class ManagedLog(LogPositions):
             except LedgerError as error:
                 if found:
                     break  # return the intact entries first; the next read raises the error
-                if not isinstance(error, (LedgerNotFound, EntryNotFound)) or self._keeps(
+                if not isinstance(error, (LedgerNotFound, EntryNotFound)) or self._has_ledger(
                     position.ledger_id
                 ):
                     raise
@@ -408,7 +408,7 @@ class ManagedLog(LogPositions):
             position = following
         return found
 
-    def _keeps(self, ledger_id: LedgerId) -> bool:
+    def _has_ledger(self, ledger_id: LedgerId) -> bool:
         return any(info.ledger_id == ledger_id for info in self.record.ledgers)
 
     async def _read_ledger(
@@ -482,7 +482,7 @@ def _last_of(record: TopicRecord) -> Position:
     return BEFORE_FIRST
 
 
-def _lies_before(info: LedgerInfo, keep_from: Position) -> bool:
+def _is_before(info: LedgerInfo, keep_from: Position) -> bool:
     if info.entries == UNKNOWN_ENTRIES or info.ledger_id > keep_from.ledger_id:
         return False
     return info.ledger_id < keep_from.ledger_id or info.entries <= keep_from.entry_id

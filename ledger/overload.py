@@ -21,11 +21,11 @@ NEVER_REFUSED: Final = -1.0
 
 
 class HeldAdd(NamedTuple):
-    """`give_up_s` is when the bookie counts as failed, by the monotonic clock."""
+    """`deadline_s` is when the bookie counts as failed, by the monotonic clock."""
 
     target: Target
     request: AddRequest
-    give_up_s: float
+    deadline_s: float
 
 
 class Overload:
@@ -41,18 +41,18 @@ class Overload:
         self._pause_s = limits.overload_pause_min_s
         self._timer: asyncio.TimerHandle | None = None
 
-    def hold(self, target: Target, request: AddRequest, give_up_s: float) -> bool:
+    def hold(self, target: Target, request: AddRequest, deadline_s: float) -> bool:
         """Keep a refused add; False when it has been refused for too long."""
         now_s = self._clock.monotonic_s()
         limits = self._limits
-        if give_up_s == NEVER_REFUSED:
-            give_up_s = now_s + limits.overload_timeout_s
-        elif now_s >= give_up_s:
+        if deadline_s == NEVER_REFUSED:
+            deadline_s = now_s + limits.overload_timeout_s
+        elif now_s >= deadline_s:
             return False
-        self._held.append(HeldAdd(target, request, give_up_s))
+        self._held.append(HeldAdd(target, request, deadline_s))
         if self._timer is None:
             # Wait longer each time repeated adds are refused again.
-            again = give_up_s < now_s + limits.overload_timeout_s
+            again = deadline_s < now_s + limits.overload_timeout_s
             self._pause_s = (
                 min(self._pause_s * 2, limits.overload_pause_max_s)
                 if again

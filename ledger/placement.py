@@ -40,8 +40,8 @@ class Candidate:
 class Placement:
     """Chooses bookies. A process has one, so that its ledgers share the turns."""
 
-    def __init__(self, chance: random.Random) -> None:
-        self._turn = chance.randrange(1 << 16)
+    def __init__(self, random_: random.Random) -> None:
+        self._rotation = random_.randrange(1 << 16)
 
     def ensemble(self, candidates: Sequence[Candidate], size: int) -> tuple[BookieId, ...]:
         """`size` different bookies; raises NotEnoughBookies."""
@@ -60,7 +60,7 @@ class Placement:
         for _ in range(min(count, len(rest))):
             ensemble.append(min(rest, key=lambda one: _crowding(one, ensemble)))
             rest.remove(ensemble[-1])
-        self._turn += 1
+        self._rotation += 1
         return ensemble[len(kept) :]
 
     def _in_order(self, candidates: list[Candidate]) -> list[Candidate]:
@@ -69,12 +69,12 @@ class Placement:
             median = known[(len(known) - 1) // 2]
             return sorted(candidates, key=lambda one: self._draw(one, median))
         ring = sorted(candidates, key=lambda one: one.bookie_id)
-        start = self._turn % (len(ring) or 1)
+        start = self._rotation % (len(ring) or 1)
         return ring[start:] + ring[:start]
 
     def _draw(self, candidate: Candidate, median_bytes: int) -> float:
         """Weighted rendezvous hashing: a small change of free space rarely changes the choice."""
-        digest = blake2b(f"{self._turn}/{candidate.bookie_id}".encode(), digest_size=6).digest()
+        digest = blake2b(f"{self._rotation}/{candidate.bookie_id}".encode(), digest_size=6).digest()
         weight = min(candidate.free_bytes / median_bytes or 1.0, _MAX_WEIGHT)
         return -math.log((int.from_bytes(digest) + 1) / 2**48) / weight
 

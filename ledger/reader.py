@@ -23,7 +23,7 @@ from metadata.ledgers import Fragment, LedgerMetadata
 MAX_PARALLEL_RUNS: Final = 16
 
 
-class Ask(NamedTuple):
+class RunRead(NamedTuple):
     """One request to one bookie; its reply is returned with the run."""
 
     run: int
@@ -40,7 +40,7 @@ class _Run:
     last: int
     fragment: Fragment
     tried: list[BookieId] = field(default_factory=list)
-    denied: int = 0
+    negatives: int = 0
     damaged: int = 0
     entries: tuple[StoredEntry, ...] = ()
     settled: bool = False
@@ -84,9 +84,11 @@ class RangeRead:
                 index += 1
         return runs
 
-    def begin(self) -> list[Ask]:
+    def begin(self) -> list[RunRead]:
         """The first requests."""
-        return [ask for number in range(len(self._runs)) if (ask := self._next_ask(number))]
+        return [
+            run_read for number in range(len(self._runs)) if (run_read := self._next_read(number))
+        ]
 
     def _preferred(self, run: _Run) -> list[BookieId]:
         """The write set of the run's first entry, starting with the bookie that has the whole
@@ -96,7 +98,7 @@ class RangeRead:
         bookies = [run.fragment.ensemble[slot] for slot in reversed(slots)]
         return sorted(bookies, key=lambda bookie: bookie in self._suspects)
 
-    def _next_ask(self, number: int) -> Ask | None:
+    def _next_read(self, number: int) -> RunRead | None:
         run = self._runs[number]
         for bookie in self._preferred(run):
             if bookie not in run.tried:
@@ -107,11 +109,11 @@ class RangeRead:
                     run.last - run.first + 1,
                     self._max_bytes,
                 )
-                return Ask(number, bookie, request)
+                return RunRead(number, bookie, request)
         run.settled = True
         return None
 
-    def on_reply(self, number: int, reply: ReadReply) -> list[Ask]:
+    def on_reply(self, number: int, reply: ReadReply) -> list[RunRead]:
         """Process a bookie's answer for a run; returns the next requests."""
         run = self._runs[number]
         if reply.entries and reply.entries[0].entry_id == run.first:
@@ -120,11 +122,11 @@ class RangeRead:
             run.settled = True
             return []
         if reply.status in NEGATIVES:
-            run.denied += 1
+            run.negatives += 1
         elif reply.status is Status.DAMAGED:
             run.damaged += 1
-        ask = self._next_ask(number)
-        return [ask] if ask is not None else []
+        run_read = self._next_read(number)
+        return [run_read] if run_read is not None else []
 
     @property
     def finished(self) -> bool:
@@ -154,9 +156,9 @@ class RangeRead:
 
     def _failure(self, run: _Run) -> LedgerError:
         place = f"entry {run.first} of ledger {self._metadata.ledger_id}"
-        if run.denied == self._metadata.write_quorum:
+        if run.negatives == self._metadata.write_quorum:
             return EntryNotFound(f"{place} is on none of {', '.join(run.tried)}")
-        if run.denied + run.damaged == self._metadata.write_quorum:
+        if run.negatives + run.damaged == self._metadata.write_quorum:
             return EntryDamaged(
                 f"{place} is damaged on {', '.join(run.tried)}, and there is no intact copy"
             )

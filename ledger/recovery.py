@@ -42,7 +42,7 @@ from magnetar.errors import LedgerError, RecoveryAborted
 from magnetar.ids import BookieId, EntryId
 from metadata.ledgers import LedgerMetadata, LedgerState
 
-WAYS_OUT: Final = (
+REMEDY: Final = (
     "start the other bookies, or, if a disk is permanently lost, start its bookie once with"
     " --accept-loss"
 )
@@ -129,9 +129,9 @@ class LedgerRecovery:
         version: int,
         placement: Placement,
         candidates: Sequence[Candidate],
-        everyone: tuple[BookieId, ...] = (),
+        all_bookies: tuple[BookieId, ...] = (),
     ) -> None:
-        """`everyone`: all bookies, if the metadata may have forgotten ensembles."""
+        """`all_bookies`: all bookies, if the metadata may have forgotten ensembles."""
         self.metadata = metadata
         self.version = version
         self.state = RecoveryState.BEGUN
@@ -139,38 +139,38 @@ class LedgerRecovery:
         self._candidates = [*candidates]
         self._quorums = Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum)
         self._ledger_id = metadata.ledger_id
-        self._everyone = everyone
-        self._start_ensemble = everyone or metadata.fragments[-1].ensemble
+        self._all_bookies = all_bookies
+        self._start_ensemble = all_bookies or metadata.fragments[-1].ensemble
         self._start_entry = metadata.fragments[-1].first_entry
         self._reading_quorums = (
-            Quorums(len(everyone), len(everyone), metadata.ack_quorum)
-            if everyone
+            Quorums(len(all_bookies), len(all_bookies), metadata.ack_quorum)
+            if all_bookies
             else self._quorums
         )
         self._coverage = QuorumCoverage(self._reading_quorums)
-        self._fence_answers = 0
+        self._fence_replies = 0
         self._max_lac = -1
         self._last_entries: dict[int, int] = {}
-        self._told_lac = EntryId(-1)
+        self._start_lac = EntryId(-1)
         self._acks = AckTracker(self._quorums)
         self._next_read = 0
         self._found: dict[int, bytes] = {}
-        self._denied = 0
-        self._asked = 0
+        self._negatives = 0
+        self._reads_in_flight = 0
         self._unstored: dict[int, AddRequest] = {}
         self._end: int | None = None
         self._generations = [0] * metadata.ensemble_size
         self._failed = 0
-        self._shunned: set[BookieId] = set()
+        self._excluded: set[BookieId] = set()
         self._unconfirmed: dict[BookieId, BookieId] = {}
         """Replacements that have stored nothing yet, each with the bookie that it replaced."""
         self._known_length_bytes = 0
         self._length_known = False
 
     @property
-    def asks_everyone(self) -> bool:
+    def searches_all_bookies(self) -> bool:
         """Whether it searches for forgotten ensembles."""
-        return bool(self._everyone)
+        return bool(self._all_bookies)
 
     # -- R8: mark, then fence ------------------------------------------------------------------
 
@@ -191,7 +191,7 @@ class LedgerRecovery:
             self._move(RecoveryEvent.END_WRITTEN)
             return (Closed(written, version),)
         self._move(RecoveryEvent.MARKED)
-        self._start_ensemble = self._everyone or written.fragments[-1].ensemble
+        self._start_ensemble = self._all_bookies or written.fragments[-1].ensemble
         self._start_entry = written.fragments[-1].first_entry
         request = ReadLacRequest(self._ledger_id, fence=True)
         return tuple(
@@ -215,15 +215,15 @@ class LedgerRecovery:
             self._last_entries[slot] = reply.last_entry_id
         if self.state is not RecoveryState.FENCING:
             return NOTHING
-        self._fence_answers += 1
+        self._fence_replies += 1
         if reply.status is Status.OK or reply.status in NEGATIVES:
-            self._coverage.answered(slot)
+            self._coverage.add_response(slot)
             if reply.status is Status.OK:
                 self._max_lac = max(self._max_lac, reply.last_add_confirmed)
         if self._coverage.covered:
             return self._begin_reading()
-        if self._fence_answers == len(self._start_ensemble):
-            return self._abort(f"too few bookies answered the fence; {WAYS_OUT}")
+        if self._fence_replies == len(self._start_ensemble):
+            return self._abort(f"too few bookies answered the fence; {REMEDY}")
         return NOTHING
 
     # -- R10-R12: read on from the LAC, add again ----------------------------------------------
@@ -233,15 +233,15 @@ class LedgerRecovery:
         last = self.metadata.fragments[-1]
         # R10: a new last fragment may know no LAC, and older fragments never change.
         start = max(self._max_lac, last.first_entry - 1)
-        if self._everyone:
+        if self._all_bookies:
             start = last.first_entry - 1  # the record may name the wrong bookies
-        self._told_lac = EntryId(start)
+        self._start_lac = EntryId(start)
         self._length_known = start < 0
         self._acks = AckTracker(self._quorums, EntryId(start))
         self._next_read = start + 1
-        return self._ask_next()
+        return self._continue_reading()
 
-    def _ask_next(self) -> Effects:
+    def _continue_reading(self) -> Effects:
         """Ask for the next entry, or continue at once if an earlier range contained it."""
         effects: list[Effect] = []
         while (body := self._found.pop(self._next_read, None)) is not None:
@@ -251,16 +251,16 @@ class LedgerRecovery:
         return effects
 
     def _reads(self) -> Effects:
-        if self._asked:
+        if self._reads_in_flight:
             return NOTHING
         entry_id = EntryId(self._next_read)
         request = ReadRequest(
             self._ledger_id, entry_id, READ_AHEAD_ENTRIES, READ_AHEAD_BYTES, fence=True
         )
-        self._denied = 0
+        self._negatives = 0
         quorums = self._reading_quorums
         slots = write_set(entry_id, quorums.ensemble_size, quorums.write_quorum)
-        self._asked = len(slots)
+        self._reads_in_flight = len(slots)
         return tuple(SendRead(self._start_ensemble[slot], request) for slot in slots)
 
     def read_reply(self, first_entry: int, reply: ReadReply) -> Effects:
@@ -272,18 +272,18 @@ class LedgerRecovery:
                 self._found.setdefault(entry.entry_id, entry.body)
         if first_entry != self._next_read:
             return NOTHING
-        self._asked -= 1
+        self._reads_in_flight -= 1
         if self._next_read in self._found:
-            self._asked = 0
-            return self._ask_next()
+            self._reads_in_flight = 0
+            return self._continue_reading()
         if reply.status in NEGATIVES and not reply.entries:
-            self._denied += 1
-        if self._denied >= self._reading_quorums.negatives_needed:
+            self._negatives += 1
+        if self._negatives >= self._reading_quorums.negatives_needed:
             self._end = self._next_read - 1
             return self._end_if_stored()
-        if not self._asked:
+        if not self._reads_in_flight:
             return self._abort(
-                f"too few bookies know whether entry {self._next_read} exists; {WAYS_OUT}"
+                f"too few bookies know whether entry {self._next_read} exists; {REMEDY}"
             )
         return NOTHING
 
@@ -297,7 +297,7 @@ class LedgerRecovery:
         request = AddRequest.make(
             self._ledger_id,
             entry_id,
-            self._told_lac,
+            self._start_lac,
             body,
             recovery=True,
             state=self.metadata.is_state,
@@ -309,7 +309,7 @@ class LedgerRecovery:
         """Process a bookie's answer to a recovery add, or UNKNOWN after the deadline."""
         if self.state is not RecoveryState.READING or generation != self._generations[slot]:
             return NOTHING
-        if self._everyone and status is Status.NO_LEDGER:
+        if self._all_bookies and status is Status.NO_LEDGER:
             return self._end_deleted()
         if status is not Status.OK:
             return self._replace(slot)
@@ -322,7 +322,7 @@ class LedgerRecovery:
             if self._end is not None:
                 return self._end_if_stored()
             if was_full:
-                return self._ask_next()
+                return self._continue_reading()
         return NOTHING
 
     def _end_deleted(self) -> Effects:
@@ -340,14 +340,14 @@ class LedgerRecovery:
         if self._failed >> slot & 1:
             return NOTHING
         ensemble = self.metadata.fragments[-1].ensemble
-        self._shunned.add(ensemble[slot])
+        self._excluded.add(ensemble[slot])
         chosen = self._placement.extend(
             [Candidate(bookie) for bookie in ensemble],
-            [one for one in self._candidates if one.bookie_id not in self._shunned],
+            [one for one in self._candidates if one.bookie_id not in self._excluded],
             1,
         )
         if not chosen:
-            return self._go_without(slot)
+            return self._continue_without(slot)
         acks = self._acks
         failed = ensemble[slot]
         self._unconfirmed[chosen[0].bookie_id] = self._unconfirmed.get(failed, failed)
@@ -369,9 +369,9 @@ class LedgerRecovery:
             if slot in self._write_set(entry_id)
         )
 
-    def _go_without(self, slot: int) -> Effects:
+    def _continue_without(self, slot: int) -> Effects:
         self._failed |= 1 << slot
-        self._acks.give_up(slot)
+        self._acks.fail_slot(slot)
         self.metadata = ensemble_change.marked_under_replicated(self.metadata)
         if not self._acks.reachable(self._failed):
             return self._abort("too few bookies accept the recovered entries")
@@ -402,8 +402,8 @@ class LedgerRecovery:
     def _marked_if_behind(self) -> LedgerMetadata:
         """Entries up to the LAC are not added again, so repair must bring them to a bookie that
         has not shown that it got so far (R18)."""
-        lac, metadata = self._told_lac, self.metadata
-        if self._everyone or lac < 0:
+        lac, metadata = self._start_lac, self.metadata
+        if self._all_bookies or lac < 0:
             return metadata
         fragment = metadata.fragment_for(lac)
         newest = range(max(fragment.first_entry, lac - metadata.ensemble_size + 1), lac + 1)

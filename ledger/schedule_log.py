@@ -127,7 +127,7 @@ class ScheduleLog:
 
     # -- freeing -------------------------------------------------------------------------------
 
-    def oldest_behind(self, last_unneeded: Position) -> int:
+    def first_needed_ledger(self, last_unneeded: Position) -> int:
         """The first ledger that `trim` would keep, or the lowest id that the next may have."""
         for ledger_id in self.ledger_ids:
             if not self._is_unneeded(ledger_id, last_unneeded):
@@ -174,7 +174,7 @@ class ScheduleLog:
     # -- the record, as the chain keeps it -----------------------------------------------------
 
     async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
-        """See `ChainKeeper`. Only the ledger's own record has its end."""
+        """See `ChainRecorder`. Only the ledger's own record has its end."""
         empty = [one.ledger_id for one in ended if one.entries == 0]
 
         def changed(record: TopicRecord) -> TopicRecord:
@@ -196,12 +196,12 @@ class ScheduleLog:
         if opened is not None:
             await self._owned.mark_scheduled(opened)
 
-    async def may_name(self, ledger_id: LedgerId) -> bool:
-        """See `ChainKeeper`."""
-        return await self._owned.may_name(ledger_id)
+    async def may_reference(self, ledger_id: LedgerId) -> bool:
+        """See `ChainRecorder`."""
+        return await self._owned.may_reference(ledger_id)
 
     async def record_snapshot(self, opened: LedgerId | None) -> None:
-        """See `ChainKeeper`: these records are never replaced, only deleted."""
+        """See `ChainRecorder`: these records are never replaced, only deleted."""
         raise LedgerFenced("a schedule has no snapshots")
 
     # -- reading -------------------------------------------------------------------------------

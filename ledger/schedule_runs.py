@@ -142,7 +142,7 @@ class ScheduleRuns:
             )
         except LedgerError as error:
             writer.abandon(str(error))
-            if not await self._owned.may_name(writer.ledger_id):
+            if not await self._owned.may_reference(writer.ledger_id):
                 with contextlib.suppress(MetadataError):
                     await self._ledgers.delete(writer.ledger_id)
             raise

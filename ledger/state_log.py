@@ -63,7 +63,7 @@ class StateLog:
         RecoveryAborted, EntryUnknown."""
         readers = await asyncio.gather(*(ledgers.recover(one) for one in state_ledgers))
         for reader in readers:
-            await _read_on(reader, read)
+            await _read_remaining(reader, read)
         return [record for ledger_id in state_ledgers for record in read[ledger_id]]
 
     @classmethod
@@ -73,7 +73,7 @@ class StateLog:
         """Add the confirmed records to `read`, without fencing their writer (R15). Raises
         LedgerNotFound, EntryUnknown."""
         for ledger_id in state_ledgers:
-            await _read_on(await ledgers.open(ledger_id), read)
+            await _read_remaining(await ledgers.open(ledger_id), read)
 
     @property
     def pending_bytes(self) -> int:
@@ -100,7 +100,7 @@ class StateLog:
         """Replace everything appended before this call with the snapshot. Later appends follow it.
         Raises LedgerFenced, LedgerClosed, ConnectionLoss."""
         before = self.size_bytes
-        await self._chain.replace_by([*snapshot_records])
+        await self._chain.replace_with_snapshot([*snapshot_records])
         self.size_bytes += sum(map(len, snapshot_records)) - before
 
     async def close(self) -> None:
@@ -114,7 +114,7 @@ class StateLog:
     # -- the record, as the chain keeps it -----------------------------------------------------
 
     async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
-        """See `ChainKeeper`. Only the ledger's own record has its end."""
+        """See `ChainRecorder`. Only the ledger's own record has its end."""
         empty = [one.ledger_id for one in ended if one.entries == 0]
 
         def changed(record: TopicRecord) -> TopicRecord:
@@ -125,12 +125,12 @@ class StateLog:
         if empty:
             await delete_doomed(self._owned, self._ledgers)
 
-    async def may_name(self, ledger_id: LedgerId) -> bool:
-        """See `ChainKeeper`."""
-        return await self._owned.may_name(ledger_id)
+    async def may_reference(self, ledger_id: LedgerId) -> bool:
+        """See `ChainRecorder`."""
+        return await self._owned.may_reference(ledger_id)
 
     async def record_snapshot(self, opened: LedgerId | None) -> None:
-        """See `ChainKeeper`."""
+        """See `ChainRecorder`."""
 
         def changed(record: TopicRecord) -> TopicRecord:
             return with_doomed(_with_state_ledger(record, (), opened), record.state_ledgers)
@@ -139,7 +139,7 @@ class StateLog:
         await delete_doomed(self._owned, self._ledgers)
 
 
-async def _read_on(reader: ReadHandle, read: ReadAhead) -> None:
+async def _read_remaining(reader: ReadHandle, read: ReadAhead) -> None:
     records = read.setdefault(reader.ledger_id, [])
     while len(records) <= reader.last_entry:
         entries = await reader.read(EntryId(len(records)), REPLAY_ENTRIES, REPLAY_BYTES)

@@ -29,7 +29,7 @@ MayTake = Callable[[Owner | None], Awaitable[bool]]
 """Whether the topic may be taken from this owner, which its record names."""
 
 
-async def from_anybody(_owner: Owner | None) -> bool:
+async def allow_any_owner(_owner: Owner | None) -> bool:
     """From any owner."""
     return True
 
@@ -75,7 +75,7 @@ class OwnedTopic:
         self._version = version
         self._lock = asyncio.Lock()
         self._fenced: LedgerFenced | None = None
-        self._unheard: TopicRecord | None = None
+        self._unconfirmed: TopicRecord | None = None
         """A change that may have been written: its caller was cancelled before the answer came."""
         self.record = record
         self.owner = owner
@@ -91,7 +91,7 @@ class OwnedTopic:
         incarnation: str,
         clock: Clock,
         limits: LedgerLimits,
-        may_take: MayTake = from_anybody,
+        may_take: MayTake = allow_any_owner,
         grant: Grant | None = None,
     ) -> OwnedTopic:
         """Become the owner, with a higher epoch than all before. That takes no write if a hand-off
@@ -128,7 +128,7 @@ class OwnedTopic:
         if self._fenced is None:
             self._fenced = LedgerFenced(f"this broker no longer owns {self.record.name}: {reason}")
 
-    async def may_name(self, ledger_id: LedgerId) -> bool:
+    async def may_reference(self, ledger_id: LedgerId) -> bool:
         """False only if the record, as read now, certainly does not contain the ledger."""
         try:
             record, _ = await self._topics.get(self.record.name)
@@ -174,37 +174,37 @@ class OwnedTopic:
             if self._fenced is not None:
                 raise self._fenced
             try:
-                if self._unheard is not None:
-                    await self._hear(self._unheard)
+                if self._unconfirmed is not None:
+                    await self._resolve_unconfirmed(self._unconfirmed)
                 wanted = change(self.record)
                 if wanted == self.record:
                     return wanted
                 doomed = tuple(one for one in wanted.doomed_ledgers if one not in self.deleted)
                 wanted = replace(wanted, doomed_ledgers=doomed)
-                self._unheard = wanted
+                self._unconfirmed = wanted
                 self._version = await self._write(wanted)
             except (AlreadyClosed, BadVersion, NotFound, SessionExpired) as error:
                 self.fence(str(error))
                 assert self._fenced is not None
                 raise self._fenced from error
-            self.record, self._unheard = wanted, None
+            self.record, self._unconfirmed = wanted, None
             self.deleted.clear()
             return wanted
 
-    async def _hear(self, unheard: TopicRecord) -> None:
+    async def _resolve_unconfirmed(self, unconfirmed: TopicRecord) -> None:
         """Whether that change was written. If the record is neither the old one nor the changed
         one, another broker wrote it, and the next write notices."""
         while True:
             try:
-                record, version = await self._topics.get(unheard.name)
+                record, version = await self._topics.get(unconfirmed.name)
                 break
             except ConnectionLoss:
                 if self._fenced is not None:
                     raise self._fenced from None
                 await self._clock.sleep(self._limits.metadata_retry_max_s)
-        if version.node == self._version.node + 1 and record == unheard:
-            self.record, self._version = unheard, version
-        self._unheard = None
+        if version.node == self._version.node + 1 and record == unconfirmed:
+            self.record, self._version = unconfirmed, version
+        self._unconfirmed = None
 
     async def _write(self, wanted: TopicRecord) -> TopicVersion:
         pause_s = self._limits.metadata_retry_min_s

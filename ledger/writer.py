@@ -257,7 +257,7 @@ class LedgerWriter:
         if self._failed & bit:
             return NOTHING
         self._failed |= bit
-        self._acks.give_up(slot)
+        self._acks.fail_slot(slot)
         self._targets = self._compute_targets()
         return (SlotFailed(slot, bookie, status),)
 

@@ -19,7 +19,7 @@ from ledger.ledger_record import Conflict, LedgerRecords
 from ledger.limits import LedgerLimits
 from ledger.overload import NEVER_REFUSED, HeldAdd, Overload
 from ledger.placement import Candidate
-from ledger.range_reading import RangeReading
+from ledger.range_reader import RangeReader
 from ledger.wire import AddRequest, Status, StoredEntry
 from ledger.writer import (
     Complete,
@@ -54,7 +54,7 @@ class LedgerWriterHandle:
         core: LedgerWriter,
         client: BookieClient,
         records: LedgerRecords,
-        reading: RangeReading,
+        range_reader: RangeReader,
         health: BookieHealth,
         directory: BookieDirectory,
         clock: Clock,
@@ -65,11 +65,11 @@ class LedgerWriterHandle:
         self._core = core
         self._client = client
         self._records = records
-        self._reading = reading
+        self._range_reader = range_reader
         self._health = health
         self._directory = directory
         self._waiting: deque[OnAdded] = deque()
-        self._told = -1
+        self._last_notified = -1
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._record_changed = False
@@ -162,7 +162,7 @@ class LedgerWriterHandle:
         confirmed = self.last_add_confirmed
         if first > confirmed:
             raise EntryUnknown(f"entry {first} of ledger {self.ledger_id} is not confirmed")
-        return await self._reading.read(
+        return await self._range_reader.read(
             self._core.metadata, first, confirmed, max_entries, max_bytes
         )
 
@@ -188,12 +188,12 @@ class LedgerWriterHandle:
             add_nowait(target.bookie, request, partial(on_reply, target, request, NEVER_REFUSED))
 
     def _on_reply(
-        self, target: Target, request: AddRequest, give_up_s: float, status: Status
+        self, target: Target, request: AddRequest, deadline_s: float, status: Status
     ) -> None:
         if (
             status is Status.OVERLOADED
             and self._core.expects(target)
-            and self._overload.hold(target, request, give_up_s)
+            and self._overload.hold(target, request, deadline_s)
         ):
             return
         effects = self._core.add_reply(target.slot, target.generation, request.entry_id, status)
@@ -202,7 +202,7 @@ class LedgerWriterHandle:
 
     def _send_held(self, held: HeldAdd) -> None:
         if self._core.expects(held.target):
-            on_reply = partial(self._on_reply, held.target, held.request, held.give_up_s)
+            on_reply = partial(self._on_reply, held.target, held.request, held.deadline_s)
             self._client.add_nowait(held.target.bookie, held.request, on_reply)
 
     def _execute(self, effects: Effects) -> WriteMetadata | None:
@@ -232,9 +232,9 @@ class LedgerWriterHandle:
         """The oldest waiting callback belongs to the first entry not reported yet. It may add
         entries, or stop this writer."""
         waiting = self._waiting
-        while waiting and self._told < last_entry:
-            self._told += 1
-            waiting.popleft()(EntryId(self._told))
+        while waiting and self._last_notified < last_entry:
+            self._last_notified += 1
+            waiting.popleft()(EntryId(self._last_notified))
 
     def _stop(self, error: LedgerError) -> None:
         self._stopped = error
@@ -268,7 +268,7 @@ class LedgerWriterHandle:
         """Process the record soon."""
         if self._stopped is None and self._task is None:
             self._task = asyncio.create_task(
-                self._maintain(), name=f"ledger {self.ledger_id} upkeep"
+                self._maintain(), name=f"ledger {self.ledger_id} maintenance"
             )
 
     def _has_work(self) -> bool:

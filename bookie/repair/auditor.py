@@ -44,7 +44,7 @@ class Auditor:
         self._short_of_bookies = 0
         """Ledgers that lack copies, and can get none until the roster changes."""
 
-    async def turn(self) -> None:
+    async def run_once(self) -> None:
         """Do what is due. Raises MetadataError."""
         roster, now_s = self._roster(), self._clock.monotonic_s()
         if roster != self._audited or now_s >= self._due_s:
@@ -55,11 +55,13 @@ class Auditor:
                     if auditor_of(ledger_id, roster) == self._bookie_id
                 ]
             )
-            self._checked = {one: self._checked.get(one, -1) for one in self._worklist.left}
+            self._checked = {one: self._checked.get(one, -1) for one in self._worklist.remaining}
             self._audited, self._due_s = roster, now_s + self._limits.audit_interval_s
             self._short_of_bookies = 0
         await self._worklist.work()
-        self._status.under_replicated_ledgers = self._short_of_bookies + len(self._worklist.left)
+        self._status.under_replicated_ledgers = self._short_of_bookies + len(
+            self._worklist.remaining
+        )
 
     async def _visit(self, ledger_id: LedgerId) -> None:
         metadata = await self._repairer.repair(ledger_id)

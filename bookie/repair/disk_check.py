@@ -16,7 +16,7 @@ from bookie.record import FileId
 from bookie.repair.status import RepairStatus
 from bookie.scan import Damage, scan_file
 from bookie.storage import BookieStorage
-from bookie.turns import in_turns
+from bookie.yielding import with_yields
 from ledger.repair.assembly import RepairParts
 from ledger.repair.plan import Copy
 from ledger.repair.throttle import Throttle
@@ -49,7 +49,7 @@ class DiskCheck:
 
     async def index(self, throttle: Throttle) -> None:
         """Damage marks the index, and the node then rebuilds it."""
-        async for size_bytes in in_turns(self._storage.index.verify()):
+        async for size_bytes in with_yields(self._storage.index.verify()):
             await throttle.spend(size_bytes)
 
     async def log_file(self, file_id: FileId, throttle: Throttle) -> None:
@@ -68,7 +68,7 @@ class DiskCheck:
         if file_id not in files:
             return False
         for found in scan_file(files[file_id], file_id):
-            if isinstance(found, Damage) or not found.whole:
+            if isinstance(found, Damage) or not found.is_intact:
                 return True
             await throttle.spend(found.header.end - found.header.offset)
             await yield_to_loop()

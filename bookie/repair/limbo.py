@@ -36,7 +36,7 @@ class LimboRepair:
         self._epoch = 0
         self._restored_below = LedgerId(0)
 
-    async def turn(self) -> None:
+    async def run_once(self) -> None:
         """Do what is due. Raises MetadataError, RepairIncomplete."""
         state = self._states.node_state
         if not state.in_limbo:
@@ -51,7 +51,7 @@ class LimboRepair:
             )
             self._epoch, self._restored_below = state.limbo_epoch, restored_below
         await self._worklist.work()
-        if self._worklist.left:
+        if self._worklist.remaining:
             return
         await require_all_claimed(self._parts)
         if self._states.node_state == state and await self._states.end_limbo():

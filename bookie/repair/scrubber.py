@@ -25,7 +25,7 @@ from metadata.records import RecordReader, encode_record
 POSITION_NAME: Final = "scrub.json"
 _FINISHED: Final = -1
 _SAVE_INTERVAL_S: Final = 60.0
-_LEAST_BYTES_A_SECOND: Final = MIB
+_MIN_BYTES_PER_SECOND: Final = MIB
 
 _log = logging.getLogger(__name__)
 
@@ -59,7 +59,7 @@ class Scrubber:
         self._position = self._load()
         self._saved_s = self._clock.monotonic_s()
 
-    async def turn(self) -> None:
+    async def run_once(self) -> None:
         """Start or resume a scrub if one is due. Raises MetadataError, StorageError."""
         clock, interval_s = self._clock, self._limits.scrub_interval_s
         if self._position.next_ledger == _FINISHED:
@@ -68,7 +68,7 @@ class Scrubber:
             self._position = _Position(clock.wall_ms(), 0)
         files = self._storage.files
         size_bytes = files.total_bytes() + files.usage.total_bytes
-        rate = max(2 * size_bytes / interval_s, _LEAST_BYTES_A_SECOND)
+        rate = max(2 * size_bytes / interval_s, _MIN_BYTES_PER_SECOND)
         if not self._position.next_ledger:
             await self._scrub_files(Throttle(clock, rate))
         await self._scrub_ledgers(self._copier_at(rate))

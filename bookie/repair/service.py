@@ -38,11 +38,11 @@ class RepairService:
         rejoining = Rejoining(bookie_id, storage, parts)
         self._jobs = {
             "roster": self.follow_roster,
-            "audit": Auditor(bookie_id, parts, status).turn,
-            "limbo": LimboRepair(bookie_id, storage.states, parts).turn,
+            "audit": Auditor(bookie_id, parts, status).run_once,
+            "limbo": LimboRepair(bookie_id, storage.states, parts).run_once,
             "catch-up": rejoining.catch_up,
             "report": rejoining.report_unclaimed,
-            "scrub": Scrubber(bookie_id, storage, disk_check, parts, status).turn,
+            "scrub": Scrubber(bookie_id, storage, disk_check, parts, status).run_once,
         }
 
     async def follow_roster(self) -> None:
@@ -52,14 +52,16 @@ class RepairService:
 
     async def run(self) -> None:
         """Repair until cancelled."""
-        await asyncio.gather(*(self._repeat(name, turn) for name, turn in self._jobs.items()))
+        await asyncio.gather(
+            *(self._repeat(name, run_once) for name, run_once in self._jobs.items())
+        )
 
-    async def _repeat(self, name: str, turn: Callable[[], Awaitable[None]]) -> NoReturn:
+    async def _repeat(self, name: str, run_once: Callable[[], Awaitable[None]]) -> NoReturn:
         last_problem = ""
         while True:
             await self._parts.clock.sleep(self._parts.limits.check_interval_s)
             try:
-                await turn()
+                await run_once()
                 last_problem = ""
             except MagnetarError as error:
                 if str(error) != last_problem:

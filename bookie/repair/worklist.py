@@ -30,11 +30,11 @@ class Worklist:
         self._limits = limits
         self._throttle = Throttle(clock, limits.records_per_second)
         self._pause_s = self._due_s = 0.0
-        self.left: list[LedgerId] = []
+        self.remaining: list[LedgerId] = []
 
     def replace(self, ledger_ids: Iterable[LedgerId]) -> None:
         """Start over with these ledgers."""
-        self.left = list(ledger_ids)
+        self.remaining = list(ledger_ids)
         self._pause_s = self._due_s = 0.0
 
     async def work(self) -> None:
@@ -43,7 +43,7 @@ class Worklist:
             return
         failed: list[LedgerId] = []
         example = ""
-        for ledger_id in self.left:
+        for ledger_id in self.remaining:
             await self._throttle.spend(1)
             try:
                 await self._visit(ledger_id)
@@ -55,7 +55,7 @@ class Worklist:
         if failed:
             _log.warning("%s: %d ledgers are left, such as %s", self._name, len(failed), example)
         doubled_s = max(2 * self._pause_s, self._limits.check_interval_s)
-        stalled = len(failed) == len(self.left)
+        stalled = len(failed) == len(self.remaining)
         self._pause_s = min(doubled_s, self._limits.audit_interval_s) if stalled else 0.0
         self._due_s = self._clock.monotonic_s() + self._pause_s
-        self.left = failed
+        self.remaining = failed

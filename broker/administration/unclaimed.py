@@ -49,7 +49,7 @@ class UnclaimedAdministration:
     async def list(self) -> Sequence[UnclaimedLedger]:
         """What is known of each."""
         return [
-            _described(ledger_id, *await self._ledgers.look(ledger_id))
+            _described(ledger_id, *await self._ledgers.inspect(ledger_id))
             for ledger_id in await self._unclaimed.list()
         ]
 
@@ -58,7 +58,7 @@ class UnclaimedAdministration:
         wanted = await self._checked_ids(ledger_ids)
         for ledger_id in wanted:
             await self._unclaimed.drop(ledger_id)
-            await self._ledgers.disown(ledger_id)
+            await self._ledgers.undo_adoption(ledger_id)
         return len(wanted)
 
     async def adopt(self, topic: str, wanted: Sequence[int]) -> int:

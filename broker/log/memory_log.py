@@ -104,7 +104,7 @@ class MemorySchedule:
     async def trim(self, last_unneeded: Position) -> int:
         return 0
 
-    def oldest_behind(self, last_unneeded: Position) -> int:
+    def first_needed_ledger(self, last_unneeded: Position) -> int:
         return last_unneeded.ledger_id + 1
 
     async def read_after(self, after: Position, max_entries: int, max_bytes: int) -> list[LogEntry]:
@@ -167,7 +167,7 @@ class MemoryLog(LogPositions):
     def note_first_ordinal(self, ledger_id: LedgerId, ordinal: int) -> None:
         """There is nothing to store: the caller remembers the ordinal."""
 
-    def learn_bytes(self, ledger_id: LedgerId, size_bytes: int) -> None:
+    def set_ledger_size(self, ledger_id: LedgerId, size_bytes: int) -> None:
         """The sizes of segments are always known."""
 
     # --- writing
@@ -252,7 +252,7 @@ class MemoryLog(LogPositions):
         self.held_bytes -= freed_bytes
         self._added(-freed_bytes)
 
-    async def tidy(self) -> None:
+    async def maintain(self) -> None:
         """There is nothing to write."""
 
     async def terminate(self) -> None:

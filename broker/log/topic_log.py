@@ -96,7 +96,7 @@ class TopicLog:
         for info in self.managed.record.ledgers:
             known = self.index.told_of(info.ledger_id)
             if known is not None and self.index.is_whole(info):
-                self.managed.learn_bytes(info.ledger_id, known[1])
+                self.managed.set_ledger_size(info.ledger_id, known[1])
 
     def append(
         self,

@@ -432,7 +432,7 @@ class Schedule:
         async with self._quiet():
             unneeded = min(self._positions.durable_position, self._before(self.core.oldest))
             unneeded = min([unneeded, *self._replication.unsent_records_after])
-            oldest = self.core.oldest_needed(self._store.oldest_behind(unneeded))
+            oldest = self.core.oldest_needed(self._store.first_needed_ledger(unneeded))
             unneeded = min(unneeded, self._before(oldest))
         if await self._store.trim(unneeded):
             oldest_ledger = self._oldest_ledger()

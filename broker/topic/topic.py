@@ -620,7 +620,7 @@ class Topic:
         self._expiry_timer.check_soon()
         if self.state.checkpoint_is_due:
             self.state.checkpoint(lambda _error: None)
-        await self.log.managed.tidy()
+        await self.log.managed.maintain()
         await self.replication.maintain()
         await self.quota.maintain()
         await self.retention.apply()

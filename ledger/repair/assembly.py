@@ -43,13 +43,13 @@ class RepairParts:
             self.records, self.ledgers, self.copier, self.roster.now, limits.close_timeout_s
         )
 
-    def copier_at(self, bytes_a_second: float) -> Copier:
+    def copier_at(self, bytes_per_second: float) -> Copier:
         """A copier with a rate of its own."""
         return Copier(
             self._client,
-            self.ledgers.reading,
+            self.ledgers.range_reader,
             self.roster.now,
             self._counters,
             self.clock,
-            bytes_a_second,
+            bytes_per_second,
         )

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from ledger.bookie_client import BookieClient
-from ledger.range_reading import RangeReading
+from ledger.range_reader import RangeReader
 from ledger.repair.plan import Copy
 from ledger.repair.roster import Roster
 from ledger.repair.throttle import Throttle
@@ -52,18 +52,18 @@ class Copier:
     def __init__(
         self,
         client: BookieClient,
-        reading: RangeReading,
+        range_reader: RangeReader,
         roster: Callable[[], Roster],
         counters: CopyCounters,
         clock: Clock,
-        bytes_a_second: float,
+        bytes_per_second: float,
     ) -> None:
         self._client = client
-        self._reading = reading
+        self._range_reader = range_reader
         self._roster = roster
         self._counters = counters
         self._clock = clock
-        self._throttle = Throttle(clock, bytes_a_second)
+        self._throttle = Throttle(clock, bytes_per_second)
         self.failing: set[BookieId] = set()
         """Bookies that refused the last entries sent to them."""
 
@@ -108,7 +108,7 @@ class Copier:
         while gap := await self.first_gap(source.ledger_id, copy, start):
             began_s = self._clock.monotonic_s()
             try:
-                entries = await self._reading.read(
+                entries = await self._range_reader.read(
                     source, gap.entry_id, EntryId(copy.last), _BATCH_ENTRIES, _BATCH_BYTES
                 )
             except LedgerError as error:

@@ -95,7 +95,7 @@ def can_fence(metadata: LedgerMetadata, roster: Roster) -> bool:
     )
     for slot, bookie in enumerate(metadata.fragments[-1].ensemble):
         if bookie in roster.running and not roster.running[bookie].limbo:
-            coverage.answered(slot)
+            coverage.add_response(slot)
     return coverage.covered
 
 
@@ -161,7 +161,9 @@ def _replacements(
     metadata: LedgerMetadata, fragment: Fragment, roster: Roster
 ) -> dict[BookieId, BookieId]:
     """With too few spares, lost bookies come first: a leaving one still has its copy."""
-    going = sorted(filter(roster.must_go, fragment.ensemble), key=lambda one: one in roster.running)
+    going = sorted(
+        filter(roster.needs_replacement, fragment.ensemble), key=lambda one: one in roster.running
+    )
     if not going:
         return {}
     staying = [bookie for bookie in fragment.ensemble if bookie not in going]

@@ -23,7 +23,7 @@ class Roster:
     failing: frozenset[BookieId] = frozenset()
     """Refused the last entries that repair sent them; chosen as spares last."""
 
-    def must_go(self, bookie: BookieId) -> bool:
+    def needs_replacement(self, bookie: BookieId) -> bool:
         """Whether its copies belong on other bookies."""
         return bookie in self.leaving or not (bookie in self.running or bookie in self.expected)
 

@@ -13,15 +13,15 @@ _BURST_S: Final = 0.05
 class Throttle:
     """Tasks that share one share its rate."""
 
-    def __init__(self, clock: Clock, units_a_second: float) -> None:
+    def __init__(self, clock: Clock, units_per_second: float) -> None:
         self._clock = clock
-        self._units_a_second = units_a_second
+        self._units_per_second = units_per_second
         self._paid_until_s = clock.monotonic_s()
 
     async def spend(self, units: int) -> None:
         """Account for work, and wait if it was too fast."""
         now_s = self._clock.monotonic_s()
         start_s = max(self._paid_until_s, now_s - _BURST_S)
-        self._paid_until_s = start_s + units / self._units_a_second
+        self._paid_until_s = start_s + units / self._units_per_second
         if self._paid_until_s - now_s > _BURST_S:
             await self._clock.sleep(self._paid_until_s - now_s)

@@ -101,7 +101,7 @@ class _Scan:
             place = LogPosition(commit.file_id, commit.damaged_at)
             self._problems[place] = f"{commit.header.end - place.offset} bytes cannot be identified"
         for record in commit.records:
-            if record.body_holds:
+            if record.body_is_intact:
                 self._record(record)
                 continue
             header = record.header

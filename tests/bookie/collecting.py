@@ -10,7 +10,7 @@ from bookie.garbage import GarbageCollector
 from magnetar.errors import ConnectionLoss
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import SystemClock
-from tests.bookie.house import ONCE_IS_ENOUGH, House
+from tests.bookie.harness import ONCE_IS_ENOUGH, Harness
 
 
 class Metadata:
@@ -41,7 +41,7 @@ class Metadata:
         return frozenset(LedgerId(one) for one in self.ledgers if one >> 12 == ledger_id >> 12)
 
 
-def collector(it: House, metadata: Metadata, live_ratio: float = 0.6) -> GarbageCollector:
+def collector(it: Harness, metadata: Metadata, live_ratio: float = 0.6) -> GarbageCollector:
     compactor = Compactor(it.storage, random.Random(2), live_ratio=live_ratio, max_victims=100)
     return GarbageCollector(
         it.storage,

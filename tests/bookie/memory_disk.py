@@ -36,7 +36,7 @@ class MemoryFile:
         data = b"".join(parts)
         if len(data) > disk.free_bytes():
             await asyncio.sleep(0)
-            raise DiskFull(f"no room for {len(data)} bytes")
+            raise DiskFull(f"no space for {len(data)} bytes")
         self.under_way = data
         await disk.gate.wait()
         await asyncio.sleep(0)

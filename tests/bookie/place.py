@@ -15,7 +15,7 @@ from magnetar.runtime.network import Address
 from magnetar.runtime.tcp import TcpNetwork
 from metadata.bookies import BookieRepository
 from metadata.embedded.store import EmbeddedSession, EmbeddedStore
-from tests.bookie.house import LIMITS, ONCE_IS_ENOUGH
+from tests.bookie.harness import LIMITS, ONCE_IS_ENOUGH
 from tests.bookie.memory_disk import MemoryDisk
 from tests.sim.memory_index import MemoryIndex
 

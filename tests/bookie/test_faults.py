@@ -17,14 +17,14 @@ from ledger.wire import Status
 from magnetar.errors import StorageError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.disk import HostShort
-from tests.bookie.house import LEDGER, LIMITS, House, house, request
+from tests.bookie.harness import LEDGER, LIMITS, Harness, harness, request
 from tests.bookie.memory_disk import MemoryDisk
 from tests.sim.memory_index import MemoryIndex
 
 SMALL_FILES = dataclasses.replace(LIMITS, file_bytes=1500, cache_bytes=0)
 
 
-async def marked(it: House) -> None:
+async def marked(it: Harness) -> None:
     """Until the log went idle and its last entries lie under a mark."""
     while not it.storage.log._marked:
         await asyncio.sleep(0.001)
@@ -47,7 +47,7 @@ async def test_I26_acknowledged_adds_survive_any_crash(seed: int) -> None:
     chance = random.Random(seed)
     acked: dict[int, bytes] = {}
     refused_after_fence = False
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         entry = 0
         for _ in range(6):
             futures: dict[int, asyncio.Future[Status]] = {}
@@ -85,7 +85,7 @@ async def test_I26_acknowledged_adds_survive_any_crash(seed: int) -> None:
 async def test_I12_what_a_fenced_read_denied_never_comes_back() -> None:
     for seed in range(20):
         chance = random.Random(seed)
-        async with house() as it:
+        async with harness() as it:
             await it.fill(3)
             it.disk.gate.clear()
             it.add_nowait(request(3))
@@ -99,7 +99,7 @@ async def test_I12_what_a_fenced_read_denied_never_comes_back() -> None:
 
 
 async def test_the_tail_behind_the_mark_is_carried_into_a_synced_file() -> None:
-    async with house(dataclasses.replace(LIMITS, idle_mark_s=60)) as it:
+    async with harness(dataclasses.replace(LIMITS, idle_mark_s=60)) as it:
         await it.fill(5)
         old = it.disk.names("log-")
         await it.crash(kept_batches=0)
@@ -113,7 +113,7 @@ async def test_the_tail_behind_the_mark_is_carried_into_a_synced_file() -> None:
 
 
 async def test_an_idle_log_marks_its_last_entries() -> None:
-    async with house() as it:
+    async with harness() as it:
         await it.fill(3)
         await marked(it)
         await it.crash()
@@ -122,7 +122,7 @@ async def test_an_idle_log_marks_its_last_entries() -> None:
 
 
 async def test_R16_a_damaged_entry_is_unknown_and_its_neighbours_are_served() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await it.fill(10)
         await marked(it)
         it.disk.rot(*entry_offset(it.disk, 4))
@@ -133,7 +133,7 @@ async def test_R16_a_damaged_entry_is_unknown_and_its_neighbours_are_served() ->
 
 
 async def test_I24_a_damaged_body_found_by_a_rebuild_is_that_entry_and_no_limbo() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await it.fill(10)
         await marked(it)
         await it.crash(kept_batches=-1, damage=lambda disk: disk.rot(*entry_offset(disk, 4)))
@@ -149,7 +149,7 @@ async def test_I24_a_damaged_body_found_by_a_rebuild_is_that_entry_and_no_limbo(
 
 
 async def test_a_damaged_record_header_before_the_mark_is_limbo() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await it.fill(10)
         await marked(it)
 
@@ -168,7 +168,7 @@ async def test_a_damaged_record_header_before_the_mark_is_limbo() -> None:
 
 
 async def test_a_damaged_commit_header_is_scanned_past() -> None:
-    async with house() as it:
+    async with harness() as it:
         for number in range(5):
             await it.fill(1, first=number)
         await marked(it)
@@ -185,7 +185,7 @@ async def test_a_damaged_commit_header_is_scanned_past() -> None:
 
 
 async def test_a_damaged_file_header_loses_no_entry() -> None:
-    async with house() as it:
+    async with harness() as it:
         await it.fill(5)
         await marked(it)
         name = it.disk.names("log-")[0]
@@ -196,7 +196,7 @@ async def test_a_damaged_file_header_loses_no_entry() -> None:
 
 async def test_a_crash_before_the_limbo_is_recorded_finds_the_damage_again() -> None:
     """Simulator, seed 785: the index had gone past the damage, and the limbo was forgotten."""
-    async with house() as it:
+    async with harness() as it:
         for entry in range(10):
             await it.fill(1, first=entry)
         it.storage.kill()
@@ -216,7 +216,7 @@ async def test_a_crash_before_the_limbo_is_recorded_finds_the_damage_again() -> 
 
 
 async def test_accepting_the_loss_ends_the_limbo_and_is_written_down() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await it.fill(10)
         await marked(it)
 
@@ -241,7 +241,7 @@ async def test_accepting_the_loss_ends_the_limbo_and_is_written_down() -> None:
 
 
 async def test_a_lost_file_is_limbo() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         for start in range(0, 100, 10):
             await it.fill(10, first=start)
         await marked(it)
@@ -259,7 +259,7 @@ async def test_a_lost_file_is_limbo() -> None:
 
 
 async def test_a_log_cut_short_before_its_mark_is_limbo() -> None:
-    async with house(dataclasses.replace(LIMITS, file_bytes=1500)) as it:
+    async with harness(dataclasses.replace(LIMITS, file_bytes=1500)) as it:
         for start in range(0, 60, 10):
             await it.fill(10, first=start)
         await marked(it)
@@ -276,7 +276,7 @@ async def test_I25_a_full_disk_is_read_only_and_writable_again() -> None:
     limits = dataclasses.replace(
         LIMITS, read_only_below_bytes=100, reserve_bytes=0, space_check_interval_s=0.001
     )
-    async with house(limits, MemoryDisk(capacity_bytes=20_000)) as it:
+    async with harness(limits, MemoryDisk(capacity_bytes=20_000)) as it:
         entry = 0
         while (status := await it.add(request(entry, bytes(500)))) is Status.OK:
             entry += 1
@@ -297,7 +297,7 @@ async def test_I25_a_full_disk_is_read_only_and_writable_again() -> None:
 
 async def test_below_the_threshold_recovery_adds_and_fences_still_pass() -> None:
     limits = dataclasses.replace(LIMITS, read_only_below_bytes=50_000, reserve_bytes=2000)
-    async with house(limits, MemoryDisk(capacity_bytes=1_000_000)) as it:
+    async with harness(limits, MemoryDisk(capacity_bytes=1_000_000)) as it:
         await it.fill(1)
         it.disk.ballast_bytes = 960_000
         it.storage.space.check()
@@ -310,7 +310,7 @@ async def test_below_the_threshold_recovery_adds_and_fences_still_pass() -> None
 
 
 async def test_a_failed_sync_ends_the_bookie_and_answers_nothing_but_unknown() -> None:
-    async with house() as it:
+    async with harness() as it:
         await it.fill(2)
         it.disk.gate.clear()
         futures = [it.add_nowait(request(n)) for n in range(2, 6)]
@@ -324,7 +324,7 @@ async def test_a_failed_sync_ends_the_bookie_and_answers_nothing_but_unknown() -
 
 
 async def test_a_device_that_does_not_read_is_unknown() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await it.fill(3)
         await it.indexed()
         it.disk.unreadable = True
@@ -332,7 +332,7 @@ async def test_a_device_that_does_not_read_is_unknown() -> None:
 
 
 async def test_an_index_entry_without_data_is_unknown() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await it.fill(3)
         await it.indexed()
         content = it.disk.files[it.disk.names("log-")[0]].content
@@ -341,7 +341,7 @@ async def test_an_index_entry_without_data_is_unknown() -> None:
 
 
 async def test_a_crash_between_carrying_and_cutting_is_repeated_safely() -> None:
-    async with house(dataclasses.replace(LIMITS, idle_mark_s=60)) as it:
+    async with harness(dataclasses.replace(LIMITS, idle_mark_s=60)) as it:
         await it.fill(5)
         for _ in range(3):
             it.storage.kill()
@@ -363,7 +363,7 @@ async def test_a_crash_between_carrying_and_cutting_is_repeated_safely() -> None
 
 
 async def test_a_torn_tail_stays_a_tail_when_its_rescue_is_cut_short() -> None:
-    async with house(dataclasses.replace(LIMITS, idle_mark_s=60)) as it:
+    async with harness(dataclasses.replace(LIMITS, idle_mark_s=60)) as it:
         await it.fill(6)
         it.storage.kill()
         it.limits = dataclasses.replace(it.limits, max_commit_bytes=20)
@@ -385,7 +385,7 @@ async def test_a_torn_tail_stays_a_tail_when_its_rescue_is_cut_short() -> None:
 
 
 async def test_damage_is_told_and_denied_to_recovery_only_once_it_is_accepted() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await it.fill(6)
         await it.indexed()
         place = it.index.locate(LEDGER, EntryId(3), 1, 0)[0]
@@ -399,7 +399,7 @@ async def test_damage_is_told_and_denied_to_recovery_only_once_it_is_accepted() 
 
 
 async def test_a_lack_of_descriptors_is_no_damage() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await it.fill(6)
         await it.indexed()
         it.storage.reader.damage_accepted = True
@@ -411,7 +411,7 @@ async def test_a_lack_of_descriptors_is_no_damage() -> None:
 
 
 async def test_a_start_that_lacks_descriptors_cuts_nothing_off() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await it.fill(6)
 
         def run_short(disk: MemoryDisk) -> None:
@@ -429,7 +429,7 @@ async def test_a_start_that_lacks_descriptors_cuts_nothing_off() -> None:
 async def test_an_index_is_not_brought_up_to_date_without_what_cannot_be_read(
     lacks_descriptors: bool,
 ) -> None:
-    async with house() as it:
+    async with harness() as it:
         await it.fill(6)
         await marked(it)
         reached = it.storage.indexer.position

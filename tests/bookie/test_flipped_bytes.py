@@ -20,7 +20,7 @@ from metadata.embedded.store import EmbeddedStore
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerRepository, LedgerState
 from metadata.restorations import Restorations
 from server.parts import Bookie, _running_bookie
-from tests.bookie.house import request
+from tests.bookie.harness import request
 
 ENTRIES = 20
 SETTINGS = {
@@ -196,7 +196,7 @@ async def test_a_flipped_byte_is_never_served_and_is_repaired(victim, place, run
     await victim.scrubbed()
 
     assert await victim.served() == 3 * ENTRIES
-    assert all(isinstance(found, FoundCommit) and found.whole for found in victim.scan())
+    assert all(isinstance(found, FoundCommit) and found.is_intact for found in victim.scan())
     assert sum(victim.node.storage.index.verify())
     assert (victim.folder / "log/cookie.json").read_bytes() == cookie
     # The log alone must have everything again.

@@ -1,4 +1,4 @@
-"""A full disk can be emptied: what consuming and deleting need keeps its room (I25)."""
+"""A full disk can be emptied: what consuming and deleting need keeps its space (I25)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ledger.wire import AddRequest, Status
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.disk import DiskFull
 from tests.bookie.collecting import Metadata, collector
-from tests.bookie.house import LIMITS, House, house, request
+from tests.bookie.harness import LIMITS, Harness, harness, request
 from tests.bookie.memory_disk import MemoryDisk, MemoryFile
 
 STATE = 9
@@ -31,7 +31,7 @@ def state(entry: int) -> AddRequest:
     )
 
 
-async def filled(it: House, body_bytes: int = 200_000) -> int:
+async def filled(it: Harness, body_bytes: int = 200_000) -> int:
     """Add messages until one is refused; answers how many were taken."""
     entry = 0
     while (status := await it.add(request(entry, bytes(body_bytes)))) is Status.OK:
@@ -41,18 +41,18 @@ async def filled(it: House, body_bytes: int = 200_000) -> int:
 
 
 async def test_a_full_disk_takes_the_state_of_topics_and_says_how_full_it_is() -> None:
-    async with house(SMALL_DISK, MemoryDisk(40 * MEGABYTE)) as it:
+    async with harness(SMALL_DISK, MemoryDisk(40 * MEGABYTE)) as it:
         assert await filled(it) > 100
         assert it.disk.free_bytes() > 3 * MEGABYTE, "what is kept back is not taken between checks"
-        room = it.storage.space.room
-        assert room.takes_state
-        assert f"of {40 * MEGABYTE} bytes are free" in room.because
+        write_status = it.storage.space.write_status
+        assert write_status.takes_state
+        assert f"of {40 * MEGABYTE} bytes are free" in write_status.reason
         assert await it.add(state(0)) is Status.OK
 
 
 async def test_a_message_too_many_in_one_commit_takes_no_acknowledgement_with_it() -> None:
-    """Quotas and other writers: the free bytes promised room that is not there."""
-    async with house(BookieLimits(cache_bytes=0), MemoryDisk(1 << 40)) as it:
+    """Quotas and other writers: the free bytes promised space that is not there."""
+    async with harness(BookieLimits(cache_bytes=0), MemoryDisk(1 << 40)) as it:
         await it.fill(1)
         it.disk.gate.clear()
         first = it.add_nowait(request(1))
@@ -70,7 +70,7 @@ async def test_a_message_too_many_in_one_commit_takes_no_acknowledgement_with_it
 
 async def test_deleting_what_was_consumed_makes_room_though_the_file_in_use_holds_it() -> None:
     limits = dataclasses.replace(SMALL_DISK, file_bytes=1 << 30)
-    async with house(limits, MemoryDisk(40 * MEGABYTE)) as it:
+    async with harness(limits, MemoryDisk(40 * MEGABYTE)) as it:
         it.storage.log._limits = limits  # as long a file as an earlier release has begun
         await filled(it)
         await it.indexed()
@@ -87,7 +87,7 @@ async def test_files_are_short_on_a_small_disk() -> None:
 
 
 async def test_a_bookie_set_read_only_by_an_operator_takes_no_state_either() -> None:
-    async with house() as it:
+    async with harness() as it:
         it.storage.space.force(True)
         assert await it.add(state(0)) is Status.READ_ONLY
         it.storage.space.force(False)
@@ -95,11 +95,11 @@ async def test_a_bookie_set_read_only_by_an_operator_takes_no_state_either() -> 
 
 
 async def test_the_file_in_use_goes_on_when_a_new_one_has_no_room() -> None:
-    async with house(dataclasses.replace(LIMITS, file_bytes=1000, cache_bytes=0)) as it:
+    async with harness(dataclasses.replace(LIMITS, file_bytes=1000, cache_bytes=0)) as it:
         real = it.disk.create
 
         async def full(name: str) -> MemoryFile:
-            raise DiskFull(f"no room for {name}")
+            raise DiskFull(f"no space for {name}")
 
         it.disk.create = full  # type: ignore[method-assign]
         await it.fill(40)
@@ -110,7 +110,7 @@ async def test_the_file_in_use_goes_on_when_a_new_one_has_no_room() -> None:
 
 
 async def test_a_leaving_bookie_takes_recovered_entries_only_of_ledgers_that_it_fenced() -> None:
-    async with house() as it:
+    async with harness() as it:
         it.storage.space.set_leaving(True)
         await it.storage.states.fence(it.storage._table.get(7))
         assert await it.add(request(0, ledger=7, recovery=True)) is Status.OK

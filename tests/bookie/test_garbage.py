@@ -18,13 +18,13 @@ from magnetar.ids import LedgerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.disk import DiskFull
 from tests.bookie.collecting import Metadata, collector
-from tests.bookie.house import LIMITS, House, house, request
+from tests.bookie.harness import LIMITS, Harness, harness, request
 from tests.bookie.memory_disk import MemoryDisk
 
 SMALL_FILES = dataclasses.replace(LIMITS, file_bytes=2000, cache_bytes=0)
 
 
-async def two_ledgers(it: House, entries: int = 60) -> None:
+async def two_ledgers(it: Harness, entries: int = 60) -> None:
     """Ledgers 1 and 2, interleaved over several files, all indexed."""
     for start in range(0, entries, 10):
         await it.fill(10, ledger=1, first=start)
@@ -42,7 +42,7 @@ class HandClock(SystemClock):
 
 
 async def test_R19_a_ledger_goes_when_it_was_absent_twice_well_apart() -> None:
-    async with house() as it:
+    async with harness() as it:
         await it.fill(3, ledger=1)
         await it.indexed()
         metadata, clock = Metadata(), HandClock()
@@ -64,7 +64,7 @@ async def test_R19_a_ledger_goes_when_it_was_absent_twice_well_apart() -> None:
 
 
 async def test_R19_only_provably_absent_ledgers_are_deleted() -> None:
-    async with house() as it:
+    async with harness() as it:
         await two_ledgers(it)
         metadata = Metadata(2)
         metadata.silent = True
@@ -79,7 +79,7 @@ async def test_R19_only_provably_absent_ledgers_are_deleted() -> None:
 
 
 async def test_R19_a_list_that_lacks_a_ledger_deletes_nothing() -> None:
-    async with house() as it:
+    async with harness() as it:
         await two_ledgers(it)
         metadata = Metadata(1, 2)
         metadata.lying = True
@@ -92,13 +92,13 @@ async def test_R19_a_list_that_lacks_a_ledger_deletes_nothing() -> None:
 
 
 async def test_ledgers_that_are_listed_are_not_asked_for_one_by_one() -> None:
-    async with house() as it:
+    async with harness() as it:
         for ledger in range(50):
             await it.fill(1, ledger=ledger)
         await it.indexed()
         metadata = Metadata(*range(49))
 
-        result = await collector(it, metadata).collect(whole=False)
+        result = await collector(it, metadata).collect(full_scan=False)
 
         assert result.deleted_ledgers == 1
         assert (metadata.lists_read, metadata.asked) == (1, [49])
@@ -109,29 +109,29 @@ async def test_scattered_ledgers_are_looked_at_in_turn_the_newest_each_time(
 ) -> None:
     monkeypatch.setattr("bookie.garbage.NEWEST_LISTS", 2)
     monkeypatch.setattr("bookie.garbage.OTHER_LISTS", 3)
-    async with house() as it:
+    async with harness() as it:
         ledgers = [number << 12 for number in range(12)]
         for ledger in ledgers:
             await it.fill(1, ledger=ledger)
         await it.indexed()
         metadata = Metadata(*ledgers)
         gc = collector(it, metadata)
-        await gc.collect(whole=False)
+        await gc.collect(full_scan=False)
         assert metadata.lists_read == 5
         metadata.ledgers = set(ledgers[:-1])
-        assert (await gc.collect(whole=False)).deleted_ledgers == 1
+        assert (await gc.collect(full_scan=False)).deleted_ledgers == 1
         metadata.ledgers = set()
 
         rounds = 0
         while it.storage.files.usage.ledgers():
-            await gc.collect(whole=False)
+            await gc.collect(full_scan=False)
             await it.indexed()
             rounds += 1
             assert rounds <= 4
 
 
 async def test_a_late_add_does_not_bring_a_deleted_ledger_back() -> None:
-    async with house() as it:
+    async with harness() as it:
         await it.fill(3, ledger=1)
         await collector(it, Metadata()).collect()
         for kept in (None, 0, -1):
@@ -142,7 +142,7 @@ async def test_a_late_add_does_not_bring_a_deleted_ledger_back() -> None:
 
 
 async def test_an_add_during_the_deletion_is_refused() -> None:
-    async with house() as it:
+    async with harness() as it:
         await it.fill(3, ledger=1)
         it.disk.gate.clear()
         deleting = asyncio.create_task(it.storage.states.delete_ledger(LedgerId(1)))
@@ -156,7 +156,7 @@ async def test_an_add_during_the_deletion_is_refused() -> None:
 
 
 async def test_compaction_moves_the_living_and_frees_the_rest() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await two_ledgers(it)
         before = it.storage.files.total_bytes()
         result = await collector(it, Metadata(2)).collect()
@@ -172,7 +172,7 @@ async def test_compaction_moves_the_living_and_frees_the_rest() -> None:
 
 
 async def test_a_fence_older_than_the_compacted_files_survives() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await it.read(0, ledger=2, fence=True)
         await it.read(0, ledger=77, fence=True)
         for start in range(0, 60, 10):
@@ -187,7 +187,7 @@ async def test_a_fence_older_than_the_compacted_files_survives() -> None:
 
 
 async def test_the_unlinking_is_recorded_after_the_moved_places_are_flushed() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await two_ledgers(it)
         events: list[str] = []
         flush, unlink = it.index.flush, it.disk.unlink
@@ -211,7 +211,7 @@ async def test_the_unlinking_is_recorded_after_the_moved_places_are_flushed() ->
 @pytest.mark.parametrize("seed", range(25))
 async def test_a_crash_anywhere_in_a_compaction_loses_nothing(seed: int) -> None:
     chance = random.Random(seed)
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await two_ledgers(it)
         task = asyncio.create_task(collector(it, Metadata(2)).collect())
         for _ in range(chance.randrange(400)):
@@ -232,7 +232,7 @@ async def test_a_crash_anywhere_in_a_compaction_loses_nothing(seed: int) -> None
 
 
 async def test_a_file_with_a_damaged_living_entry_is_never_unlinked() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await two_ledgers(it)
         name = it.disk.names("log-")[0]
         body = bytes(request(3, ledger=2).body)
@@ -248,7 +248,7 @@ async def test_a_file_with_an_unreadable_region_stays_unless_the_index_knows_its
     index_lost: bool,
 ) -> None:
     """Something living may lie there that the index never had."""
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await two_ledgers(it)
         name = it.disk.names("log-")[0]
         at = it.disk.files[name].content.find(bytes(request(3, ledger=2).body))
@@ -259,7 +259,7 @@ async def test_a_file_with_an_unreadable_region_stays_unless_the_index_knows_its
 
 
 async def test_a_read_during_compaction_sees_every_entry() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await two_ledgers(it)
         task = asyncio.create_task(collector(it, Metadata(2)).collect())
         while not task.done():
@@ -273,7 +273,7 @@ async def test_old_tombstones_are_pruned() -> None:
         def wall_ms(self) -> int:
             return super().wall_ms() + TOMBSTONE_AGE_MS + 60_000
 
-    it = House()
+    it = Harness()
     await it.storage.start()
     await it.fill(1, ledger=1)
     gc = collector(it, Metadata())
@@ -290,7 +290,7 @@ async def test_old_tombstones_are_pruned() -> None:
 
 
 async def test_a_repaired_entry_wins_over_its_damaged_copy_in_a_run() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await two_ledgers(it)
         await collector(it, Metadata(2)).collect()
         body = bytes(request(3, ledger=2).body)
@@ -306,7 +306,7 @@ async def test_a_repaired_entry_wins_over_its_damaged_copy_in_a_run() -> None:
 
 
 async def test_a_full_disk_is_compacted_as_far_as_there_is_room() -> None:
-    async with house(SMALL_FILES, MemoryDisk(capacity_bytes=200_000)) as it:
+    async with harness(SMALL_FILES, MemoryDisk(capacity_bytes=200_000)) as it:
         await two_ledgers(it)
         before = it.storage.files.total_bytes()
         it.disk.ballast_bytes += it.disk.free_bytes() - LIMITS.reserve_bytes - 1
@@ -315,7 +315,7 @@ async def test_a_full_disk_is_compacted_as_far_as_there_is_room() -> None:
         assert result.compaction.short_of_bytes > 0
         assert it.disk.names("run-") == []
 
-        it.disk.ballast_bytes -= 2_500  # room for one file, which makes more room
+        it.disk.ballast_bytes -= 2_500  # space for one file, which frees more
         result = await collector(it, Metadata(2)).collect()
 
         assert result.compaction.moved_entries > 0 and not result.compaction.short_of_bytes
@@ -324,7 +324,7 @@ async def test_a_full_disk_is_compacted_as_far_as_there_is_room() -> None:
 
 
 async def test_files_in_which_nothing_lives_go_without_any_room() -> None:
-    async with house(SMALL_FILES, MemoryDisk(capacity_bytes=200_000)) as it:
+    async with harness(SMALL_FILES, MemoryDisk(capacity_bytes=200_000)) as it:
         for start in range(0, 100, 10):
             await it.fill(10, ledger=1, first=start)
         await it.fill(1, ledger=2)
@@ -339,7 +339,7 @@ async def test_files_in_which_nothing_lives_go_without_any_room() -> None:
 
 
 async def test_a_few_live_entries_are_moved_without_reading_the_dead_ones() -> None:
-    async with house(dataclasses.replace(SMALL_FILES, file_bytes=200_000)) as it:
+    async with harness(dataclasses.replace(SMALL_FILES, file_bytes=200_000)) as it:
         await it.read(0, ledger=3, fence=True)
         for entry in range(9):
             await it.add(request(2 * entry, ledger=2))  # striped: every other entry
@@ -361,7 +361,7 @@ async def test_a_few_live_entries_are_moved_without_reading_the_dead_ones() -> N
 
 
 async def test_files_in_which_nothing_lives_are_not_read() -> None:
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         await it.read(0, ledger=3, fence=True)
         for start in range(0, 100, 10):
             await it.fill(10, ledger=1, first=start)
@@ -381,7 +381,7 @@ async def test_files_in_which_nothing_lives_are_not_read() -> None:
 async def test_files_stay_near_what_lives_in_them_however_it_is_spread(share: float) -> None:
     """However much of each file lives, never more than 1.3 times that, and a file."""
     chance = random.Random(str(share))
-    async with house(dataclasses.replace(SMALL_FILES, file_bytes=8_000)) as it:
+    async with harness(dataclasses.replace(SMALL_FILES, file_bytes=8_000)) as it:
         kept, entries = set(), dict[int, int]()
         for _ in range(2_000):
             ledger = chance.randrange(1, 60)
@@ -400,10 +400,10 @@ async def test_files_stay_near_what_lives_in_them_however_it_is_spread(share: fl
 
 
 async def test_a_run_that_fills_the_disk_is_unlinked() -> None:
-    async with house(SMALL_FILES, MemoryDisk(capacity_bytes=200_000)) as it:
+    async with harness(SMALL_FILES, MemoryDisk(capacity_bytes=200_000)) as it:
         await two_ledgers(it)
         gc = collector(it, Metadata(2))
-        gc._compactor._room = lambda: 1 << 40  # type: ignore[method-assign]
+        gc._compactor._usable_bytes = lambda: 1 << 40  # type: ignore[method-assign]
         it.disk.ballast_bytes += it.disk.free_bytes() - 800
         with pytest.raises(DiskFull):
             await gc.collect()
@@ -413,7 +413,7 @@ async def test_a_run_that_fills_the_disk_is_unlinked() -> None:
 
 async def test_a_list_of_files_made_before_a_new_file_began_does_not_unlink_it() -> None:
     """Simulator, seed 226: compaction's list met the roll of the log, and came after its own."""
-    async with house(SMALL_FILES) as it:
+    async with harness(SMALL_FILES) as it:
         entries = 0
         while it.storage.files[it.storage.log.active_file_id].size_bytes < SMALL_FILES.file_bytes:
             await it.fill(1, first=entries)
@@ -441,7 +441,7 @@ async def test_crashes_between_many_rounds_lose_neither_entries_nor_fences(
         monkeypatch.setattr("bookie.compaction._LOOKUP_BYTES", 0)
     chance = random.Random(seed)
     limits = dataclasses.replace(SMALL_FILES, file_bytes=4_000)
-    async with house(limits) as it:
+    async with harness(limits) as it:
         stored: dict[int, int] = {}
         metadata = Metadata()
         fenced: set[int] = set()

@@ -21,7 +21,7 @@ from magnetar.errors import CorruptRecord, DiskFailure
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.disk import HostShort
 from magnetar.runtime.file_disk import FileDisk
-from tests.bookie.house import LIMITS, House, request
+from tests.bookie.harness import LIMITS, Harness, request
 from tests.sim.memory_index import MemoryIndex
 
 Make = Callable[[], Index]
@@ -226,7 +226,7 @@ def _descriptors_left(count: int) -> Iterator[None]:
 
 async def test_an_index_that_could_not_be_flushed_takes_writes_again(tmp_path: Path) -> None:
     """The library takes none after an error; what it loses by being opened anew is in the log."""
-    it = House(dataclasses.replace(LIMITS, cache_bytes=0, space_check_interval_s=0.01))
+    it = Harness(dataclasses.replace(LIMITS, cache_bytes=0, space_check_interval_s=0.01))
     it.index = RocksIndex(tmp_path / "index")  # type: ignore[assignment]
     it.storage = it._new()
     await it.storage.start()

@@ -19,7 +19,7 @@ class Stopwatch:
 
 
 @pytest.mark.parametrize(
-    ("commits_per_step", "patience_s", "paused_s"),
+    ("commits_per_step", "max_total_pause_s", "paused_s"),
     [
         pytest.param(1, 60, 9, id="writers get nine tenths of the time"),
         pytest.param(0, 60, 0, id="no pause without writers"),
@@ -27,9 +27,9 @@ class Stopwatch:
         pytest.param(1, 0, 0, id="urgent work never pauses"),
     ],
 )
-async def test_pauses_in_a_second_of_work(commits_per_step, patience_s, paused_s):
+async def test_pauses_in_a_second_of_work(commits_per_step, max_total_pause_s, paused_s):
     clock = Stopwatch()
-    pace = Pace(clock, itertools.count(0, commits_per_step).__next__, patience_s)
+    pace = Pace(clock, itertools.count(0, commits_per_step).__next__, max_total_pause_s)
 
     for _ in range(100):
         clock.now_s += 0.01

@@ -74,8 +74,8 @@ def test_records_round_trip_and_know_their_body(ledger: int, entry: int, body: b
     header = parse_record_header(data)
     assert header == RecordHeader(1, 0, 0, len(body), lid, eid, EntryId(-1), digest)
     assert len(data) == RECORD_HEADER_BYTES
-    assert header.body_holds(body)
-    assert not header.body_holds(body + b"x")
+    assert header.body_is_intact(body)
+    assert not header.body_is_intact(body + b"x")
 
 
 @given(st.integers(0, RECORD_HEADER_BYTES - 1), st.integers(1, 255))

@@ -35,7 +35,7 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address, FrameLink
 from magnetar.runtime.tcp import TcpNetwork
 from metadata.cluster import ClusterKeys
-from tests.bookie.house import LEDGER, House, house, request
+from tests.bookie.harness import LEDGER, Harness, harness, request
 
 KEY = b"k" * 32
 KEYS = ClusterKeys(KEY)
@@ -100,8 +100,10 @@ async def connect(server: BookieServer, key: bytes = KEY, *, shake: bool = True)
 
 
 @asynccontextmanager
-async def serving(limits: ServerLimits | None = None) -> AsyncIterator[tuple[House, BookieServer]]:
-    async with house() as it:
+async def serving(
+    limits: ServerLimits | None = None,
+) -> AsyncIterator[tuple[Harness, BookieServer]]:
+    async with harness() as it:
         server = BookieServer(
             it.storage, TcpNetwork(), KEYS, BOOKIE, SystemClock(), random.Random(3), limits
         )
@@ -266,7 +268,7 @@ class DeadLink:
 @given(frames=st.lists(st.binary(max_size=200), min_size=1, max_size=5), proven=st.booleans())
 def test_no_bytes_harm_the_server(frames: list[bytes], proven: bool) -> None:
     async def run() -> None:
-        async with house() as it:
+        async with harness() as it:
             server = BookieServer(
                 it.storage, TcpNetwork(), KEYS, BOOKIE, SystemClock(), random.Random(3)
             )

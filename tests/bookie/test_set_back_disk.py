@@ -18,7 +18,7 @@ from metadata import paths
 from metadata.bookie_marks import BookieMarks
 from metadata.cluster import initialize_cluster
 from metadata.ledgers import LedgerRepository
-from tests.bookie.house import LIMITS, House, request
+from tests.bookie.harness import LIMITS, Harness, request
 from tests.bookie.memory_disk import MemoryDisk
 from tests.bookie.place import BOOKIE, SETTINGS, Place, add, status_of
 from tests.sim.memory_index import MemoryIndex
@@ -46,7 +46,7 @@ async def fill(node: BookieNode, *entries: int) -> None:
         assert await add(node, LEDGER, entry) is Status.OK
 
 
-async def told(place: Place, node: BookieNode) -> None:
+async def mark_reported(place: Place, node: BookieNode) -> None:
     """Until the metadata know all that is synced."""
     marks = BookieMarks(place.session, BOOKIE)
     async with asyncio.timeout(5):
@@ -75,7 +75,7 @@ async def test_a_snapshot_of_a_running_bookie_is_in_limbo_and_serves_what_it_has
     await fill(node, 0, 1)
     snapshot, index = place.disk.crash(), place.index.crash(0)
     await fill(node, 2, 3)
-    await told(place, node)
+    await mark_reported(place, node)
     await kill(place)
     place.disk, place.index = snapshot, index
 
@@ -114,7 +114,7 @@ async def test_power_cuts_are_no_reason_for_limbo(place: Place) -> None:
         node = await place.node(QUICK)
         await fill(node, entry, entry + 1)
         if chance.random() < 0.5:
-            await told(place, node)
+            await mark_reported(place, node)
         place.disk.gate.clear()
         node.storage.add(request(entry + 2, ledger=LEDGER), lambda _: None)
         await asyncio.sleep(0)
@@ -129,14 +129,14 @@ async def test_power_cuts_are_no_reason_for_limbo(place: Place) -> None:
 
 async def test_a_mark_that_cannot_be_read_stops_no_later_one(place: Place) -> None:
     node = await place.node(QUICK)
-    await told(place, node)
+    await mark_reported(place, node)
     path = paths.bookie_mark(BOOKIE)
     good = await place.session.get(path)
     version = await place.session.put(path, b"rot", good.version)
     await fill(node, 0)
     await asyncio.sleep(5 * QUICK.mark_interval_s)
     await place.session.put(path, good.value, version)
-    await told(place, node)
+    await mark_reported(place, node)
 
 
 async def test_a_disk_without_a_mark_gets_one_at_its_first_start(place: Place) -> None:
@@ -172,33 +172,33 @@ async def test_the_only_copy_goes_on_without_what_is_missing(place: Place) -> No
     assert await add(node, LEDGER, 1) is Status.OK
     await place.nodes.pop().stop()
     node = await place.node(alone)
-    assert not node.storage.outcome.set_back
+    assert not node.storage.outcome.rolled_back
 
 
 @pytest.mark.parametrize("syncs", range(5))
 async def test_a_crash_within_the_start_does_not_hide_that_the_disk_was_set_back(
     syncs: int,
 ) -> None:
-    house = House(replace(LIMITS, idle_mark_s=60, max_commit_bytes=1))  # a record a commit
-    await house.storage.start()
-    await house.fill(3)
-    house.storage.kill()
-    house.disk, house.index = house.disk.crash(), MemoryIndex()
-    promised = LogPosition(house.storage.log.durable.file_id, 1 << 30)
-    house.storage = house._new()
-    _fail_after(house.disk, syncs)
+    harness = Harness(replace(LIMITS, idle_mark_s=60, max_commit_bytes=1))  # a record a commit
+    await harness.storage.start()
+    await harness.fill(3)
+    harness.storage.kill()
+    harness.disk, harness.index = harness.disk.crash(), MemoryIndex()
+    reported_mark = LogPosition(harness.storage.log.durable.file_id, 1 << 30)
+    harness.storage = harness._new()
+    _fail_after(harness.disk, syncs)
     try:
-        await house.storage.start(promised)
+        await harness.storage.start(reported_mark)
     except DiskFailure:
-        house.storage.kill()
-    house.disk, house.index = house.disk.crash(), MemoryIndex()
-    house.storage = house._new()
+        harness.storage.kill()
+    harness.disk, harness.index = harness.disk.crash(), MemoryIndex()
+    harness.storage = harness._new()
 
-    await house.storage.start(promised)
+    await harness.storage.start(reported_mark)
 
-    assert (await house.read(3)).status is Status.UNKNOWN
-    assert await house.bodies(0, 3) == [b"entry %d of 7" % entry for entry in range(3)]
-    house.storage.kill()
+    assert (await harness.read(3)).status is Status.UNKNOWN
+    assert await harness.bodies(0, 3) == [b"entry %d of 7" % entry for entry in range(3)]
+    harness.storage.kill()
 
 
 def _fail_after(disk: MemoryDisk, syncs: int) -> None:

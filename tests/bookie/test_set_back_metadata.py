@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from bookie.identity import WrongIdentity
-from bookie.restore_detector import TOLD_NAME
+from bookie.restore_detector import REPORTED_MARK_NAME
 from ledger.wire import Status
 from magnetar.errors import NotFound
 from magnetar.ids import BookieId, LedgerId
@@ -90,7 +90,7 @@ async def test_a_disk_of_a_release_without_marks_tells_by_its_ledgers(place: Pla
     assert await add(node, newer) is Status.OK
     await place.nodes.pop().stop()
     cookie, _ = await place.bookies.get_cookie(BOOKIE)
-    place.disk.files.pop(TOLD_NAME)
+    place.disk.files.pop(REPORTED_MARK_NAME)
 
     await set_back(place, {**backup, paths.bookie_cookie(BOOKIE): cookie})
     node = await place.node()
@@ -150,7 +150,7 @@ async def test_a_replica_that_lags_behind_is_no_restoration(
 ) -> None:
     await allocate(place, 1)
     node = await place.node()
-    await node._restore_detector.tell()
+    await node._restore_detector.report()
     behind: dict[str, Record] = {paths.NEXT_LEDGER: await place.session.get(paths.NEXT_LEDGER)}
     (newer,) = await allocate(place, 1)
     get, put = place.session.get, place.session.put
@@ -174,7 +174,7 @@ async def test_metadata_set_back_under_a_running_bookie_delete_nothing(place: Pl
     node = await place.node()
     (newer,) = await allocate(place, 1)
     assert await add(node, newer) is Status.OK
-    await node._restore_detector.tell()
+    await node._restore_detector.report()
     counter = await place.session.get(paths.NEXT_LEDGER)
     await place.session.put(paths.NEXT_LEDGER, b'{"next":0,"v":1}', counter.version)
 

@@ -9,11 +9,11 @@ from bookie.index import IndexBatch
 from ledger.wire import Status
 from magnetar.errors import StorageError
 from magnetar.ids import EntryId, LedgerId
-from tests.bookie.house import LEDGER, LIMITS, House, house, request
+from tests.bookie.harness import LEDGER, LIMITS, Harness, harness, request
 
 
 async def test_what_was_added_is_read_back_in_ranges() -> None:
-    async with house() as it:
+    async with harness() as it:
         await it.fill(10)
         reply = await it.read(3, 4)
         assert reply.status is Status.OK
@@ -25,7 +25,7 @@ async def test_what_was_added_is_read_back_in_ranges() -> None:
 
 
 async def test_a_gap_ends_the_range_and_bytes_limit_it() -> None:
-    async with house() as it:
+    async with harness() as it:
         await it.fill(3)
         await it.fill(3, first=5)
         assert len((await it.read(0, 100)).entries) == 3
@@ -34,7 +34,7 @@ async def test_a_gap_ends_the_range_and_bytes_limit_it() -> None:
 
 
 async def test_R4_no_acknowledgement_before_the_sync() -> None:
-    async with house() as it:
+    async with harness() as it:
         it.disk.gate.clear()
         future = it.add_nowait(request(0))
         for _ in range(20):
@@ -45,7 +45,7 @@ async def test_R4_no_acknowledgement_before_the_sync() -> None:
 
 
 async def test_adds_during_a_sync_share_the_next_commit() -> None:
-    async with house() as it:
+    async with harness() as it:
         it.disk.gate.clear()
         first = it.add_nowait(request(0))
         await asyncio.sleep(0)
@@ -58,7 +58,7 @@ async def test_adds_during_a_sync_share_the_next_commit() -> None:
 
 
 async def test_reads_see_what_is_logged_and_not_yet_indexed() -> None:
-    async with house() as it:
+    async with harness() as it:
         future = it.add_nowait(request(0))
         answers: list[int] = []
         future.add_done_callback(lambda _: answers.append(it.storage.indexer.waiting_bytes))
@@ -68,14 +68,14 @@ async def test_reads_see_what_is_logged_and_not_yet_indexed() -> None:
 
 
 async def test_a_bad_digest_is_a_bad_request() -> None:
-    async with house() as it:
+    async with harness() as it:
         bad = dataclasses.replace(request(0), digest=1)
         assert await it.add(bad) is Status.BAD_REQUEST
         assert (await it.read(0)).status is Status.NO_LEDGER
 
 
 async def test_adding_again_with_the_same_body_is_ok_whatever_the_lac() -> None:
-    async with house() as it:
+    async with harness() as it:
         body = b"x" * 100
         assert await it.add(request(5, body, lac=1)) is Status.OK
         assert await it.add(request(5, body, lac=4)) is Status.OK
@@ -88,7 +88,7 @@ async def test_adding_again_with_the_same_body_is_ok_whatever_the_lac() -> None:
 
 async def test_I3_another_body_is_a_conflict_pending_cached_or_stored() -> None:
     limits = dataclasses.replace(LIMITS, cache_bytes=0)
-    async with house(limits) as it:
+    async with harness(limits) as it:
         it.disk.gate.clear()
         first = it.add_nowait(request(0, b"one"))
         assert await it.add(request(0, b"two")) is Status.BODY_CONFLICT
@@ -100,7 +100,7 @@ async def test_I3_another_body_is_a_conflict_pending_cached_or_stored() -> None:
 
 
 async def test_R9_a_fence_refuses_adds_from_its_arrival_and_answers_after_its_commit() -> None:
-    async with house() as it:
+    async with harness() as it:
         await it.fill(2)
         it.disk.gate.clear()
         fencing = asyncio.create_task(it.read_lac(fence=True))
@@ -115,21 +115,21 @@ async def test_R9_a_fence_refuses_adds_from_its_arrival_and_answers_after_its_co
 
 
 async def test_R9_recovery_adds_pass_a_fence() -> None:
-    async with house() as it:
+    async with harness() as it:
         await it.read(0, fence=True)
         assert await it.add(request(0)) is Status.FENCED
         assert await it.add(request(0, recovery=True)) is Status.OK
 
 
 async def test_R9_fencing_a_ledger_never_seen_holds() -> None:
-    async with house() as it:
+    async with harness() as it:
         assert (await it.read(0, fence=True)).status is Status.NO_ENTRY
         await it.crash()
         assert await it.add(request(0)) is Status.FENCED
 
 
 async def test_I12_an_add_under_way_is_settled_before_a_fenced_read_says_no() -> None:
-    async with house() as it:
+    async with harness() as it:
         it.disk.gate.clear()
         adding = it.add_nowait(request(0))
         reading = asyncio.create_task(it.read(0, fence=True))
@@ -141,7 +141,7 @@ async def test_I12_an_add_under_way_is_settled_before_a_fenced_read_says_no() ->
 
 
 async def test_I12_a_recovery_add_under_way_is_settled_too() -> None:
-    async with house() as it:
+    async with harness() as it:
         await it.read(0, fence=True)
         it.disk.gate.clear()
         adding = it.add_nowait(request(0, recovery=True))
@@ -154,7 +154,7 @@ async def test_I12_a_recovery_add_under_way_is_settled_too() -> None:
 
 
 async def test_I13_a_fence_survives_restarts_and_the_loss_of_the_index() -> None:
-    async with house() as it:
+    async with harness() as it:
         await it.fill(1)
         await it.read_lac(fence=True)
         for kept in (None, 0, -1):
@@ -164,7 +164,7 @@ async def test_I13_a_fence_survives_restarts_and_the_loss_of_the_index() -> None
 
 
 async def test_a_fence_that_is_not_durable_is_answered_unknown() -> None:
-    async with house() as it:
+    async with harness() as it:
         it.disk.gate.clear()
         fencing = asyncio.create_task(it.read(0, fence=True))
         await asyncio.sleep(0)
@@ -176,7 +176,7 @@ async def test_a_fence_that_is_not_durable_is_answered_unknown() -> None:
 
 async def test_too_much_pending_is_overloaded() -> None:
     limits = dataclasses.replace(LIMITS, max_pending_bytes=1000)
-    async with house(limits) as it:
+    async with harness(limits) as it:
         it.disk.gate.clear()
         first = it.add_nowait(request(0, bytes(900)))
         assert await it.add(request(1, bytes(200))) is Status.OVERLOADED
@@ -186,7 +186,7 @@ async def test_too_much_pending_is_overloaded() -> None:
 
 
 async def test_a_memoryview_body_is_copied() -> None:
-    async with house() as it:
+    async with harness() as it:
         buffer = bytearray(b"before")
         add = dataclasses.replace(request(0, b"before"), body=memoryview(buffer))
         future = it.add_nowait(add)
@@ -197,7 +197,7 @@ async def test_a_memoryview_body_is_copied() -> None:
 
 async def test_the_cache_is_bounded_and_cold_reads_are_right() -> None:
     limits = dataclasses.replace(LIMITS, cache_bytes=2000)
-    async with house(limits) as it:
+    async with harness(limits) as it:
         await it.fill(500)
         await it.indexed()
         assert it.storage.indexer.cached_bytes <= 2000
@@ -205,11 +205,11 @@ async def test_the_cache_is_bounded_and_cold_reads_are_right() -> None:
 
 
 async def test_an_index_that_cannot_be_written_loses_nothing() -> None:
-    async with house() as it:
+    async with harness() as it:
         real = it.index.write
 
         def fail(batch: IndexBatch) -> None:
-            raise StorageError("no room for the index")
+            raise StorageError("no space for the index")
 
         it.index.write = fail  # type: ignore[method-assign]
         assert await it.add(request(0)) is Status.OK
@@ -224,7 +224,7 @@ async def test_an_index_that_cannot_be_written_loses_nothing() -> None:
 
 async def test_files_are_rolled_and_read_across() -> None:
     limits = dataclasses.replace(LIMITS, file_bytes=2000, cache_bytes=0)
-    async with house(limits) as it:
+    async with harness(limits) as it:
         for start in range(0, 200, 10):
             await it.fill(10, first=start)
         await it.indexed()
@@ -235,7 +235,7 @@ async def test_files_are_rolled_and_read_across() -> None:
 
 
 async def test_stop_and_start_keep_everything() -> None:
-    it = House()
+    it = Harness()
     await it.storage.start()
     await it.fill(20)
     await it.storage.stop()
@@ -248,7 +248,7 @@ async def test_stop_and_start_keep_everything() -> None:
 
 
 async def test_stopping_answers_what_was_accepted() -> None:
-    it = House()
+    it = Harness()
     await it.storage.start()
     futures = [it.add_nowait(request(entry)) for entry in range(5)]
     await it.storage.stop()
@@ -259,7 +259,7 @@ async def test_R9_a_fence_is_not_forgotten_when_its_ledger_leaves_memory_before_
     None
 ):
     limits = dataclasses.replace(LIMITS, max_ledgers_in_memory=2, cache_bytes=0)
-    async with house(limits) as it:
+    async with harness(limits) as it:
         await it.fill(1)
         await it.indexed()
         it.storage.indexer._scheduled = True  # the index is busy with something else

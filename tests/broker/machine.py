@@ -19,7 +19,7 @@ from magnetar.runtime.tls import Tls, TlsSettings
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
 from tenants.policies import TopicPolicies
-from tests.bookie.house import LIMITS
+from tests.bookie.harness import LIMITS
 from tests.bookie.memory_disk import MemoryDisk
 from tests.sim.memory_index import MemoryIndex
 

@@ -22,7 +22,7 @@ from metadata.cluster import initialize_cluster, read_cluster
 from metadata.embedded.store import EmbeddedStore
 from metadata.served.client import MetadataServer
 from tenants.policies import TopicPolicies
-from tests.bookie.house import LIMITS
+from tests.bookie.harness import LIMITS
 from tests.bookie.memory_disk import MemoryDisk
 from tests.sim.memory_index import MemoryIndex
 

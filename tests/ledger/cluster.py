@@ -120,7 +120,7 @@ async def until(holds: Callable[[], bool]) -> None:
 
 
 class Results:
-    """Collects what callbacks are told."""
+    """Collects the results that callbacks receive."""
 
     def __init__(self) -> None:
         self.all: list[Position | EntryId | LedgerError] = []

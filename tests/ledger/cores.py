@@ -54,7 +54,7 @@ def stored(entry_id: int, body: bytes = b"x", lac: int = -1) -> StoredEntry:
 
 
 class WriterRun:
-    """A writer with its effects collected; slots answer for a generation as told."""
+    """A writer with its effects collected; slots answer for the given generation."""
 
     def __init__(self, core: LedgerWriter) -> None:
         self.core = core

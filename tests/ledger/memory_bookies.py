@@ -1,4 +1,4 @@
-"""Bookies in memory that honour fencing and certainty, and do as they are told.
+"""Bookies in memory that honour fencing and certainty, with faults that a test controls.
 
 `test_memory_bookies.py` holds them to the rules a real bookie keeps. Replies come through the
 event loop, in the order of the calls, unless a bookie is held or down.

@@ -48,7 +48,7 @@ def test_coverage_leaves_no_write_set_an_ack_quorum(sizes: Quorums, data: st.Dat
     answered = data.draw(st.sets(st.integers(0, sizes.ensemble_size - 1)))
     coverage = QuorumCoverage(sizes)
     for slot in sorted(answered):
-        coverage.answered(slot)
+        coverage.add_response(slot)
     silent_quorum_possible = any(
         len(set(write_set(EntryId(entry), sizes.ensemble_size, sizes.write_quorum)) - answered)
         >= sizes.ack_quorum
@@ -60,9 +60,9 @@ def test_coverage_leaves_no_write_set_an_ack_quorum(sizes: Quorums, data: st.Dat
 def test_coverage_of_three_needs_two() -> None:
     for pair in combinations(range(3), 2):
         coverage = QuorumCoverage(Quorums(3, 3, 2))
-        coverage.answered(pair[0])
+        coverage.add_response(pair[0])
         assert not coverage.covered
-        coverage.answered(pair[1])
+        coverage.add_response(pair[1])
         assert coverage.covered
 
 

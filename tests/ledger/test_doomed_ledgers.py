@@ -40,7 +40,7 @@ async def test_a_trim_whose_deletions_failed_is_finished_by_the_next_owner() -> 
         assert log.record.doomed_ledgers == log.doomed_ledgers == tuple(ledgers[:2])
         assert await names_of(made) == ledgers
         new, _ = await made.open_log("b2", seed=2)
-        await new.tidy()
+        await new.maintain()
         assert new.doomed_ledgers == ()
         assert await names_of(made) == ledgers[2:]
 
@@ -56,7 +56,7 @@ async def test_a_deletion_that_failed_is_tried_again_by_the_same_owner() -> None
         await log.trim(Position(first, EntryId(2)))
         log._ledgers.delete = delete  # type: ignore[method-assign]
 
-        await log.tidy()
+        await log.maintain()
 
         assert first not in await names_of(made)
         await append(log, b"and so on")  # opens a ledger, and so writes the record
@@ -77,7 +77,7 @@ async def test_a_replaced_state_ledger_is_doomed_before_it_is_deleted() -> None:
 
         assert log.record.doomed_ledgers == (old,)
         new, _ = await made.open_log("b2", seed=2)
-        await new.tidy()
+        await new.maintain()
         assert old not in await names_of(made)
         assert await new.state.replay() == [b"snapshot"]
 

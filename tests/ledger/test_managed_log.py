@@ -181,7 +181,7 @@ async def test_an_empty_ledger_is_dropped_at_takeover() -> None:
             made.bookies[name].held = False
         new, _ = await made.open_log("b2", seed=2)
         assert new.record.ledgers == () and new.record.last_ledger_id == empty
-        await new.tidy()
+        await new.maintain()
         with pytest.raises(LedgerNotFound):
             await made.ledgers.get(empty)
 
@@ -475,21 +475,21 @@ async def test_giving_up_from_within_an_answer_tells_every_append_once() -> None
         log, _ = await made.open_log()
         await append(log, b"first")
         await made.open_log("b2", seed=2)
-        told: list[int] = []
+        notified: list[int] = []
 
         def give_up(number: int) -> Callable[[Position | LedgerError], None]:
             def done(result: Position | LedgerError) -> None:
                 assert isinstance(result, LedgerFenced)
-                told.append(number)
+                notified.append(number)
                 log.abandon("the topic failed")
 
             return done
 
         for number in range(4):
             log.append(b"late", give_up(number))
-        await until(lambda: len(told) == 4)
+        await until(lambda: len(notified) == 4)
 
-        assert told == [0, 1, 2, 3]
+        assert notified == [0, 1, 2, 3]
 
 
 async def test_a_full_cluster_lets_a_consumed_ledger_go_and_then_takes_what_waited() -> None:

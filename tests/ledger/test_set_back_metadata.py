@@ -157,7 +157,7 @@ async def test_a_ledger_that_has_its_own_metadata_is_neither_adopted_nor_disowne
 
         with pytest.raises(AlreadyExists):
             await made.store.adopt(writer.ledger_id, THREE)
-        await made.store.disown(writer.ledger_id)
+        await made.store.undo_adoption(writer.ledger_id)
 
         await fill(writer, 1, start=3)
         assert await made.store.exists(writer.ledger_id)

@@ -106,7 +106,7 @@ async def test_a_fenced_delta_is_an_error() -> None:
 async def test_closing_does_not_wait_for_ever_for_a_snapshot_without_bookies(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("ledger.chain.CLOSE_PATIENCE_S", 0.05)
+    monkeypatch.setattr("ledger.chain.CLOSE_TIMEOUT_S", 0.05)
     async with cluster("k1", "k2", "k3") as made:
         await made.create_topic()
         log, _ = await made.open_log()

@@ -31,7 +31,7 @@ from metadata.cluster import initialize_cluster
 from metadata.embedded.store import Batch, EmbeddedSession, EmbeddedStore, StoredState
 from metadata.tree import Node
 from tenants.policies import TopicPolicies
-from tests.bookie.house import LIMITS as BOOKIE_LIMITS
+from tests.bookie.harness import LIMITS as BOOKIE_LIMITS
 from tests.bookie.memory_disk import MemoryDisk
 from tests.lifecycle.verdict import PATIENCE_S
 from tests.sim.memory_index import MemoryIndex

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Any
 
-from bookie.restore_detector import TOLD_NAME
+from bookie.restore_detector import REPORTED_MARK_NAME
 from metadata.bookie_marks import decode_mark
 from metadata.paths import bookie_mark
 from tests.sim.disk_faults import LOOK_AGAIN_S, Undo, nothing
@@ -99,7 +99,7 @@ class MetadataFaults:
         """Whether every disk remembers more than the backup has. What bookies told since they last
         remembered it, nobody could miss."""
         for bookie in self._world.bookies:
-            remembered = bookie.machine.files.get(TOLD_NAME)
+            remembered = bookie.machine.files.get(REPORTED_MARK_NAME)
             recorded = backup.nodes.get(bookie_mark(bookie.name))
             if remembered is None or recorded is None:
                 return False

@@ -259,7 +259,11 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "mark_not_compared",
         "R17: a disk that was set back to an earlier moment denies what it acknowledged since",
-        ("bookie/replay.py", "        return self.end < self.promised\n", "        return False\n"),
+        (
+            "bookie/replay.py",
+            "        return self.end < self.reported_mark\n",
+            "        return False\n",
+        ),
     ),
     _mutant(
         "garbage_of_restored_metadata",
@@ -307,7 +311,7 @@ CATALOG: tuple[Mutant, ...] = (
         "R19: one read that finds no ledger is enough to delete its data",
         (
             "bookie/garbage.py",
-            "            if asked_s - since_s >= self._absent_for_s:\n",
+            "            if requested_s - since_s >= self._absent_for_s:\n",
             "            if since_s >= 0:\n",
         ),
         ("bookie/node.py", "        await self._restore_detector.check(ledger_id + 1)\n", ""),
@@ -712,9 +716,9 @@ CATALOG: tuple[Mutant, ...] = (
         "M16: the successor misses the state that was written after it read ahead",
         (
             "ledger/state_log.py",
-            "            await _read_on(reader, read)\n",
+            "            await _read_remaining(reader, read)\n",
             "            if reader.ledger_id not in read:\n"
-            "                await _read_on(reader, read)\n",
+            "                await _read_remaining(reader, read)\n",
         ),
         workload="cluster",
     ),

@@ -17,7 +17,7 @@ from ledger.repair.copying import RepairIncomplete
 from ledger.repair.roster import Roster
 from metadata.restorations import Restorations
 from metadata.unclaimed_ledgers import UnclaimedLedgers
-from tests.bookie.house import house, request
+from tests.bookie.harness import harness, request
 from tests.ledger.cluster import cluster
 from tests.ledger.repairing import entries_on, repair_parts, written
 
@@ -35,7 +35,7 @@ async def parts(world):
 
 @pytest.fixture
 async def bookie():
-    async with house() as made:
+    async with harness() as made:
         yield made
 
 
@@ -59,11 +59,11 @@ async def test_an_entry_without_a_copy_keeps_the_limbo_until_it_is_given_up(worl
         del entries_on(world, name, ledger)[4]
     states, repair = await in_limbo(bookie, parts)
 
-    await repair.turn()
+    await repair.run_once()
     assert states.node_state.in_limbo
     await states.accept_loss("all copies lost", ledger.ledger_id)
     await parts.clock.sleep(60)
-    await repair.turn()
+    await repair.run_once()
 
     assert not states.node_state.in_limbo
 
@@ -75,12 +75,12 @@ async def test_after_restored_metadata_limbo_waits_for_every_report(world, parts
 
     for name in "abc":
         with pytest.raises(RepairIncomplete, match=f"bookie {name} has not reported"):
-            await repair.turn()
+            await repair.run_once()
         await Rejoining(name, bookie.storage, parts).report_unclaimed()
     with pytest.raises(RepairIncomplete, match="adopt or drop"):
-        await repair.turn()
+        await repair.run_once()
     await UnclaimedLedgers(world.session).drop(7)
-    await repair.turn()
+    await repair.run_once()
 
     assert not states.node_state.in_limbo
 
@@ -105,7 +105,9 @@ async def test_an_audit_restores_what_a_running_bookie_missed_before_the_close(
         del entries_on(world, "a", ledger)[entry]
     await world.store.recover(ledger.ledger_id)
 
-    await Auditor(auditor_of(ledger.ledger_id, parts.roster.now()), parts, RepairStatus()).turn()
+    await Auditor(
+        auditor_of(ledger.ledger_id, parts.roster.now()), parts, RepairStatus()
+    ).run_once()
 
     assert len(entries_on(world, "a", ledger)) == 10
 
@@ -117,7 +119,7 @@ async def test_a_scrub_resumes_where_the_last_process_stopped(world, parts, book
     position = b'{"v":1,"started_ms":1,"next_ledger":%d}' % ledgers[1].ledger_id
     await bookie.disk.replace(POSITION_NAME, position)
 
-    await Scrubber("a", bookie.storage, None, parts, RepairStatus()).turn()
+    await Scrubber("a", bookie.storage, None, parts, RepairStatus()).run_once()
 
     assert [len(entries_on(world, "a", ledger)) for ledger in ledgers] == [9, 10]
 

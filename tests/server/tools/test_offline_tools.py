@@ -15,7 +15,7 @@ from metadata.embedded.store import EmbeddedStore
 from server.tools.export_file import read_export, write_export
 from server.tools.log_scan import scan_folder
 from server.tools.metadata_transfer import export_nodes, import_nodes
-from tests.bookie.house import house
+from tests.bookie.harness import harness
 from tests.ledger.cluster import cluster
 
 GOLDEN = Path(__file__).parents[1] / "golden/export.v1.json"
@@ -24,7 +24,7 @@ NODES = {"/a": b"", "/a/text": '{"name":"Zürich"}'.encode(), "/a/bytes": b"\x00
 
 @pytest.fixture
 async def logs(tmp_path):
-    async with house() as bookie:
+    async with harness() as bookie:
         await bookie.fill(5)
         await bookie.read(0, fence=True)
         await bookie.crash()

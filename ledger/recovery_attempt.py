@@ -30,15 +30,15 @@ class RecoveryAttempt:
         records: LedgerRecords,
         health: BookieHealth,
         placement: Placement,
-        everyone: Callable[[LedgerMetadata], Awaitable[tuple[BookieId, ...]]],
+        bookies_to_search: Callable[[LedgerMetadata], Awaitable[tuple[BookieId, ...]]],
     ) -> None:
-        """`everyone`: all bookies, for a ledger of which the metadata may have forgotten
+        """`all_bookies`: all bookies, for a ledger of which the metadata may have forgotten
         ensembles."""
         self._client = client
         self._records = records
         self._health = health
         self._placement = placement
-        self._everyone = everyone
+        self._bookies_to_search = bookies_to_search
         self._tasks: list[asyncio.Task[None]] = []
         self._events: asyncio.Queue[Callable[[], Effects]] = asyncio.Queue()
 
@@ -46,15 +46,17 @@ class RecoveryAttempt:
         """The closed record; raises RecoveryAborted, LedgerNotFound, SessionExpired."""
         metadata, version = await self._records.read(ledger_id)
         usable = self._health.usable(state=metadata.is_state)
-        everyone = () if metadata.state is LedgerState.CLOSED else await self._everyone(metadata)
-        if everyone:
+        all_bookies = (
+            () if metadata.state is LedgerState.CLOSED else await self._bookies_to_search(metadata)
+        )
+        if all_bookies:
             _log.warning(
                 "the metadata were set back since ledger %d was made, so all bookies that may have"
                 " it are asked: %s",
                 ledger_id,
-                ", ".join(everyone),
+                ", ".join(all_bookies),
             )
-        core = LedgerRecovery(metadata, version, self._placement, usable, everyone)
+        core = LedgerRecovery(metadata, version, self._placement, usable, all_bookies)
         self._events.put_nowait(core.begin)
         try:
             while True:
@@ -74,7 +76,11 @@ class RecoveryAttempt:
 
     async def _write(self, core: LedgerRecovery, effect: WriteMetadata) -> None:
         ends = effect.metadata.state is LedgerState.CLOSED
-        if ends and not core.asks_everyone and await self._everyone(effect.metadata):
+        if (
+            ends
+            and not core.searches_all_bookies
+            and await self._bookies_to_search(effect.metadata)
+        ):
             # Bookies notice it before they answer, perhaps only after this recovery started.
             raise RecoveryAborted("restored metadata was noticed meanwhile")
         outcome = await self._records.write(effect.metadata, effect.version)

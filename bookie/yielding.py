@@ -10,7 +10,7 @@ from magnetar.runtime.clock import yield_to_loop
 T = TypeVar("T")
 
 
-async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
+async def with_yields(items: Iterable[T]) -> AsyncIterator[T]:
     """The same items, with regular pauses for other tasks: there may be very many."""
     for number, item in enumerate(items, 1):
         yield item

@@ -37,7 +37,7 @@ def request(
     return AddRequest.make(LedgerId(ledger), EntryId(entry), EntryId(lac), content, recovery)
 
 
-class House:
+class Harness:
     """A bookie's storage with its disk and index."""
 
     def __init__(self, limits: BookieLimits = LIMITS, disk: MemoryDisk | None = None) -> None:
@@ -121,11 +121,11 @@ class House:
 
 
 @asynccontextmanager
-async def house(
+async def harness(
     limits: BookieLimits = LIMITS, disk: MemoryDisk | None = None
-) -> AsyncIterator[House]:
+) -> AsyncIterator[Harness]:
     """A started house, stopped at the end."""
-    made = House(limits, disk)
+    made = Harness(limits, disk)
     await made.storage.start()
     try:
         yield made

@@ -6,13 +6,13 @@ import asyncio
 
 from ledger.bookie_client import BookieClient
 from ledger.health import BookieHealth
-from ledger.reader import Ask, RangeRead
+from ledger.reader import RangeRead, RunRead
 from ledger.wire import ReadReply, Status, StoredEntry
 from magnetar.ids import EntryId
 from metadata.ledgers import LedgerMetadata
 
 
-class RangeReading:
+class RangeReader:
     """Runs range reads with a client, and remembers which bookies did not answer."""
 
     def __init__(self, client: BookieClient, health: BookieHealth) -> None:
@@ -31,32 +31,32 @@ class RangeReading:
         core = RangeRead(
             metadata, first_entry, last_entry, max_entries, max_bytes, self._health.suspects()
         )
-        asks = core.begin()
-        if len(asks) == 1:
-            while asks:
-                asks = core.on_reply(asks[0].run, await self._ask(asks[0]))
+        run_reads = core.begin()
+        if len(run_reads) == 1:
+            while run_reads:
+                run_reads = core.on_reply(run_reads[0].run, await self._send(run_reads[0]))
             if core.finished:
                 return core.result()
-        return await self._read_parallel(core, asks)
+        return await self._read_parallel(core, run_reads)
 
-    async def _read_parallel(self, core: RangeRead, asks: list[Ask]) -> list[StoredEntry]:
+    async def _read_parallel(self, core: RangeRead, run_reads: list[RunRead]) -> list[StoredEntry]:
         replies: asyncio.Queue[tuple[int, ReadReply]] = asyncio.Queue()
 
-        async def ask_one(ask: Ask) -> None:
-            replies.put_nowait((ask.run, await self._ask(ask)))
+        async def send_one(run_read: RunRead) -> None:
+            replies.put_nowait((run_read.run, await self._send(run_read)))
 
-        tasks = [asyncio.create_task(ask_one(ask)) for ask in asks]
+        tasks = [asyncio.create_task(send_one(run_read)) for run_read in run_reads]
         try:
             while not core.finished:
-                for ask in core.on_reply(*await replies.get()):
-                    tasks.append(asyncio.create_task(ask_one(ask)))
+                for run_read in core.on_reply(*await replies.get()):
+                    tasks.append(asyncio.create_task(send_one(run_read)))
         finally:
             for task in tasks:
                 task.cancel()
         return core.result()
 
-    async def _ask(self, ask: Ask) -> ReadReply:
-        reply = await self._client.read(ask.bookie, ask.request)
+    async def _send(self, run_read: RunRead) -> ReadReply:
+        reply = await self._client.read(run_read.bookie, run_read.request)
         if reply.status is Status.UNKNOWN and not reply.entries:
-            self._health.suspect(ask.bookie)
+            self._health.suspect(run_read.bookie)
         return reply
