@@ -200,9 +200,9 @@ class Indexer:
             self._since_flush_bytes = 0
             self._index.flush_soon()
 
-    def evict(self, keep_bytes: int) -> None:
+    def evict(self, trim_to_bytes: int) -> None:
         """Shrink the cache of the newest entries."""
-        while self._cached and self.cached_bytes > keep_bytes:
+        while self._cached and self.cached_bytes > trim_to_bytes:
             record = self._cached.popleft()
             self.cached_bytes -= len(record.body)
             ledger = self._table.loaded(record.ledger_id)

@@ -78,7 +78,7 @@ from broker.peers.directory import PeerDirectory
 from broker.peers.sharing import Sharing
 from broker.publishing.producer_session import ProducerSession
 from broker.publishing.publishing import TopicCounters
-from broker.pulling.pull_sessions import Answer
+from broker.pulling.pull_sessions import PullResult
 from broker.replication.link import Link
 from broker.replication.replica import Site
 from broker.request_limits import check_consumer_name
@@ -579,13 +579,13 @@ class Broker:
 
     async def receive(
         self, principal: Principal, opening: OpenConsumer, asked: PullRequest
-    ) -> Answer:
+    ) -> PullResult:
         """Messages for a client that asks call by call; see PullSessions.receive."""
         name, opening = await self._may_consume(principal, opening)
         opened = await self._open(name)
         existing = opened.subscription_named(opening.subscription, opening.consumer_name)
         if asked.subscribe_only and existing is not None:
-            return Answer(None, [], False)
+            return PullResult(None, [], False)
         opening = await self.topic_subscriptions.admit(opened, opening)
         return await self._admissions.during(
             principal,

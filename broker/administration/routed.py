@@ -14,7 +14,7 @@ from broker.administration.routed_schedule import RoutedSchedule
 from broker.administration.routed_subscriptions import RoutedSubscriptions
 from broker.administration.routing import Routing
 from broker.administration.subscribing import Subscribing
-from broker.schedule.remaining import in_the_way
+from broker.schedule.remaining import delayed_messages_error
 from magnetar.admin.topic_values import SpaceReport, StoredMessage, TopicInfo, TopicPage, TopicStats
 from magnetar.errors import InvalidArgument, ResourceInUse
 from magnetar.message_id import MessageId
@@ -104,7 +104,9 @@ class RoutedTopics:
         if len(await self._routing.names(topic)) > 1:
             stats = await self.stats(topic)
             if stats.scheduled_messages:
-                raise in_the_way(stats.topic, stats.scheduled_messages, "terminate it after that")
+                raise delayed_messages_error(
+                    stats.topic, stats.scheduled_messages, "terminate it after that"
+                )
         found = await self._routing.at_all_partitions(
             topic, lambda owner, name: owner.topics.terminate(name)
         )
@@ -200,7 +202,7 @@ def _refuse_if_used(stats: TopicStats) -> None:
             f" {stats.subscriptions[0].name!r}; delete them, or delete the topic by force"
         )
     if stats.scheduled_messages:
-        raise in_the_way(stats.topic, stats.scheduled_messages, "delete by force")
+        raise delayed_messages_error(stats.topic, stats.scheduled_messages, "delete by force")
 
 
 class RoutedMessages:

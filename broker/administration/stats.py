@@ -8,7 +8,7 @@ from broker.administration.merging import group_of_members
 from broker.api import SubscriptionKind
 from broker.state.subscription_name import group_of
 from broker.subscriptions.subscription import Subscription
-from broker.subscriptions.subscription_report import snapshot_of, some_of
+from broker.subscriptions.subscription_report import abbreviate_names, snapshot_of
 from broker.topic import space_report
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import (
@@ -159,7 +159,8 @@ def _throttled(topic: Topic, now_s: float) -> Iterator[Blocked]:
     if held := topic.subscribe_rate.held(now_s):
         yield Blocked(
             "subscribe_rate",
-            f"each consumer is limited to {topic.subscribe_rate}; waiting: {some_of(held)}",
+            f"each consumer is limited to {topic.subscribe_rate}; waiting:"
+            f" {abbreviate_names(held)}",
         )
 
 

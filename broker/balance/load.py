@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from broker.settings import KIB, BalanceLimits
-from broker.state.producer_access import Seat
+from broker.state.producer_access import AccessState
 from broker.topic.topic import Topic
 from magnetar.admin.values import BrokerLoad, TopicLoad
 from magnetar.runtime.clock import Clock, yield_to_loop
@@ -57,6 +57,6 @@ def _moves_without_loss(topic: Topic) -> bool:
     """Non-persistent topics and non-durable subscriptions exist only in their owner's memory. So
     does the precedence of shared producers over one that waits for exclusive access."""
     state = topic.state
-    if state.access.waiting and state.access.seat is Seat.SHARED:
+    if state.access.waiting and state.access.state is AccessState.SHARED:
         return False
     return topic.memory is None and all(one.durable for one in state.subscriptions.values())

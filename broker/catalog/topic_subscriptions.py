@@ -96,7 +96,9 @@ class TopicSubscriptions:
         lasting = name.persistent and request.durable and request.subscription
         if name.partition < 0 or not lasting or self.subscribe is None or not self.supported:
             return request
-        own_name = broadcast_groups.named(request, topic.state.subscriptions).subscription
+        own_name = broadcast_groups.with_internal_name(
+            request, topic.state.subscriptions
+        ).subscription
         found = topic.state.subscriptions.get(own_name)
         if found is not None and not found.deleted:
             if request.joining is Joining.RECONNECTING:

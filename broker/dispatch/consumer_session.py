@@ -74,7 +74,7 @@ class ConsumerHost(Protocol):
     def detach(self, session: ConsumerSession) -> None:
         """Remove a consumer that will not reconnect."""
 
-    def cut(self, session: ConsumerSession) -> None:
+    def connection_lost(self, session: ConsumerSession) -> None:
         """Handle a consumer's broken connection."""
 
 
@@ -98,6 +98,7 @@ class ConsumerSession:
         "closed",
         "consumer_id",
         "delivered_messages",
+        "end_notified",
         "exact",
         "held",
         "lost_access",
@@ -105,10 +106,9 @@ class ConsumerSession:
         "name",
         "parked",
         "permits",
+        "reports_begun",
         "return_token",
         "skipped_messages",
-        "tells_beginnings",
-        "told_end",
         "unacknowledged",
     )
 
@@ -141,7 +141,7 @@ class ConsumerSession:
         """Number of its unacknowledged messages, whose entries are in `held`. Both are maintained
         by `broker.dispatch.in_flight`."""
         self.held: dict[tuple[int, int], None] = {}
-        self.tells_beginnings = False
+        self.reports_begun = False
         """See `OpenConsumer`. Such a consumer may reconnect with its `return_token`."""
         self.return_token = ""
         self.lost_access = False
@@ -149,10 +149,10 @@ class ConsumerSession:
         self.begun: dict[tuple[int, int], int] = {}
         """By entry, the messages that the client reported as handed to its application."""
         self.parked = False
-        """Whether it left the rotation for lack of room; set by `broker.dispatch.choice`."""
+        """Whether it left the rotation for lack of room; set by `broker.dispatch.picker`."""
         self.skipped_messages = self.missed_messages = 0
         """If it created its subscription: the stored messages before the start."""
-        self.told_end = False
+        self.end_notified = False
         self.closed = False
 
     @property
@@ -272,33 +272,35 @@ class ConsumerSession:
             outgoing, self._outgoing, self._outgoing_bytes = self._outgoing, [], 0
             self._deliver(outgoing)
 
-    def tell(self, event: Notification) -> None:
+    def notify(self, event: Notification) -> None:
         """Send an event, after all earlier deliveries."""
         if not self.closed:
             self.flush()
             self._on_event(event)
 
-    def close(self, in_hand: Sequence[MessagePosition] = ()) -> None:
+    def close(self, in_progress: Sequence[MessagePosition] = ()) -> None:
         """Close at the client's request; unacknowledged messages are redelivered. With
-        `tells_beginnings`, only those `in_hand` count as delivered."""
+        `reports_begun`, only those `in_progress` count as delivered."""
         if not self.closed:
             self.closed = True
             self._outgoing.clear()
-            if self.tells_beginnings:
-                self._subscription.dispatcher.returns.take_back_unused(self, in_hand_of(in_hand))
+            if self.reports_begun:
+                self._subscription.dispatcher.outcomes.take_back_unused(
+                    self, in_hand_of(in_progress)
+                )
             self._subscription.detach(self)
 
-    def cut(self) -> None:
+    def connection_lost(self) -> None:
         """Handle a broken connection: the client may have crashed, or may reconnect."""
         if not self.closed:
             self.closed = True
             self._outgoing.clear()
-            self._subscription.cut(self)
+            self._subscription.connection_lost(self)
 
     def replaced(self) -> None:
         """End this session, because the client reconnected before its loss was noticed."""
         if not self.closed:
-            self.cut()
+            self.connection_lost()
             self._ended(ConnectionFailed("the consumer reconnected"))
 
     def end(self, error: MagnetarError) -> None:
@@ -308,7 +310,7 @@ class ConsumerSession:
             self._outgoing.clear()
             self.lost_access = isinstance(error, CredentialsEnded | Unauthorized)
             if isinstance(error, CredentialsEnded):
-                self._subscription.cut(self)
+                self._subscription.connection_lost(self)
             else:
                 self._subscription.detach(self)
             self._ended(error)

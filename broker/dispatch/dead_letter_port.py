@@ -12,7 +12,7 @@ from magnetar.errors import MagnetarError
 class DeadLetters(Protocol):
     """Puts messages into the dead-letter topic of their subscription, and acknowledges them."""
 
-    def give(
+    def forward(
         self,
         subscription: str,
         entry: StoredEntry,

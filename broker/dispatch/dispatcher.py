@@ -11,15 +11,15 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from broker.api import HeldUp
-from broker.dispatch.bodies import Bodies
-from broker.dispatch.choice import choice_of
 from broker.dispatch.consumer_session import ConsumerSession
+from broker.dispatch.entry_cache import EntryCache
 from broker.dispatch.in_flight import InFlightEntries, InFlightEntry, Key, Part
 from broker.dispatch.key_order import KeyOrder
 from broker.dispatch.mode import Mode
 from broker.dispatch.ordered_turn import OrderedTurn
+from broker.dispatch.outcomes import Order, OutcomeHandler, OutcomeHost
+from broker.dispatch.picker import picker_for
 from broker.dispatch.plain_turn import PlainTurn
-from broker.dispatch.returns import Order, Returns, ReturnsHost
 from broker.dispatch.sender import Sender, SenderHost
 from broker.dispatch.throttle import DispatchThrottle
 from broker.dispatch.waiting import Waiting
@@ -36,7 +36,7 @@ from magnetar.runtime.clock import Clock
 TURN_BYTES = 1 << 20
 
 
-class DispatchHost(SenderHost, ReturnsHost, FilterHost, Protocol):
+class DispatchHost(SenderHost, OutcomeHost, FilterHost, Protocol):
     """What a dispatcher and its parts need of their subscription."""
 
     def may_dispatch(self) -> bool: ...
@@ -65,26 +65,28 @@ class Dispatcher:
         self._clock = clock
         self.consumers: list[ConsumerSession] = []
         self.reader = FilteredLog(
-            LogReader(log, limits, clock, self.schedule, lambda: host.cursor.floor, self._held_up),
+            LogReader(
+                log, limits, clock, self.schedule, lambda: host.cursor.floor, self._notify_held_up
+            ),
             host,
             self.schedule,
         )
-        self.in_flight = InFlightEntries(self._freed)
+        self.in_flight = InFlightEntries(self._on_capacity)
         self.waiting = Waiting()
-        self._bodies = Bodies(
-            log, limits, clock, self.waiting, self._bodies_came, self._body_is_gone
+        self._cache = EntryCache(
+            log, limits, clock, self.waiting, self._on_entries_read, self._on_entry_trimmed
         )
         self.traffic = TrafficCounter(clock.monotonic_s())
-        self.returns = Returns(
-            host, self.in_flight, self.waiting, self._bodies, clock, self.schedule
+        self.outcomes = OutcomeHandler(
+            host, self.in_flight, self.waiting, self._cache, clock, self.schedule
         )
-        self.throttle = DispatchThrottle(topic_rate, host.policies, clock, self._pump)
+        self.throttle = DispatchThrottle(topic_rate, host.policies, clock, self._run_turn)
         self.sender = Sender(
             host,
             self.reader,
             self.in_flight,
             self.waiting,
-            self._bodies,
+            self._cache,
             limits,
             self.traffic,
             self.throttle,
@@ -92,7 +94,7 @@ class Dispatcher:
             tracked=tracked,
         )
         self.paused = True
-        self.beginnings = 0
+        self.restarts = 0
         """Number of restarts."""
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
@@ -101,32 +103,32 @@ class Dispatcher:
 
     def _configure(self, mode: Mode) -> None:
         self.mode = self.sender.mode = mode
-        self.sender.choice = choice_of(
-            mode, self._limits.failover_drain_s, self.returns.take_back_late, self.schedule
+        self.sender.picker = picker_for(
+            mode, self._limits.failover_drain_s, self.outcomes.take_back_late, self.schedule
         )
         self.order: Order | None = None
         if mode.ordered:
             self.order = KeyOrder(sticky=mode.sticky, hold=mode.hold)
-        self.returns.order = self.order
-        self._plain = PlainTurn(self.sender, self.returns)
+        self.outcomes.order = self.order
+        self._plain = PlainTurn(self.sender, self.outcomes)
         self._ordered = (
             None
             if self.order is None
-            else OrderedTurn(self.sender, self.returns, self.order, self._wake_in)
+            else OrderedTurn(self.sender, self.outcomes, self.order, self._wake_in)
         )
 
     def change_mode(self, mode: Mode) -> None:
         """Requires that no consumer is attached; call `restart` afterwards."""
-        self.returns.clear()
+        self.outcomes.clear()
         self._configure(mode)
 
     # --- status
 
     @property
-    def lost_track(self) -> bool:
+    def has_untracked(self) -> bool:
         """Whether some messages in flight are untracked; they are redelivered if the consumer
         leaves."""
-        return self.sender.lost_track
+        return self.sender.has_untracked
 
     @property
     def waiting_entries(self) -> int:
@@ -136,13 +138,13 @@ class Dispatcher:
     @property
     def problem(self) -> str | None:
         """Why reading is stuck, or None."""
-        return self.reader.problem or self._bodies.problem
+        return self.reader.problem or self._cache.problem
 
     @property
     def switching(self) -> bool:
         """Whether delivery is paused until the outgoing active consumer has settled its
         messages."""
-        return self.sender.choice.switching
+        return self.sender.picker.switching
 
     @property
     def throttled_by(self) -> Limit | None:
@@ -152,35 +154,36 @@ class Dispatcher:
 
     def is_active(self, consumer: ConsumerSession) -> bool:
         """Whether the consumer is active rather than on standby."""
-        return self.sender.choice.is_active(consumer)
+        return self.sender.picker.is_active(consumer)
 
     @property
     def delivered_everything(self) -> bool:
         """Whether no stored message awaits delivery or redelivery."""
         return (
             not self.waiting
-            and not self.sender.again
-            and not self.sender.spare
+            and not self.sender.redeliveries
+            and not self.sender.unsent
             and self.reader.at_end
-            and (self._ordered is None or self._ordered.at_rest)
+            and (self._ordered is None or self._ordered.all_routed)
         )
 
     # --- consumers
 
     def join(self, consumer: ConsumerSession) -> None:
         self.consumers.append(consumer)
-        self.sender.choice.join(consumer)
+        self.sender.picker.join(consumer)
         if self.order is not None:
             self.order.join(consumer)
         self.paused = False
 
     def leave(self, consumer: ConsumerSession) -> None:
         """Remove a consumer, and redeliver its messages."""
-        self.step_out(consumer)
-        self.give_up(consumer, self.returns.take_all_back)
+        self.suspend(consumer)
+        self.remove_absent(consumer, self.outcomes.take_all_back)
 
-    def step_out(self, consumer: ConsumerSession) -> None:
-        """Stop delivering to a consumer; it keeps its messages until `give_up` or `come_back`."""
+    def suspend(self, consumer: ConsumerSession) -> None:
+        """Stop delivering to a consumer; it keeps its messages until `remove_absent` or
+        `reconnect`."""
         self.consumers.remove(consumer)
         consumer.permits = 0
         if self.order is not None:
@@ -190,40 +193,40 @@ class Dispatcher:
         self.paused = self.paused or not self.consumers
         self.schedule()
 
-    def give_up(
+    def remove_absent(
         self, consumer: ConsumerSession, take_back: Callable[[ConsumerSession], None]
     ) -> None:
-        """Remove a consumer that did not reconnect after `step_out`."""
+        """Remove a consumer that did not reconnect after `suspend`."""
         take_back(consumer)
         self.sender.leave(consumer)
         self.schedule()
 
-    def come_back(
-        self, consumer: ConsumerSession, successor: ConsumerSession, in_hand: Mapping[Key, int]
+    def reconnect(
+        self, consumer: ConsumerSession, successor: ConsumerSession, in_progress: Mapping[Key, int]
     ) -> None:
         """Replace a consumer with its reconnected `successor`, which keeps the messages
-        `in_hand`."""
+        `in_progress`."""
         self.consumers.append(successor)
         if self.order is not None:
             self.order.join(successor)
-        self.returns.hand_over(consumer, successor, in_hand)
+        self.outcomes.transfer(consumer, successor, in_progress)
         self.sender.leave(consumer, successor)
         self.paused = False
         self.schedule()
 
     def offer(self, consumer: ConsumerSession) -> None:
         """Reconsider a consumer that may have room for more messages."""
-        self.sender.choice.offer(consumer)
+        self.sender.picker.offer(consumer)
         self.schedule()
 
     def offer_all(self) -> None:
         """Reconsider all consumers after their limits changed."""
         for consumer in self.consumers:
-            self.sender.choice.offer(consumer)
+            self.sender.picker.offer(consumer)
         self.schedule()
 
-    def _freed(self, consumer: ConsumerSession) -> None:
-        self.sender.choice.offer(consumer)
+    def _on_capacity(self, consumer: ConsumerSession) -> None:
+        self.sender.picker.offer(consumer)
 
     # --- turns
 
@@ -231,37 +234,37 @@ class Dispatcher:
         """Schedule a turn, unless one is already scheduled."""
         if not self._scheduled and self.consumers and not self.paused:
             self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._pump)
+            asyncio.get_running_loop().call_soon(self._run_turn)
 
     def restart(self, after: Position) -> None:
         """Forget all in-flight and waiting messages, and continue after this position."""
         self._clear()
-        self.beginnings += 1
+        self.restarts += 1
         self.reader.seek(after)
         for consumer in self.consumers:
-            self.sender.choice.offer(consumer)
+            self.sender.picker.offer(consumer)
 
     def close(self) -> None:
         self.paused = True
         self.throttle.close()
         self.reader.close()
-        self.returns.close()
+        self.outcomes.close()
         self._clear()
-        self.sender.choice.close()
+        self.sender.picker.close()
 
     def _clear(self) -> None:
-        self.returns.clear()
-        self._bodies.close()
-        self.sender.again.clear()
-        self.sender.spare.clear()
-        self.sender.lost_track = False
+        self.outcomes.clear()
+        self._cache.close()
+        self.sender.redeliveries.clear()
+        self.sender.unsent.clear()
+        self.sender.has_untracked = False
         if self._ordered is not None:
             self._ordered.clear()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _pump(self) -> None:
+    def _run_turn(self) -> None:
         self._scheduled = False
         if self.paused:
             return
@@ -270,7 +273,7 @@ class Dispatcher:
             return
         self.reader.begin_turn()
         self._host.expiry.begin_turn()
-        self.returns.look_at_clock()
+        self.outcomes.release_due()
         self.sender.begin_turn(TURN_BYTES)
         if self._ordered is None:
             self._plain.run()
@@ -282,24 +285,24 @@ class Dispatcher:
         else:
             self._host.turn_ended()
 
-    def _held_up(self, reason: str) -> None:
+    def _notify_held_up(self, reason: str) -> None:
         for consumer in self.consumers:
-            consumer.tell(HeldUp(reason))
+            consumer.notify(HeldUp(reason))
 
     def _wake_in(self, seconds: float) -> None:
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(seconds, self._woken)
+            self._timer = asyncio.get_running_loop().call_later(seconds, self._on_timer)
 
-    def _woken(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         self.schedule()
 
-    def _bodies_came(self) -> None:
-        self.returns.forward_exhausted()
+    def _on_entries_read(self) -> None:
+        self.outcomes.forward_exhausted()
         self.schedule()
 
-    def _body_is_gone(self, key: Key) -> None:
-        self.returns.gone(key)
+    def _on_entry_trimmed(self, key: Key) -> None:
+        self.outcomes.drop_trimmed(key)
 
 
 __all__ = ["DispatchHost", "Dispatcher", "InFlightEntry", "Key", "Part"]

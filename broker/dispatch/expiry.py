@@ -22,7 +22,7 @@ from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
 
-MAX_GIVEN_ENTRIES = 1_000
+MAX_DEAD_LETTERING_ENTRIES = 1_000
 """Dispatch pauses while this many expired entries wait for the dead-letter topic."""
 EXPIRED = "expired"
 """The reason recorded in the dead letter."""
@@ -47,7 +47,7 @@ class ExpiryHost(Protocol):
     def max_deliveries(self) -> int:
         """Deliveries before a message is dead-lettered; 0 for no limit."""
 
-    def passed_over(self, entry: StoredEntry, mask: int) -> None:
+    def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
         """Acknowledge messages without delivering them."""
 
     def wake(self) -> None:
@@ -61,33 +61,33 @@ class Expiry:
         self._now_ms = 0
         self._ttl_ms = 0
         self._dead_letters: DeadLetters | None = None
-        self._given: dict[int, int] = {}
+        self._dead_lettering: dict[int, int] = {}
         self.expired_messages = 0
         """Counted since the topic was loaded."""
 
     @property
     def full(self) -> bool:
         """Whether dispatch must wait for the dead-letter topic."""
-        return len(self._given) >= MAX_GIVEN_ENTRIES
+        return len(self._dead_lettering) >= MAX_DEAD_LETTERING_ENTRIES
 
     @property
-    def given_messages(self) -> int:
+    def dead_lettering_messages(self) -> int:
         """Number of expired messages that are being dead-lettered."""
-        return sum(mask.bit_count() for mask in self._given.values())
+        return sum(mask.bit_count() for mask in self._dead_lettering.values())
 
-    def given_masks(self) -> Iterable[tuple[int, int]]:
+    def dead_lettering_masks(self) -> Iterable[tuple[int, int]]:
         """The expired messages being dead-lettered, as (first ordinal of the entry, mask)."""
-        return self._given.items()
+        return self._dead_lettering.items()
 
-    def owed_masks(self) -> Iterable[tuple[int, int]]:
+    def exhausted_masks(self) -> Iterable[tuple[int, int]]:
         """Messages that failed too often and must still be dead-lettered, as (first ordinal of the
         entry, mask)."""
         times, counts = self._host.max_deliveries, self._host.counts
         for first in counts.delivered_at_least(times) if times else ():
             yield first, counts.mask_delivered(first, times)
 
-    def owed(self, entry: StoredEntry) -> int:
-        """Like `owed_masks`, for one entry."""
+    def exhausted(self, entry: StoredEntry) -> int:
+        """Like `exhausted_masks`, for one entry."""
         times = self._host.max_deliveries
         return self._host.counts.mask_delivered(entry.first_ordinal, times) if times else 0
 
@@ -104,11 +104,11 @@ class Expiry:
         """Dispose of the expired messages in an unacknowledged `mask`, and return the others."""
         if not self._host.name:
             return mask
-        if self._given:
-            mask &= ~self._given.get(entry.first_ordinal, 0)
+        if self._dead_lettering:
+            mask &= ~self._dead_lettering.get(entry.first_ordinal, 0)
         expired = self.expired_of(entry, mask)
         if expired:
-            self._give_up(entry, expired)
+            self._expire(entry, expired)
         return mask & ~expired
 
     def expired_of(self, entry: StoredEntry, mask: int) -> int:
@@ -125,7 +125,7 @@ class Expiry:
                     expired |= 1 << index
             expired &= mask
         if expired and self._dead_letters is None:
-            expired &= ~self.owed(entry)  # those must still reach the dead-letter topic
+            expired &= ~self.exhausted(entry)  # those must still reach the dead-letter topic
         return expired
 
     def due_ms(self, entry: StoredEntry, mask: int) -> int | None:
@@ -139,17 +139,17 @@ class Expiry:
             ]
         return entry.append_time_ms + min(ttls_ms) if ttls_ms else None
 
-    def _give_up(self, entry: StoredEntry, mask: int) -> None:
+    def _expire(self, entry: StoredEntry, mask: int) -> None:
         if self._dead_letters is None:
             self.expired_messages += mask.bit_count()
-            self._host.passed_over(entry, mask)
+            self._host.acknowledge_skipped(entry, mask)
             return
         first = entry.first_ordinal
-        self._given[first] = self._given.get(first, 0) | mask
+        self._dead_lettering[first] = self._dead_lettering.get(first, 0) | mask
         for part, history in self._host.counts.split(first, mask):
-            self._give(self._dead_letters, entry, part, history.count)
+            self._dead_letter(self._dead_letters, entry, part, history.count)
 
-    def _give(
+    def _dead_letter(
         self, dead_letters: DeadLetters, entry: StoredEntry, mask: int, deliveries: int
     ) -> None:
         first, epoch = entry.first_ordinal, self._host.epoch
@@ -160,25 +160,25 @@ class Expiry:
             if epoch != self._host.epoch:
                 return
             was_full = self.full
-            left = self._given.get(first, 0) & ~mask
+            left = self._dead_lettering.get(first, 0) & ~mask
             if left:
-                self._given[first] = left
+                self._dead_lettering[first] = left
             else:
-                self._given.pop(first, None)
+                self._dead_lettering.pop(first, None)
             if was_full and not self.full:
                 self._host.wake()
 
-        dead_letters.give(self._host.name, entry, mask, deliveries, EXPIRED, done)
+        dead_letters.forward(self._host.name, entry, mask, deliveries, EXPIRED, done)
 
     def forget_below(self, floor: int) -> None:
         """Stop waiting for the entries below the cursor's floor."""
-        for first, mask in list(self._given.items()):
+        for first, mask in list(self._dead_lettering.items()):
             if first + mask.bit_length() <= floor:
-                del self._given[first]
+                del self._dead_lettering[first]
 
     def reset(self) -> None:
         """After a seek, forget which messages were being dead-lettered."""
-        self._given.clear()
+        self._dead_lettering.clear()
 
 
 def ttls_ms_of(entry: StoredEntry) -> list[int]:

@@ -50,10 +50,11 @@ class InFlightEntry:
 
 
 class InFlightEntries:
-    """One subscription's entries in flight. Calls `freed` when a parked consumer gains room."""
+    """One subscription's entries in flight. Calls `on_capacity` when a parked consumer gains
+    room."""
 
-    def __init__(self, freed: Callable[[ConsumerSession], None]) -> None:
-        self._freed = freed
+    def __init__(self, on_capacity: Callable[[ConsumerSession], None]) -> None:
+        self._on_capacity = on_capacity
         self.entries: OrderedDict[Key, InFlightEntry] = OrderedDict()
         self._newest: Key = (-1, -1)
         self._late: list[Key] = []
@@ -112,7 +113,7 @@ class InFlightEntries:
     def settle(self, key: Key, mask: int) -> int:
         """Remove acknowledged messages; returns the mask of those that were in flight."""
         sent = self.entries.get(key)
-        return 0 if sent is None else self._cut(key, sent, mask)
+        return 0 if sent is None else self._remove(key, sent, mask)
 
     def settle_below(self, floor: int) -> list[tuple[InFlightEntry, int]]:
         """Remove and return the messages below this ordinal."""
@@ -131,7 +132,7 @@ class InFlightEntries:
         sent = self.entries[key]
         below = min(floor - sent.first_ordinal, sent.count)
         if below > 0:
-            hit = self._cut(key, sent, full_mask(below))
+            hit = self._remove(key, sent, full_mask(below))
             if hit:
                 settled.append((sent, hit))
         return key not in self.entries
@@ -142,43 +143,43 @@ class InFlightEntries:
         sent = self.entries.get(key)
         taken: list[tuple[int, int, str]] = []
         if sent is not None:
-            self._cut(key, sent, mask, consumer, taken)
+            self._remove(key, sent, mask, consumer, taken)
         return taken
 
-    def hand_over(
-        self, key: Key, mask: int, giver: ConsumerSession, taker: ConsumerSession
+    def transfer(
+        self, key: Key, mask: int, source: ConsumerSession, target: ConsumerSession
     ) -> None:
         """Transfer the messages in `mask` from one consumer to another."""
         sent = self.entries[key]
         for part in list(sent.parts):
             hit = part.mask & mask
-            if part.consumer is not giver or not hit:
+            if part.consumer is not source or not hit:
                 continue
             part.mask ^= hit
-            sent.parts.append(Part(taker, hit, part.redelivered, part.reason))
-            giver.unacknowledged -= hit.bit_count()
-            taker.unacknowledged += hit.bit_count()
-            taker.held[key] = None
+            sent.parts.append(Part(target, hit, part.redelivered, part.reason))
+            source.unacknowledged -= hit.bit_count()
+            target.unacknowledged += hit.bit_count()
+            target.held[key] = None
         sent.parts = [part for part in sent.parts if part.mask]
-        if not any(part.consumer is giver for part in sent.parts):
-            giver.held.pop(key, None)
+        if not any(part.consumer is source for part in sent.parts):
+            source.held.pop(key, None)
 
-    def _cut(
+    def _remove(
         self,
         key: Key,
         sent: InFlightEntry,
         mask: int,
-        whose: ConsumerSession | None = None,
+        holder: ConsumerSession | None = None,
         taken: list[tuple[int, int, str]] | None = None,
     ) -> int:
-        if whose is None and len(sent.parts) == 1:
-            return self._cut_only(key, sent.parts[0], mask)
-        cut, kept = 0, []
+        if holder is None and len(sent.parts) == 1:
+            return self._remove_from_only_part(key, sent.parts[0], mask)
+        removed, kept = 0, []
         for part in sent.parts:
             hit = part.mask & mask
             consumer = part.consumer
-            if hit and (whose is None or consumer is whose):
-                cut |= hit
+            if hit and (holder is None or consumer is holder):
+                removed |= hit
                 part.mask ^= hit
                 messages = hit.bit_count()
                 consumer.unacknowledged -= messages
@@ -188,7 +189,7 @@ class InFlightEntries:
                 if not part.mask:
                     consumer.held.pop(key, None)
                 if consumer.parked:
-                    self._freed(consumer)
+                    self._on_capacity(consumer)
             if part.mask:
                 kept.append(part)
         if len(kept) != len(sent.parts):
@@ -197,10 +198,10 @@ class InFlightEntries:
                 part.consumer.held[key] = None  # another part of the same consumer was cut away
         if not kept:
             del self.entries[key]
-        return cut
+        return removed
 
-    def _cut_only(self, key: Key, part: Part, mask: int) -> int:
-        """The fast path of `_cut` for an entry with one part."""
+    def _remove_from_only_part(self, key: Key, part: Part, mask: int) -> int:
+        """The fast path of `_remove` for an entry with one part."""
         hit = part.mask & mask
         if hit:
             consumer, messages = part.consumer, hit.bit_count()
@@ -211,13 +212,13 @@ class InFlightEntries:
                 del self.entries[key]
                 consumer.held.pop(key, None)
             if consumer.parked:
-                self._freed(consumer)
+                self._on_capacity(consumer)
         return hit
 
     def forget_oldest(self) -> None:
         """Stop tracking the entry that was sent first."""
         key = next(iter(self.entries))
-        self._cut(key, self.entries[key], -1)
+        self._remove(key, self.entries[key], -1)
 
     def clear(self) -> None:
         for sent in self.entries.values():

@@ -17,7 +17,7 @@ from heapq import heappop, heappush
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from broker.dispatch.key_phase import TRANSITIONS, Phase, Step
-from broker.dispatch.masks import ones
+from broker.dispatch.masks import set_bits
 from broker.dispatch.sticky_slots import StickySlots, slot_of
 
 C = TypeVar("C", bound=Hashable)
@@ -67,12 +67,12 @@ class KeyState(Generic[C, T]):
         return self.failed_order[0] if self.failed_order else None
 
 
-class Sorted(NamedTuple, Generic[C]):
+class Routed(NamedTuple, Generic[C]):
     """Where the fresh messages of an entry go, as masks."""
 
     sent: dict[C, int]
     """These count as sent to their consumer."""
-    anybody: int
+    unrestricted: int
     """Messages that any consumer may get."""
     aside: int
     """Messages that the caller must pass to `set_aside`."""
@@ -88,7 +88,7 @@ class KeyOrder(Generic[C, T]):
         self._states: dict[str, KeyState[C, T]] = {}
         self._ready: dict[C | None, list[tuple[bool, int, KeyState[C, T]]]] = {}
         self._backed_up: dict[KeyState[C, T], None] = {}
-        self._gone: set[int] = set()
+        self._withdrawn: set[int] = set()
         """Withdrawn ordinals that are still in their keys' heaps."""
         self._moved = False
         self.held_keys = 0
@@ -114,35 +114,39 @@ class KeyOrder(Generic[C, T]):
 
     # --- sending
 
-    def sort(self, keys: Keys, mask: int, room: Callable[[C], int]) -> Sorted[C]:
+    def route(self, keys: Keys, mask: int, capacity: Callable[[C], int]) -> Routed[C]:
         """Route the never-delivered messages `mask` of the next entry in the log.
 
-        `room` says how many messages a consumer may be given now, and is asked once for each.
+        `capacity` says how many messages a consumer may be given now, and is asked once for each.
         """
-        return self._sort_sticky(keys, mask, room) if self.sticky else self._sort_held(keys, mask)
+        return (
+            self._route_sticky(keys, mask, capacity)
+            if self.sticky
+            else self._route_held(keys, mask)
+        )
 
-    def _sort_held(self, keys: Keys, mask: int) -> Sorted[C]:
+    def _route_held(self, keys: Keys, mask: int) -> Routed[C]:
         aside, states = 0, self._states
         if states:
-            for index in ones(mask):
+            for index in set_bits(mask):
                 if keys[index] in states:
                     aside |= 1 << index
-        return Sorted({}, mask & ~aside, aside)
+        return Routed({}, mask & ~aside, aside)
 
-    def _sort_sticky(self, keys: Keys, mask: int, room: Callable[[C], int]) -> Sorted[C]:
+    def _route_sticky(self, keys: Keys, mask: int, capacity: Callable[[C], int]) -> Routed[C]:
         sent: dict[C, int] = {}
         left: dict[C, int] = {}
-        anybody = aside = 0
+        unrestricted = aside = 0
         states, slots, version, draining = (
             self._states,
             self._slots,
             self._slots.version,
             Phase.DRAINING,
         )
-        for index in ones(mask):
+        for index in set_bits(mask):
             key = keys[index]
             if key is None:
-                anybody |= 1 << index
+                unrestricted |= 1 << index
                 continue
             owner: C | None
             state, slot = states.get(key), 0
@@ -151,13 +155,13 @@ class KeyOrder(Generic[C, T]):
                 owner = slots.owner(slot)
             else:
                 if state.version != version:
-                    self._notice(state)
+                    self._update_phase(state)
                 waits = state.waiting or state.failed or state.phase is draining
                 owner = None if waits else state.consumer
             if owner is not None:
                 available = left.get(owner)
                 if available is None:
-                    available = room(owner)
+                    available = capacity(owner)
                 left[owner] = available - 1
                 if available > 0:
                     if state is None:
@@ -168,11 +172,11 @@ class KeyOrder(Generic[C, T]):
                     sent[owner] = sent.get(owner, 0) | 1 << index
                     continue
             aside |= 1 << index
-        return Sorted(sent, anybody, aside)
+        return Routed(sent, unrestricted, aside)
 
     def set_aside(self, first: int, keys: Keys, mask: int, token: T, *, fresh: bool) -> None:
         """Queue messages under their keys: new ones, or those whose delay has ended."""
-        for index in ones(mask):
+        for index in set_bits(mask):
             key = keys[index]
             if key is not None:
                 self._wait(self._state(key), first + index, token, fresh=fresh)
@@ -181,11 +185,11 @@ class KeyOrder(Generic[C, T]):
         """The next key with a waiting message that this consumer may get: redeliveries first, then
         in log order. Pass None as the consumer if keys are not sticky."""
         if self._moved:
-            self._look_at_all()
+            self._rebuild_ready()
         ready = self._ready.get(consumer)
         while ready:
             _, ordinal, state = ready[0]
-            if self._may_go(state, ordinal, consumer):
+            if self._is_sendable(state, ordinal, consumer):
                 return state
             heappop(ready)
         self._ready.pop(consumer, None)
@@ -194,7 +198,7 @@ class KeyOrder(Generic[C, T]):
     def owners_waited_for(self) -> list[C | None]:
         """The consumers for which `first` may return a key."""
         if self._moved:
-            self._look_at_all()
+            self._rebuild_ready()
         return list(self._ready)
 
     def first_of_all(self) -> KeyState[C, T] | None:
@@ -217,7 +221,7 @@ class KeyOrder(Generic[C, T]):
             state.version = self._slots.version
             state.consumer = consumer
             state.in_flight += 1
-        self._go_on(state)
+        self._refresh(state)
         return ordinal
 
     # --- outcomes
@@ -225,37 +229,37 @@ class KeyOrder(Generic[C, T]):
     def settled(self, first: int, keys: Keys, mask: int) -> None:
         """Record that messages in flight were acknowledged."""
         states = self._states
-        for index in ones(mask):
+        for index in set_bits(mask):
             key = keys[index]
             state = states.get(key) if key is not None else None
             if state is None:
                 continue
             freed = False
             if self.sticky:
-                freed = self._one_less(state)
+                freed = self._decrement_in_flight(state)
             if state.failed:
-                self._forgive(state, first + index)
+                self._clear_failure(state, first + index)
                 freed = True
             if freed:
-                self._go_on(state)
+                self._refresh(state)
 
     def returned(
         self, first: int, keys: Keys, mask: int, token: T, *, failed: bool, now: bool
     ) -> None:
         """Take back messages in flight, to redeliver them `now` or after a later `set_aside`. If
         they `failed` and `hold` is on, later messages of their keys wait for them."""
-        for index in ones(mask):
+        for index in set_bits(mask):
             key = keys[index]
             if key is None:
                 continue
             state = self._state(key)
             if self.sticky:
-                self._one_less(state)
+                self._decrement_in_flight(state)
             self._put_back(state, first + index, token, failed=failed, now=now)
 
     def kept(self, first: int, keys: Keys, mask: int, token: T, *, failed: bool, now: bool) -> None:
         """Like `returned`, for messages that were not in flight."""
-        for index in ones(mask):
+        for index in set_bits(mask):
             key = keys[index]
             if key is not None:
                 self._put_back(self._state(key), first + index, token, failed=failed, now=now)
@@ -263,22 +267,22 @@ class KeyOrder(Generic[C, T]):
     def withdrawn(self, first: int, keys: Keys, mask: int, *, waits: bool) -> None:
         """Drop messages that are not in flight and no longer need delivery. `waits` says that they
         are queued under their keys."""
-        for index in ones(mask):
+        for index in set_bits(mask):
             key = keys[index]
             state = self._states.get(key) if key is not None else None
             if state is None:
                 continue
-            self._forgive(state, first + index)
+            self._clear_failure(state, first + index)
             if waits:
-                self._gone.add(first + index)
-            self._go_on(state)
+                self._withdrawn.add(first + index)
+            self._refresh(state)
 
     def clear(self) -> None:
         """Forget all messages, but keep the consumers."""
         self._states.clear()
         self._ready.clear()
         self._backed_up.clear()
-        self._gone.clear()
+        self._withdrawn.clear()
         self.held_keys = 0
 
     # --- statistics
@@ -286,7 +290,7 @@ class KeyOrder(Generic[C, T]):
     def backed_up(self) -> Iterator[tuple[KeyState[C, T], bool]]:
         """Keys with messages that wait, and whether a failed one holds them."""
         if self._moved:
-            self._look_at_all()
+            self._rebuild_ready()
         for state in self._backed_up:
             failed = state.first_failed()
             yield state, failed is not None and failed < state.waiting[0][0]
@@ -314,15 +318,15 @@ class KeyOrder(Generic[C, T]):
                 heappush(state.failed_order, ordinal)
         if now:
             self._wait(state, ordinal, token, fresh=False)
-        self._go_on(state)
+        self._refresh(state)
 
     def _wait(self, state: KeyState[C, T], ordinal: int, token: T, *, fresh: bool) -> None:
         heappush(state.waiting, (ordinal, fresh, token))
         self._backed_up[state] = None
         if state.waiting[0][0] == ordinal:
-            self._list(state)
+            self._mark_ready(state)
 
-    def _one_less(self, state: KeyState[C, T]) -> bool:
+    def _decrement_in_flight(self, state: KeyState[C, T]) -> bool:
         """Count one message less in flight; returns whether it was the key's last."""
         state.in_flight -= 1
         assert state.in_flight >= 0, f"more of {state.key!r} came back than went out"
@@ -331,25 +335,25 @@ class KeyOrder(Generic[C, T]):
         state.phase = TRANSITIONS[state.phase, Step.LAST_SETTLED]
         return True
 
-    def _forgive(self, state: KeyState[C, T], ordinal: int) -> None:
+    def _clear_failure(self, state: KeyState[C, T], ordinal: int) -> None:
         if ordinal in state.failed:
             state.failed.discard(ordinal)
             if not state.failed:
                 state.failed_order.clear()
                 self.held_keys -= 1
 
-    def _go_on(self, state: KeyState[C, T]) -> None:
+    def _refresh(self, state: KeyState[C, T]) -> None:
         """After a change, recheck the key's first waiting message, or forget an idle key."""
-        while state.waiting and state.waiting[0][0] in self._gone:
-            self._gone.discard(heappop(state.waiting)[0])
+        while state.waiting and state.waiting[0][0] in self._withdrawn:
+            self._withdrawn.discard(heappop(state.waiting)[0])
         if state.waiting:
-            self._list(state)
+            self._mark_ready(state)
             return
         self._backed_up.pop(state, None)
         if not state.in_flight and not state.failed:
             self._states.pop(state.key, None)
 
-    def _list(self, state: KeyState[C, T]) -> None:
+    def _mark_ready(self, state: KeyState[C, T]) -> None:
         """Add the key to the ready heap of the consumer that may get its first waiting message."""
         target = self._target(state)
         if target is not NOWHERE:
@@ -365,36 +369,36 @@ class KeyOrder(Generic[C, T]):
             return NOWHERE
         if not self.sticky:
             return None
-        self._notice(state)
+        self._update_phase(state)
         if state.phase is Phase.DRAINING:
             return NOWHERE
         owner = state.consumer if state.phase is Phase.FLOWING else self._slots.owner(state.slot)
         return NOWHERE if owner is None else owner
 
-    def _may_go(self, state: KeyState[C, T], ordinal: int, consumer: C | None) -> bool:
+    def _is_sendable(self, state: KeyState[C, T], ordinal: int, consumer: C | None) -> bool:
         return (
             bool(state.waiting)
             and state.waiting[0][0] == ordinal
             and self._target(state) is consumer
         )
 
-    def _notice(self, state: KeyState[C, T]) -> None:
+    def _update_phase(self, state: KeyState[C, T]) -> None:
         """Bring the phase up to date with who owns the slot."""
         if state.version == self._slots.version:
             return
         state.version = self._slots.version
-        mine = self._slots.owner(state.slot) is state.consumer
-        if state.phase is Phase.FLOWING and not mine:
+        is_owner = self._slots.owner(state.slot) is state.consumer
+        if state.phase is Phase.FLOWING and not is_owner:
             state.phase = TRANSITIONS[state.phase, Step.MOVED_AWAY]
-        elif state.phase is Phase.DRAINING and mine:
+        elif state.phase is Phase.DRAINING and is_owner:
             state.phase = TRANSITIONS[state.phase, Step.MOVED_BACK]
 
-    def _look_at_all(self) -> None:
+    def _rebuild_ready(self) -> None:
         """Rebuild the ready heaps after slots were reassigned."""
         self._moved = False
         self._ready.clear()
         for state in self._backed_up:
-            self._list(state)
+            self._mark_ready(state)
 
 
 def _rank(state: KeyState[C, T]) -> tuple[bool, int]:

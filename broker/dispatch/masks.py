@@ -8,10 +8,10 @@ from heapq import heapify, heappop, heappush
 from magnetar.entry import indexes_of
 
 SPARSE = 16
-"""If at most one bit in this many is set, `ones` extracts the bits one by one."""
+"""If at most one bit in this many is set, `set_bits` extracts the bits one by one."""
 
 
-def ones(mask: int) -> Sequence[int]:
+def set_bits(mask: int) -> Sequence[int]:
     """The indexes of the set bits, ascending."""
     count, length = mask.bit_count(), mask.bit_length()
     if count == length:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from broker.api import SubscriptionKind
 
 SHARING = (SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED)
-OF_ONE = (SubscriptionKind.EXCLUSIVE, SubscriptionKind.BROADCAST)
+SINGLE_CONSUMER = (SubscriptionKind.EXCLUSIVE, SubscriptionKind.BROADCAST)
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,9 +25,9 @@ class Mode:
         return self.kind in SHARING
 
     @property
-    def of_one(self) -> bool:
+    def single_consumer(self) -> bool:
         """Whether only one consumer may attach."""
-        return self.kind in OF_ONE
+        return self.kind in SINGLE_CONSUMER
 
     @property
     def sticky(self) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from broker.dispatch.consumer_session import ConsumerSession
-from broker.dispatch.returns import Order, Returns, keyed_of
+from broker.dispatch.outcomes import Order, OutcomeHandler, keyed_of
 from broker.dispatch.sender import Piece, Sender
 from broker.dispatch.waiting import Wait, WaitingEntry
 from broker.log.stored_entry import StoredEntry
@@ -18,7 +18,7 @@ from magnetar.errors import InvalidFrame
 Keys = Sequence[str | None]
 
 
-class Unsorted(NamedTuple):
+class Unrouted(NamedTuple):
     """The rest of an entry that a limit kept from being routed."""
 
     entry: StoredEntry
@@ -30,47 +30,51 @@ class OrderedTurn:
     set aside, up to `look_ahead_messages`, so that other keys can pass.
 
     If nothing is in flight and a key's owner accepts nothing for `idle_owner_s`, other consumers
-    get its messages. `later` wakes the dispatcher after the given seconds.
+    get its messages. `wake_in` wakes the dispatcher after the given seconds.
     """
 
     def __init__(
-        self, sender: Sender, returns: Returns, order: Order, later: Callable[[float], None]
+        self,
+        sender: Sender,
+        outcomes: OutcomeHandler,
+        order: Order,
+        wake_in: Callable[[float], None],
     ) -> None:
         self._sender = sender
-        self._returns = returns
+        self._outcomes = outcomes
         self._order = order
-        self._later = later
-        self._unsorted: Unsorted | None = None
-        self._look_again = False
+        self._wake_in = wake_in
+        self._unrouted: Unrouted | None = None
+        self._recheck_waiting = False
         self._stalled_since_s: float | None = None
 
     def clear(self) -> None:
-        self._unsorted = None
+        self._unrouted = None
         self._stalled_since_s = None
 
     @property
-    def at_rest(self) -> bool:
+    def all_routed(self) -> bool:
         """Whether everything that was read has been routed."""
-        return self._unsorted is None
+        return self._unrouted is None
 
     def run(self, now_s: float) -> None:
         """Send until the budget, the consumers' room or the messages run out."""
         sender = self._sender
-        if sender.spare:
-            self._sort_spare()
+        if sender.unsent:
+            self._reroute_unsent()
         self._serve_waiting()
         while sender.budget > 0:
-            pieces = sender.source()
+            pieces = sender.next_queue()
             if pieces is not None:
                 if not sender.serve(pieces):
                     break
             elif sender.reading or not self._read():
                 break
-            elif self._look_again:
-                self._look_again = False
+            elif self._recheck_waiting:
+                self._recheck_waiting = False
                 self._serve_waiting()
         if self._order.sticky:
-            self._look_for_idle_owners(now_s)
+            self._bypass_idle_owners(now_s)
 
     # --- waiting messages
 
@@ -81,10 +85,10 @@ class OrderedTurn:
                 self._serve_owner(owner)
                 continue
             while sender.budget > 0 and order.first(None) is not None:
-                consumer = sender.choice.first(sender.able)
+                consumer = sender.picker.first(sender.has_capacity)
                 if consumer is None or not self._serve_entry(None, consumer):
                     return
-                sender.choice.served(consumer)
+                sender.picker.served(consumer)
 
     def _serve_owner(self, owner: ConsumerSession) -> None:
         """Send a consumer the waiting messages of its keys, as far as it has room."""
@@ -96,16 +100,16 @@ class OrderedTurn:
         progress."""
         sender, order = self._sender, self._order
         state = order.first(owner)
-        room = sender.room(consumer) if state is not None else 0
-        if state is None or room <= 0:
+        capacity = sender.capacity(consumer) if state is not None else 0
+        if state is None or capacity <= 0:
             return False
         entry = state.waiting[0][2]
-        body = sender.bodies.get(entry.key)
+        body = sender.cache.get(entry.key)
         if body is None:
             return False
-        room = sender.throttle.affordable(body, room)
+        capacity = sender.throttle.affordable(body, capacity)
         run, withdrawn, history = 0, False, (-1, "", False)
-        while state is not None and run.bit_count() < room:
+        while state is not None and run.bit_count() < capacity:
             ordinal, fresh, holder = state.waiting[0]
             bit = 1 << (ordinal - holder.first_ordinal)
             if holder is not entry:
@@ -114,7 +118,7 @@ class OrderedTurn:
             assert part is not None, "what waits in the order of keys waits here as well"
             if run and (part.redelivered, part.reason, fresh) != history:
                 break
-            if fresh and sender.fresh_room() <= run.bit_count():
+            if fresh and sender.fresh_capacity() <= run.bit_count():
                 break
             if sender.deliverable(body, bit):
                 history = (part.redelivered, part.reason, fresh)
@@ -122,94 +126,99 @@ class OrderedTurn:
                 sender.waiting.take(entry, part, bit)
                 run |= bit
             else:
-                self._returns.withdraw(entry.key, bit)
+                self._outcomes.withdraw(entry.key, bit)
                 withdrawn = True
             state = order.first(owner)
         if run:
-            sender.hand_out(consumer, body, run, history[0], history[1], entry.keys)
+            sender.send(consumer, body, run, history[0], history[1], entry.keys)
         if entry.key not in sender.waiting:
-            sender.bodies.drop(entry.key)
+            sender.cache.drop(entry.key)
         return run > 0 or withdrawn
 
-    def _look_for_idle_owners(self, now_s: float) -> None:
+    def _bypass_idle_owners(self, now_s: float) -> None:
         """If idle owners have stalled the subscription, give their messages to another consumer."""
         sender, order = self._sender, self._order
         if sender.in_flight.messages or order.first_of_all() is None:
             self._stalled_since_s = None
             return
-        consumer = sender.choice.first(sender.able)
+        consumer = sender.picker.first(sender.has_capacity)
         if consumer is None:
             return
         if self._stalled_since_s is None:
             self._stalled_since_s = now_s
         left_s = self._stalled_since_s + sender.limits.idle_owner_s - now_s
         if left_s > 0:
-            self._later(left_s)
+            self._wake_in(left_s)
             return
         while (
             sender.budget > 0
-            and sender.room(consumer) > 0
+            and sender.capacity(consumer) > 0
             and (state := order.first_of_all()) is not None
         ):
             ordinal, fresh, entry = state.waiting[0]
-            body = sender.bodies.get(entry.key)
-            if body is None or (fresh and sender.fresh_room() <= 0):
+            body = sender.cache.get(entry.key)
+            if body is None or (fresh and sender.fresh_capacity() <= 0):
                 break
             bit = 1 << (ordinal - entry.first_ordinal)
             part = sender.waiting.part_of(entry, bit)
             assert part is not None, "what waits in the order of keys waits here as well"
             if not sender.deliverable(body, bit):
-                self._returns.withdraw(entry.key, bit)
+                self._outcomes.withdraw(entry.key, bit)
                 continue
             order.send(state, consumer)
             sender.waiting.take(entry, part, bit)
-            sender.hand_out(consumer, body, bit, part.redelivered, part.reason, entry.keys)
+            sender.send(consumer, body, bit, part.redelivered, part.reason, entry.keys)
 
     # --- new messages
 
     def _read(self) -> bool:
         """Route the log's next messages; returns False if there are none, or there is no room."""
         sender = self._sender
-        if sender.choice.first(sender.able) is None:
+        if sender.picker.first(sender.has_capacity) is None:
             return False
         if sender.at_look_ahead_bound():
             return False
-        room = sender.fresh_room()
-        if room <= 0:
+        capacity = sender.fresh_capacity()
+        if capacity <= 0:
             return False
-        unsorted, self._unsorted = self._unsorted, None
-        if unsorted is not None:
-            entry, mask = unsorted
+        unrouted, self._unrouted = self._unrouted, None
+        if unrouted is not None:
+            entry, mask = unrouted
         else:
             read = sender.reader.next()
             if read is None:
                 return False
             entry, mask = read, full_mask(read.count)
-        mask, room = sender.deliverable(entry, mask), sender.throttle.affordable(entry, room)
-        if mask.bit_count() > room:
-            now = lowest_bits(mask, room)
-            self._unsorted = Unsorted(entry, mask ^ now)
+        mask, capacity = (
+            sender.deliverable(entry, mask),
+            sender.throttle.affordable(entry, capacity),
+        )
+        if mask.bit_count() > capacity:
+            now = lowest_bits(mask, capacity)
+            self._unrouted = Unrouted(entry, mask ^ now)
             mask = now
         if mask:
-            self._sort(entry, mask)
+            self._route(entry, mask)
         return True
 
-    def _sort(self, entry: StoredEntry, mask: int) -> None:
+    def _route(self, entry: StoredEntry, mask: int) -> None:
         sender, order = self._sender, self._order
         first, keys = entry.first_ordinal, self._keys_of(entry)
         parts = sender.host.counts.split(first, mask)
         if len(parts) > 1 or parts[0][1] is not NEVER_FAILED:
-            pieces = [self._sort_redelivered(entry, keys, *part) for part in parts]
-            sender.spare.extend(sender.in_turn([piece for piece in pieces if piece is not None]))
+            pieces = [self._route_redelivered(entry, keys, *part) for part in parts]
+            sender.unsent.extend(
+                sender.in_message_order([piece for piece in pieces if piece is not None])
+            )
             return
         if keys is None:
-            sender.spare.append(Piece(entry, mask, 0, "", None, True))
+            sender.unsent.append(Piece(entry, mask, 0, "", None, True))
             return
-        found = order.sort(keys, mask, sender.room)
+        found = order.route(keys, mask, sender.capacity)
         for consumer, part in found.sent.items():
-            sender.hand_out(consumer, entry, part, 0, "", keys)
-        if found.anybody:
-            sender.spare.append(Piece(entry, found.anybody, 0, "", keys, True))
+            sender.send(consumer, entry, part, 0, "", keys)
+        if found.unrestricted:
+            sender.unsent.append(Piece(entry, found.unrestricted, 0, "", keys, True))
         if found.aside:
             self._set_aside(entry, keys, found.aside, NEVER_FAILED)
 
@@ -221,17 +230,17 @@ class OrderedTurn:
         except InvalidFrame:
             return None
 
-    def _sort_redelivered(
+    def _route_redelivered(
         self, entry: StoredEntry, keys: Keys | None, mask: int, history: History
     ) -> Piece | None:
         """Route messages that failed under an earlier owner or mode; returns those that any
         consumer may get."""
-        if self._returns.kept_back(entry, mask, keys, history):
+        if self._outcomes.defer_if_needed(entry, mask, keys, history):
             return None
         keyed = keyed_of(keys, mask) if keys is not None else 0
         if keyed and keys is not None:
             self._set_aside(entry, keys, keyed, history)
-            self._look_again = True
+            self._recheck_waiting = True
         if mask == keyed:
             return None
         return Piece(entry, mask & ~keyed, history.count, history.reason, keys, True)
@@ -239,35 +248,35 @@ class OrderedTurn:
     def _set_aside(self, entry: StoredEntry, keys: Keys, mask: int, history: History) -> None:
         sender, key = self._sender, (entry.ledger_id, entry.entry_id)
         holder: WaitingEntry = sender.waiting.entry(key, entry.first_ordinal, entry.count, keys)
-        again = history.count > 0 or history.holds
+        failed_before = history.count > 0 or history.holds
         sender.waiting.add(
             holder,
             mask,
             history.count,
             history.reason,
-            Wait.TURN if again else Wait.PATH,
+            Wait.TURN if failed_before else Wait.KEY,
             ordered=True,
         )
         if history.holds:
             self._order.kept(entry.first_ordinal, keys, mask, holder, failed=True, now=True)
         else:
-            self._order.set_aside(entry.first_ordinal, keys, mask, holder, fresh=not again)
-        sender.bodies.keep(entry)
+            self._order.set_aside(entry.first_ordinal, keys, mask, holder, fresh=not failed_before)
+        sender.cache.put(entry)
 
-    def _sort_spare(self) -> None:
+    def _reroute_unsent(self) -> None:
         """Route the spare messages again, since their keys may have failed meanwhile."""
         if self._order.sticky or not len(self._order):
             return
         sender = self._sender
-        pieces, sender.spare = sender.spare, deque()
+        pieces, sender.unsent = sender.unsent, deque()
         for piece in pieces:
             if piece.keys is None:
-                sender.spare.append(piece)
+                sender.unsent.append(piece)
                 continue
             entry = piece.entry
-            found = self._order.sort(piece.keys, piece.mask, sender.room)
-            if found.anybody:
-                sender.spare.append(piece._replace(mask=found.anybody))
+            found = self._order.route(piece.keys, piece.mask, sender.capacity)
+            if found.unrestricted:
+                sender.unsent.append(piece._replace(mask=found.unrestricted))
             if found.aside:
                 self._set_aside(
                     entry, piece.keys, found.aside, History(piece.redelivered, reason=piece.reason)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.dispatch.returns import Returns
+from broker.dispatch.outcomes import OutcomeHandler
 from broker.dispatch.sender import Piece, Sender
 from broker.log.stored_entry import StoredEntry
 from broker.state.cursor import full_mask, lowest_bits
@@ -11,15 +11,15 @@ from broker.state.cursor import full_mask, lowest_bits
 class PlainTurn:
     """Sends redeliveries first, in log order, then new messages."""
 
-    def __init__(self, sender: Sender, returns: Returns) -> None:
+    def __init__(self, sender: Sender, outcomes: OutcomeHandler) -> None:
         self._sender = sender
-        self._returns = returns
+        self._outcomes = outcomes
 
     def run(self) -> None:
         """Send until the budget, the consumers' room or the messages run out."""
         sender = self._sender
         while sender.budget > 0:
-            pieces = sender.source()
+            pieces = sender.next_queue()
             if pieces is not None:
                 if not sender.serve(pieces):
                     return
@@ -29,30 +29,30 @@ class PlainTurn:
     def _serve_fresh(self) -> bool:
         """Send the log's next messages; returns False if there are none, or there is no room."""
         sender = self._sender
-        consumer = sender.choice.first(sender.able)
-        room = sender.fresh_room() if consumer is not None else 0
-        if consumer is None or room <= 0:
+        consumer = sender.picker.first(sender.has_capacity)
+        capacity = sender.fresh_capacity() if consumer is not None else 0
+        if consumer is None or capacity <= 0:
             return False
         entry = sender.reader.next()
         if entry is None:
             return False
         mask = sender.deliverable(entry, full_mask(entry.count))
         if entry.first_ordinal in sender.host.counts:
-            self._sort_redelivered(entry, mask)
+            self._queue_redelivered(entry, mask)
         elif mask:
-            room = sender.throttle.affordable(entry, min(room, sender.room_found))
-            if mask.bit_count() > room:
-                now = lowest_bits(mask, room)
-                sender.spare.append(Piece(entry, mask ^ now, 0, "", None, True))
+            capacity = sender.throttle.affordable(entry, min(capacity, sender.last_capacity))
+            if mask.bit_count() > capacity:
+                now = lowest_bits(mask, capacity)
+                sender.unsent.append(Piece(entry, mask ^ now, 0, "", None, True))
                 mask = now
-            sender.hand_out(consumer, entry, mask, 0, "", None)
-            sender.choice.served(consumer)
+            sender.send(consumer, entry, mask, 0, "", None)
+            sender.picker.served(consumer)
         return True
 
-    def _sort_redelivered(self, entry: StoredEntry, mask: int) -> None:
+    def _queue_redelivered(self, entry: StoredEntry, mask: int) -> None:
         """Queue an entry in which some messages failed under an earlier owner."""
         sender, found = self._sender, []
         for part, history in sender.host.counts.split(entry.first_ordinal, mask) if mask else ():
-            if not self._returns.kept_back(entry, part, None, history):
+            if not self._outcomes.defer_if_needed(entry, part, None, history):
                 found.append(Piece(entry, part, history.count, history.reason, None, True))
-        sender.spare.extend(sender.in_turn(found))
+        sender.unsent.extend(sender.in_message_order(found))

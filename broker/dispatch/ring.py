@@ -32,12 +32,12 @@ class Ring(Generic[C]):
     def leave(self, consumer: C) -> None:
         self._turns.pop(consumer, None)
 
-    def first(self, able: Callable[[C], bool]) -> C | None:
-        """The first consumer that is `able`; those before it are dropped."""
+    def first(self, has_capacity: Callable[[C], bool]) -> C | None:
+        """The first consumer that is `has_capacity`; those before it are dropped."""
         turns = self._turns
         while turns:
             consumer = next(iter(turns))
-            if able(consumer):
+            if has_capacity(consumer):
                 return consumer
             del turns[consumer]
         return None

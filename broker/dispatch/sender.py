@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
 from broker.api import Delivery
-from broker.dispatch.bodies import Bodies
-from broker.dispatch.choice import Choice
 from broker.dispatch.consumer_session import ConsumerSession
+from broker.dispatch.entry_cache import EntryCache
 from broker.dispatch.expiry import Expiry
 from broker.dispatch.in_flight import InFlightEntries, Key
 from broker.dispatch.masks import in_order
 from broker.dispatch.mode import Mode
+from broker.dispatch.picker import ConsumerPicker
 from broker.dispatch.subscription_stats import Block
 from broker.dispatch.throttle import DispatchThrottle
 from broker.dispatch.waiting import Wait, Waiting
@@ -87,7 +87,7 @@ class Sender:
         reader: FilteredLog,
         in_flight: InFlightEntries,
         waiting: Waiting,
-        bodies: Bodies,
+        cache: EntryCache,
         limits: BrokerLimits,
         traffic: TrafficCounter,
         throttle: DispatchThrottle,
@@ -99,23 +99,23 @@ class Sender:
         self.reader = reader
         self.in_flight = in_flight
         self.waiting = waiting
-        self.bodies = bodies
+        self.cache = cache
         self.limits = limits
         self.tracked = tracked
         self.traffic = traffic
         self.throttle = throttle
         self._clock = clock
         self.mode: Mode
-        self.choice: Choice
-        self.again: deque[Piece] = deque()
+        self.picker: ConsumerPicker
+        self.redeliveries: deque[Piece] = deque()
         """Redeliveries to send next."""
-        self.spare: deque[Piece] = deque()
+        self.unsent: deque[Piece] = deque()
         """Messages read from the log but not yet sent."""
-        self.lost_track = False
+        self.has_untracked = False
         self.budget = 0
         self._served: dict[int, ConsumerSession] = {}
-        self.room_found = 0
-        """The room of the consumer last passed to `able`."""
+        self.last_capacity = 0
+        """The room of the consumer last passed to `has_capacity`."""
         self.opened = OpenedEntry()
         self.reading = False
         """Whether the next entry to send is still being read."""
@@ -141,36 +141,36 @@ class Sender:
         for consumer in served.values():
             consumer.flush()
             if consumer.parked:  # the flush may have made room
-                self.choice.offer(consumer)
+                self.picker.offer(consumer)
 
     def leave(self, consumer: ConsumerSession, successor: ConsumerSession | None = None) -> None:
         """Remove a consumer that has no messages left, or replace it with its `successor`."""
         if successor is None:
-            self.choice.leave(consumer)
+            self.picker.leave(consumer)
         else:
-            self.choice.returned(consumer, successor)
+            self.picker.replace(consumer, successor)
         self._found_at_bound.pop(consumer, None)
 
     # --- limits
 
-    def able(self, consumer: ConsumerSession) -> bool:
+    def has_capacity(self, consumer: ConsumerSession) -> bool:
         """Whether the consumer has room for a message."""
-        self.room_found = room = self.room(consumer)
-        return room > 0
+        self.last_capacity = capacity = self.capacity(consumer)
+        return capacity > 0
 
-    def room(self, consumer: ConsumerSession) -> int:
+    def capacity(self, consumer: ConsumerSession) -> int:
         """How many messages the consumer may get now."""
-        if consumer.permits <= 0 or not self.has_way(consumer):
+        if consumer.permits <= 0 or not self.is_writable(consumer):
             return 0
-        room = self._consumer_bound - consumer.unacknowledged
-        if room <= 0:
+        capacity = self._consumer_bound - consumer.unacknowledged
+        if capacity <= 0:
             self._found_at_bound[consumer] = None
             return 0
         if self.mode.sharing or consumer.exact:
-            return min(room, consumer.permits)
-        return room
+            return min(capacity, consumer.permits)
+        return capacity
 
-    def has_way(self, consumer: ConsumerSession) -> bool:
+    def is_writable(self, consumer: ConsumerSession) -> bool:
         """Whether the consumer's connection accepts more bytes."""
         backlog_bytes = consumer.outgoing_bytes + consumer.backlog_bytes()
         return backlog_bytes < self.limits.consumer_backlog_bytes
@@ -192,35 +192,37 @@ class Sender:
     def bounds_met(self) -> list[Block]:
         """The subscription-wide limits that block new messages now."""
         met = []
-        if self.fresh_room() <= 0:
+        if self.fresh_capacity() <= 0:
             met.append(Block.FLIGHT_BOUND if self._at_flight_bound() else Block.SUBSCRIPTION_BOUND)
         if self.at_look_ahead_bound():
             met.append(Block.LOOK_AHEAD_BOUND)
         return met
 
-    def fresh_room(self) -> int:
+    def fresh_capacity(self) -> int:
         """How many new messages the subscription's limits allow."""
         if not self.tracked:
             return NO_BOUND
         if self._at_flight_bound():
             return 0
-        room = self._subscription_bound - self.in_flight.messages
-        return room - self.waiting.delivered if self.waiting.entries else room
+        capacity = self._subscription_bound - self.in_flight.messages
+        return capacity - self.waiting.delivered if self.waiting.entries else capacity
 
     def _at_flight_bound(self) -> bool:
         """Whether the limit on tracked entries, in flight or waiting, is reached."""
         entries = len(self.in_flight.entries) + len(self.waiting.entries)
-        return entries >= self.limits.in_flight_entries and not self._may_lose_track
+        return entries >= self.limits.in_flight_entries and not self._may_untrack
 
     def at_look_ahead_bound(self) -> bool:
         """Whether the limit on messages set aside is reached."""
-        return self.waiting.messages[Wait.PATH] >= self.limits.look_ahead_messages
+        return self.waiting.messages[Wait.KEY] >= self.limits.look_ahead_messages
 
     @property
-    def _may_lose_track(self) -> bool:
+    def _may_untrack(self) -> bool:
         """Whether the oldest entries in flight may be forgotten. That is safe for a single consumer
         without a limit, since dispatch restarts from the cursor when it leaves."""
-        return self._consumer_bound == NO_BOUND and self.mode.of_one and not self.mode.ordered
+        return (
+            self._consumer_bound == NO_BOUND and self.mode.single_consumer and not self.mode.ordered
+        )
 
     # --- messages
 
@@ -235,20 +237,20 @@ class Sender:
             self.budget -= EXPIRED_COST_BYTES
         return live
 
-    def source(self) -> deque[Piece] | None:
+    def next_queue(self) -> deque[Piece] | None:
         """The queue with the next piece that any consumer may get; None if there is none, or it is
         being read. In-order modes get the lowest ordinal, as cumulative acknowledgement
         requires."""
-        pieces = self.again or self.spare or None
+        pieces = self.redeliveries or self.unsent or None
         entry = self.waiting.first_in_turn() if self.waiting.entries else None
         if pieces is not None and self.mode.in_order:
-            if self.spare and self.spare[0].ordinal < pieces[0].ordinal:
-                pieces = self.spare
+            if self.unsent and self.unsent[0].ordinal < pieces[0].ordinal:
+                pieces = self.unsent
             if entry is not None and entry.turn_ordinal > pieces[0].ordinal:
                 return pieces
-        if entry is None or (self.again and not self.mode.in_order):
+        if entry is None or (self.redeliveries and not self.mode.in_order):
             return pieces
-        body = self.bodies.get(entry.key)
+        body = self.cache.get(entry.key)
         if body is None:
             self.reading = True
             return None
@@ -256,13 +258,13 @@ class Sender:
             Piece(body, part.mask, part.redelivered, part.reason, entry.keys, False)
             for part in self.waiting.take_turn(entry)
         ]
-        while self.again and self.again[0].key == entry.key:
-            found.append(self.again.popleft())
-        self.again.extendleft(reversed(self.in_turn(found)))
-        self.bodies.drop(entry.key)
-        return self.again
+        while self.redeliveries and self.redeliveries[0].key == entry.key:
+            found.append(self.redeliveries.popleft())
+        self.redeliveries.extendleft(reversed(self.in_message_order(found)))
+        self.cache.drop(entry.key)
+        return self.redeliveries
 
-    def in_turn(self, pieces: list[Piece]) -> list[Piece]:
+    def in_message_order(self, pieces: list[Piece]) -> list[Piece]:
         """For in-order modes, split and sort the pieces of one entry into message order."""
         if not self.mode.in_order or len(pieces) < 2:
             return pieces
@@ -272,32 +274,32 @@ class Sender:
     def serve(self, pieces: deque[Piece]) -> bool:
         """Send as much of the first piece as fits to the next consumer; False if there is no
         room."""
-        consumer = self.choice.first(self.able)
+        consumer = self.picker.first(self.has_capacity)
         if consumer is None:
             return False
-        piece, room = pieces[0], self.room_found
+        piece, capacity = pieces[0], self.last_capacity
         if piece.fresh:
             # A new message must not block the redeliveries behind it.
-            least = 1 if self.again or self.waiting.first_in_turn() is not None else 0
-            room = min(room, max(self.fresh_room(), least))
-            if room <= 0:
+            minimum = 1 if self.redeliveries or self.waiting.first_in_turn() is not None else 0
+            capacity = min(capacity, max(self.fresh_capacity(), minimum))
+            if capacity <= 0:
                 return False
         entry = piece.entry
         mask = self.deliverable(entry, piece.mask)
-        rest, room = 0, self.throttle.affordable(entry, room)
-        if mask.bit_count() > room:
-            taken = lowest_bits(mask, room)
+        rest, capacity = 0, self.throttle.affordable(entry, capacity)
+        if mask.bit_count() > capacity:
+            taken = lowest_bits(mask, capacity)
             mask, rest = taken, mask ^ taken
         if mask:
-            self.hand_out(consumer, entry, mask, piece.redelivered, piece.reason, piece.keys)
-            self.choice.served(consumer)
+            self.send(consumer, entry, mask, piece.redelivered, piece.reason, piece.keys)
+            self.picker.served(consumer)
         if rest:
             pieces[0] = piece._replace(mask=rest)
         else:
             pieces.popleft()
         return True
 
-    def hand_out(
+    def send(
         self,
         consumer: ConsumerSession,
         entry: StoredEntry,
@@ -312,12 +314,12 @@ class Sender:
         consumer.delivered_messages += messages
         if self.tracked:
             self.in_flight.add(entry, mask, keys, consumer, redelivered, reason)
-            if len(self.in_flight.entries) > self.limits.in_flight_entries and self._may_lose_track:
+            if len(self.in_flight.entries) > self.limits.in_flight_entries and self._may_untrack:
                 self.in_flight.forget_oldest()
-                self.lost_track = True
+                self.has_untracked = True
         if messages == entry.count:
             body, skip, picked = entry.body, b"", b""
-        elif self._cuts(consumer, entry, mask):
+        elif self._should_cut(consumer, entry, mask):
             body, skip, picked = cut_entry(entry, mask, self.opened)
             self.budget -= cutting_cost_bytes(entry, messages)
         else:
@@ -339,7 +341,7 @@ class Sender:
         suspects = self.host.counts.suspects
         if (
             suspects
-            and consumer.tells_beginnings
+            and consumer.reports_begun
             and (found := suspects.of(entry.first_ordinal) & mask)
         ):
             delivery = delivery._replace(
@@ -348,7 +350,7 @@ class Sender:
             )
         consumer.offer(delivery)
 
-    def _cuts(self, consumer: ConsumerSession, entry: StoredEntry, mask: int) -> bool:
+    def _should_cut(self, consumer: ConsumerSession, entry: StoredEntry, mask: int) -> bool:
         """Whether the consumer is sent only these messages, rather than the whole entry."""
         return (
             self.reader.filter is not None

@@ -20,7 +20,7 @@ class Wait(IntEnum):
     """Redelivery, as soon as a consumer has room."""
     TIME = 1
     """The end of a redelivery delay."""
-    PATH = 2
+    KEY = 2
     """First delivery: their key or its consumer is busy."""
     DEAD_LETTER = 3
     """The dead-letter topic."""
@@ -28,9 +28,9 @@ class Wait(IntEnum):
 
 class WaitingPart:
     """Messages of one entry with the same failure history. They are `ordered` if `KeyOrder` decides
-    when they go, and `given` once dead-lettering has begun."""
+    when they go, and `dead_lettering` once dead-lettering has begun."""
 
-    __slots__ = ("due_s", "given", "mask", "ordered", "reason", "redelivered", "wait")
+    __slots__ = ("dead_lettering", "due_s", "mask", "ordered", "reason", "redelivered", "wait")
 
     def __init__(
         self, mask: int, redelivered: int, reason: str, wait: Wait, due_s: float, *, ordered: bool
@@ -41,7 +41,7 @@ class WaitingPart:
         self.wait = wait
         self.due_s = due_s
         self.ordered = ordered
-        self.given = False
+        self.dead_lettering = False
 
 
 class WaitingEntry:
@@ -147,7 +147,7 @@ class Waiting:
                 and one.redelivered == part.redelivered
                 and one.reason == part.reason
                 and one.ordered is part.ordered
-                and not one.given
+                and not one.dead_lettering
             ):
                 one.mask |= part.mask
                 return
@@ -182,7 +182,7 @@ class Waiting:
     def part_of(self, entry: WaitingEntry, bit: int) -> WaitingPart | None:
         """The part with this ordered message, if it waits for TURN or PATH."""
         for part in entry.parts:
-            if part.mask & bit and part.ordered and part.wait in (Wait.TURN, Wait.PATH):
+            if part.mask & bit and part.ordered and part.wait in (Wait.TURN, Wait.KEY):
                 return part
         return None
 
@@ -225,7 +225,7 @@ class Waiting:
     def settle(self, key: Key, mask: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
         """Remove acknowledged messages; returns (entry, part, mask) for those that were waiting."""
         entry = self.entries.get(key)
-        return [] if entry is None else self._cut(entry, mask)
+        return [] if entry is None else self._remove(entry, mask)
 
     def settle_range(self, first: int, end: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
         """Like `settle`, for the ordinals first..end-1. Scans all entries."""
@@ -234,7 +234,7 @@ class Waiting:
             low, high = first - entry.first_ordinal, end - entry.first_ordinal
             if low < entry.count and high > 0:
                 mask = full_mask(min(high, entry.count)) & ~full_mask(max(low, 0))
-                settled += self._cut(entry, mask)
+                settled += self._remove(entry, mask)
         return settled
 
     def settle_below(self, floor: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
@@ -246,13 +246,15 @@ class Waiting:
                 below = min(floor - entry.first_ordinal, entry.count)
                 if below <= 0:
                     break
-                settled += self._cut(entry, full_mask(below))
+                settled += self._remove(entry, full_mask(below))
                 if entry.key in self.entries:
                     break
             heappop(self._order)
         return settled
 
-    def _cut(self, entry: WaitingEntry, mask: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
+    def _remove(
+        self, entry: WaitingEntry, mask: int
+    ) -> list[tuple[WaitingEntry, WaitingPart, int]]:
         settled = []
         for part in entry.parts:
             hit = part.mask & mask

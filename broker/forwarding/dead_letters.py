@@ -115,7 +115,7 @@ class TopicDeadLetters:
         self._host = host
         self._lanes = lanes
 
-    def give(
+    def forward(
         self,
         subscription: str,
         entry: StoredEntry,
@@ -124,7 +124,7 @@ class TopicDeadLetters:
         reason: str,
         done: Callable[[MagnetarError | None], None],
     ) -> None:
-        """See `DeadLetters.give`."""
+        """See `DeadLetters.forward`."""
         left = mask
 
         def settled(settled: int) -> None:

@@ -13,7 +13,7 @@ from serverlib.metric_table import Value
 WAITS = {
     Wait.TURN: "again",
     Wait.TIME: "delayed",
-    Wait.PATH: "set_aside",
+    Wait.KEY: "set_aside",
     Wait.DEAD_LETTER: "dead_letter",
 }
 

@@ -32,7 +32,7 @@ class FilterHost(Protocol):
 
     cursor: Cursor
 
-    def passed_over(self, entry: StoredEntry, mask: int) -> None:
+    def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
         """Acknowledge messages that the filter rejected."""
 
 
@@ -91,7 +91,7 @@ class FilteredLog:
             entry, unwanted = self._entry, self._unwanted
             assert entry is not None
             self._forget()
-            self._host.passed_over(entry, unwanted)
+            self._host.acknowledge_skipped(entry, unwanted)
             if unwanted != full_mask(entry.count):
                 return entry
 

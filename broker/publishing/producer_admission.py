@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from broker.api import Access
 from broker.on_done import OnDone
-from broker.state.producer_access import Admission, Answer, ProducerAccess, Seat
+from broker.state.producer_access import AccessState, Decision, ProducerAccess, ProducerGrant
 from broker.state.state_records import StateRecord
 from magnetar.errors import ConnectionFailed, MagnetarError, ProducerBusy
 
@@ -23,16 +23,16 @@ class ProducerAdmission:
         self,
         access: ProducerAccess,
         write: Callable[[StateRecord, OnDone], None],
-        put_out: Callable[[tuple[Admission, ...]], None],
+        put_out: Callable[[tuple[ProducerGrant, ...]], None],
     ) -> None:
         self._access = access
         self._write = write
         self._put_out = put_out
         self._last_written = access.record
         self._writing: asyncio.Future[MagnetarError | None] | None = None
-        self._turns: dict[Admission, asyncio.Future[None]] = {}
+        self._turns: dict[ProducerGrant, asyncio.Future[None]] = {}
         self._grace: asyncio.TimerHandle | None = None
-        self._reserved: dict[str, tuple[Admission, asyncio.TimerHandle]] = {}
+        self._reserved: dict[str, tuple[ProducerGrant, asyncio.TimerHandle]] = {}
         self._shut: MagnetarError | None = None
 
     @property
@@ -48,16 +48,16 @@ class ProducerAdmission:
     def loaded(self, grace_s: float) -> None:
         """After recovery, give the previous owner's exclusive producer `grace_s` to reconnect."""
         self._last_written = self._access.record
-        if self._access.seat is Seat.EXPECTED:
+        if self._access.state is AccessState.EXPECTED:
             self._grace = asyncio.get_running_loop().call_later(grace_s, self._expect_no_more)
 
-    async def enter(self, name: str, access: Access) -> Admission:
+    async def enter(self, name: str, access: Access) -> ProducerGrant:
         """Admit a producer, at once or on its turn; returns when its access is durable.
 
         Cancelling leaves the queue. Raises ProducerBusy, ProducerFenced, InvalidArgument, or the
         error that closed the topic.
         """
-        admission = Admission(name, access.mode, access.topic_epoch)
+        admission = ProducerGrant(name, access.mode, access.topic_epoch)
         came_back = bool(access.topic_epoch)
         try:
             entered = self._access.enter(admission, returning=name in self._reserved)
@@ -72,7 +72,7 @@ class ProducerAdmission:
             if entered.fenced:
                 self._put_out(entered.fenced)
                 self._wake(entered.fenced)
-            if entered.answer is Answer.QUEUED:
+            if entered.decision is Decision.QUEUED:
                 access.waiting()
                 await self._turn(admission)
             self._release(name)
@@ -85,7 +85,7 @@ class ProducerAdmission:
             raise
         return admission
 
-    def leave(self, admission: Admission, *, permanently: bool) -> None:
+    def leave(self, admission: ProducerGrant, *, permanently: bool) -> None:
         """Remove a producer that closed (`permanently`) or disconnected, and admit the next."""
         if self._shut is not None:
             return  # the next owner must wait for it to reconnect
@@ -94,7 +94,7 @@ class ProducerAdmission:
         if promoted is not None:
             self._wake((promoted,))
 
-    def reserve(self, admission: Admission, grace_s: float) -> None:
+    def reserve(self, admission: ProducerGrant, grace_s: float) -> None:
         """Keep the place of a producer whose credentials ended, until it reconnects or `grace_s`
         has passed."""
         if self._shut is None:
@@ -120,12 +120,12 @@ class ProducerAdmission:
         self._wake(tuple(self._turns))
 
     def _expect_no_more(self) -> None:
-        promoted = self._access.expect_no_more()
+        promoted = self._access.end_grace_period()
         self._record()
         if promoted is not None:
             self._wake((promoted,))
 
-    async def _turn(self, admission: Admission) -> None:
+    async def _turn(self, admission: ProducerGrant) -> None:
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._turns[admission] = turn
         try:
@@ -135,7 +135,7 @@ class ProducerAdmission:
         if self._shut is not None:
             raise self._shut
 
-    def _wake(self, admissions: tuple[Admission, ...]) -> None:
+    def _wake(self, admissions: tuple[ProducerGrant, ...]) -> None:
         for admission in admissions:
             turn = self._turns.get(admission)
             if turn is not None and not turn.done():

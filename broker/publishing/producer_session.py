@@ -10,7 +10,7 @@ from typing import NamedTuple, Protocol
 
 from broker.api import CredentialsEnded, OnEnded, OnReceipts, Pace, Receipt
 from broker.state.deduplication import Source
-from broker.state.producer_access import Admission
+from broker.state.producer_access import ProducerGrant
 from magnetar import request_id
 from magnetar.entry import EntryHeader
 from magnetar.errors import AlreadyClosed, MagnetarError
@@ -72,7 +72,7 @@ class ProducerSession:
         self,
         host: PublishHost,
         source: Source,
-        admission: Admission,
+        admission: ProducerGrant,
         reply: OnReceipts,
         ended: OnEnded,
         max_message_size_bytes: int,

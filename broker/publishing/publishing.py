@@ -35,7 +35,7 @@ from broker.publishing.throttle import PublishThrottle
 from broker.schedule.schedule import Schedule, ScheduleCounters
 from broker.settings import BrokerLimits
 from broker.state.deduplication import BatchInFlight, Deduplication, Source
-from broker.state.producer_access import Admission, ProducerAccess
+from broker.state.producer_access import ProducerAccess, ProducerGrant
 from broker.state.schedule_positions import SchedulePositions
 from broker.state.state_records import StateRecord
 from broker.traffic import TrafficCounter
@@ -292,7 +292,7 @@ class Publishing:
             raise
         session.last_sequence_id = max(source.last_stored, self.delayed.last_stored(name))
 
-    def _put_out(self, admissions: tuple[Admission, ...]) -> None:
+    def _put_out(self, admissions: tuple[ProducerGrant, ...]) -> None:
         """End the sessions of fenced producers at once."""
         out = {admission: admission.fenced for admission in admissions}
         for session in list(self.producers.values()):

@@ -12,13 +12,18 @@ from dataclasses import dataclass
 
 from broker.api import Delivery, MessagePosition, PullRequest
 from broker.dispatch.consumer_session import ConsumerSession
-from broker.pulling.pull_trim import keep_alone, keep_bytes, meant_mask, meant_position
+from broker.pulling.pull_trim import (
+    delivered_mask,
+    delivered_position,
+    isolate_last_attempt,
+    trim_to_bytes,
+)
 from magnetar.errors import AlreadyClosed, InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 
 Key = tuple[int, int]
 
-CROWDED = 1 << 62
+FULL_BACKLOG_BYTES = 1 << 62
 """A backlog size that makes the dispatcher stop sending."""
 
 LEASE_OVER = "not settled within its lease"
@@ -43,10 +48,10 @@ class PullSession:
         self._clock = clock
         self._leased = leased
         self._consumer: ConsumerSession | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._collected: list[Delivery] = []
         self._collected_bytes = 0
-        self._most_bytes = 0
+        self._max_bytes = 0
         self._arrived: asyncio.Future[None] | None = None
         self._leases: dict[Key, list[Lease]] = {}
         self._epoch = 0
@@ -71,20 +76,22 @@ class PullSession:
             self._leases.clear()
         self._collected += deliveries
         self._collected_bytes += sum(len(one.entry) for one in deliveries)
-        self._answer(None)
+        self._wake_caller(None)
 
     def backlog_bytes(self) -> int:
-        """`CROWDED` once the answer is full, otherwise 0."""
-        coming = 0 if self._consumer is None else self._consumer.outgoing_bytes
-        return CROWDED if self._collected_bytes + coming >= self._most_bytes else 0
+        """`FULL_BACKLOG_BYTES` once the answer is full, otherwise 0."""
+        outgoing_bytes = 0 if self._consumer is None else self._consumer.outgoing_bytes
+        return (
+            FULL_BACKLOG_BYTES if self._collected_bytes + outgoing_bytes >= self._max_bytes else 0
+        )
 
     def ended(self, error: MagnetarError) -> None:
         """The topic closed on this broker, or the subscription was deleted."""
         self._ended = error
         self._leases.clear()
-        self._answer(error)
+        self._wake_caller(error)
 
-    def _answer(self, error: MagnetarError | None) -> None:
+    def _wake_caller(self, error: MagnetarError | None) -> None:
         if self._arrived is not None and not self._arrived.done():
             if error is None:
                 self._arrived.set_result(None)
@@ -134,43 +141,43 @@ class PullSession:
         try:
             try:
                 async with asyncio.timeout(request.wait_s):
-                    await self._turn.acquire()
+                    await self._lock.acquire()
             except TimeoutError:
                 return []  # other calls of this consumer held the lock all that time
             try:
                 return await self._receive(request, deadline_s)
             finally:
-                self._turn.release()
+                self._lock.release()
         finally:
             self.calls -= 1
             self.last_used_s = self._clock.monotonic_s()
 
     async def _receive(self, request: PullRequest, deadline_s: float) -> list[Delivery]:
         consumer = self._attached()
-        self._most_bytes = request.max_bytes
+        self._max_bytes = request.max_bytes
         self._arrived = asyncio.get_running_loop().create_future()
         try:
             consumer.add_permits(request.max_messages)
             left_s = deadline_s - self._clock.monotonic_s()
-            least_s = READING_S if consumer.backlog_messages else 0.0
+            min_wait_s = READING_S if consumer.backlog_messages else 0.0
             try:
-                async with asyncio.timeout(max(left_s, least_s)):
+                async with asyncio.timeout(max(left_s, min_wait_s)):
                     await self._arrived
             except TimeoutError:
                 pass  # messages may have arrived anyway
         except BaseException:
-            consumer.give_back([meant_position(one) for one in self._take()])
+            consumer.give_back([delivered_position(one) for one in self._take()])
             raise
         finally:
             self._arrived = None
-            self._most_bytes = 0
+            self._max_bytes = 0
             consumer.permits = 0
-        kept, rest = keep_bytes(self._take(), request.max_bytes)
-        kept, not_with_these = keep_alone(kept, consumer.max_deliveries)
-        consumer.give_back([*rest, *not_with_these])
+        kept, rest = trim_to_bytes(self._take(), request.max_bytes)
+        kept, deferred = isolate_last_attempt(kept, consumer.max_deliveries)
+        consumer.give_back([*rest, *deferred])
         for delivery in kept:
-            self._hold(
-                (delivery.ledger_id, delivery.entry_id), meant_mask(delivery), request.lease_s
+            self._lease(
+                (delivery.ledger_id, delivery.entry_id), delivered_mask(delivery), request.lease_s
             )
         return kept
 
@@ -178,17 +185,17 @@ class PullSession:
         taken, self._collected, self._collected_bytes = self._collected, [], 0
         return taken
 
-    def unanswered(self, deliveries: Sequence[Delivery]) -> None:
+    def undelivered(self, deliveries: Sequence[Delivery]) -> None:
         """The answer did not reach the client: its messages are redelivered without counting as
         failed."""
         if self._ended is None:
-            positions = [meant_position(one) for one in deliveries]
+            positions = [delivered_position(one) for one in deliveries]
             self.settled(positions)
             self._attached().give_back(positions)
 
     # --- leases
 
-    def _hold(self, key: Key, mask: int, lease_s: float) -> None:
+    def _lease(self, key: Key, mask: int, lease_s: float) -> None:
         """Lease these messages."""
         ends_s = self._clock.monotonic_s() + lease_s
         self._leases.setdefault(key, []).append(Lease(mask, ends_s))
@@ -198,11 +205,11 @@ class PullSession:
         """End the leases of messages that were acknowledged or given back."""
         self.last_used_s = self._clock.monotonic_s()
         for position in positions:
-            self._cut((position.ledger_id, position.entry_id), bits_of(position))
+            self._end_leases((position.ledger_id, position.entry_id), bits_of(position))
 
     def give_back(self, positions: Sequence[MessagePosition]) -> None:
         """Redeliver these messages if they are leased, without counting a failure."""
-        given = self._cut_all(positions)
+        given = self._end_leases_at(positions)
         if given:
             self._attached().give_back(given)
 
@@ -210,26 +217,28 @@ class PullSession:
         self, positions: Sequence[MessagePosition], delay_ms: int = 0, reason: str = ""
     ) -> None:
         """Redeliver these messages after a delay if they are leased, and count a failure."""
-        failed = self._cut_all(positions)
+        failed = self._end_leases_at(positions)
         if failed:
             self._attached().negative(failed, delay_ms, reason)
 
-    def _cut_all(self, positions: Sequence[MessagePosition]) -> list[MessagePosition]:
+    def _end_leases_at(self, positions: Sequence[MessagePosition]) -> list[MessagePosition]:
         self.last_used_s = self._clock.monotonic_s()
-        cut = []
+        ended = []
         for position in positions:
             key = (position.ledger_id, position.entry_id)
-            mask = self._cut(key, bits_of(position))
+            mask = self._end_leases(key, bits_of(position))
             if mask:
-                cut.append(position_of(key, mask))
-        return cut
+                ended.append(position_of(key, mask))
+        return ended
 
     def settled_through(self, position: MessagePosition) -> None:
         """End the leases up to and including this message."""
         key = (position.ledger_id, position.entry_id)
         for earlier in [one for one in self._leases if one < key]:
             del self._leases[earlier]
-        self._cut(key, -1 if bits_of(position) == -1 else (1 << bits_of(position).bit_length()) - 1)
+        self._end_leases(
+            key, -1 if bits_of(position) == -1 else (1 << bits_of(position).bit_length()) - 1
+        )
 
     def extend(self, positions: Sequence[MessagePosition], lease_s: float) -> None:
         """Renew these leases. If one has ended, raises InvalidArgument and renews none."""
@@ -246,13 +255,13 @@ class PullSession:
                 )
         for position in positions:
             key = (position.ledger_id, position.entry_id)
-            self._hold(key, self._cut(key, bits_of(position)), lease_s)
+            self._lease(key, self._end_leases(key, bits_of(position)), lease_s)
 
-    def _cut(self, key: Key, mask: int) -> int:
+    def _end_leases(self, key: Key, mask: int) -> int:
         """End the leases of these messages; returns the mask of those that had one."""
-        cut, kept = 0, []
+        ended, kept = 0, []
         for lease in self._leases.get(key, ()):
-            cut |= lease.mask & mask
+            ended |= lease.mask & mask
             lease.mask &= ~mask
             if lease.mask:
                 kept.append(lease)
@@ -260,7 +269,7 @@ class PullSession:
             self._leases[key] = kept
         else:
             self._leases.pop(key, None)
-        return cut
+        return ended
 
     def expire(self, key: Key, now_s: float) -> None:
         """Redeliver messages whose lease ended."""

@@ -26,21 +26,21 @@ MAX_NAME_BYTES = 1024
 SWEEP_S = 1.0
 """Longest interval between checks for expired leases and idle sessions."""
 
-LEAST_DEADLINES = 1_000
+MIN_DEADLINES = 1_000
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class PullResult:
     """The result of a pull. With `end_of_topic`, no more messages will ever come."""
 
     session: PullSession | None
     deliveries: list[Delivery]
     end_of_topic: bool
 
-    def unanswered(self) -> None:
+    def undelivered(self) -> None:
         """Give the messages back, because the answer did not reach the client."""
         if self.session is not None:
-            self.session.unanswered(self.deliveries)
+            self.session.undelivered(self.deliveries)
 
 
 class PullHost(Protocol):
@@ -79,8 +79,8 @@ class PullSessions:
         self._opening: dict[Name, asyncio.Task[PullSession]] = {}
         self._deadlines: list[tuple[float, int, PullSession, Key]] = []
         self._deadline_number = 0
-        self._most_deadlines = LEAST_DEADLINES
-        self._looked_for_idle_s = 0.0
+        self._max_deadlines = MIN_DEADLINES
+        self._idle_checked_s = 0.0
         self._sweeper: asyncio.Task[None] | None = None
         self.calls = 0
         """Number of calls in progress."""
@@ -93,16 +93,16 @@ class PullSessions:
         """Entries with leased messages, in all sessions."""
         return sum(session.leased_entries for _, session in self._sessions.values())
 
-    async def receive(self, opening: OpenConsumer, asked: PullRequest) -> Answer:
+    async def receive(self, opening: OpenConsumer, request: PullRequest) -> PullResult:
         """Pull messages, waiting up to the requested time for the first.
 
         Raises InvalidArgument, ConsumerBusy at a limit, and the errors of opening a consumer.
         """
         self._host.refuse_if_closing()
-        self._check(opening, asked)
-        if asked.subscribe_only:
+        self._check(opening, request)
+        if request.subscribe_only:
             (await self._host.open_consumer(opening, lambda _: None, lambda _: None)).close()
-            return Answer(None, [], False)
+            return PullResult(None, [], False)
         if self.calls >= self.limits.calls:
             raise ConsumerBusy(
                 f"limit of waiting pull calls of {self._host.name} reached"
@@ -114,15 +114,15 @@ class PullSessions:
             limits = self.limits
             deliveries = await session.receive(
                 PullRequest(
-                    min(asked.max_messages, limits.messages),
-                    min(asked.max_bytes or limits.response_bytes, limits.response_bytes),
-                    0.0 if self._at_end(opening) else min(asked.wait_s, limits.wait_s),
-                    asked.lease_s or limits.lease_s,
+                    min(request.max_messages, limits.messages),
+                    min(request.max_bytes or limits.response_bytes, limits.response_bytes),
+                    0.0 if self._at_end(opening) else min(request.wait_s, limits.wait_s),
+                    request.lease_s or limits.lease_s,
                 )
             )
         finally:
             self.calls -= 1
-        return Answer(session, deliveries, not deliveries and self._at_end(opening))
+        return PullResult(session, deliveries, not deliveries and self._at_end(opening))
 
     def _at_end(self, opening: OpenConsumer) -> bool:
         """Whether the topic is terminated and all its messages are acknowledged."""
@@ -131,40 +131,46 @@ class PullSessions:
             subscription is not None and not subscription.backlog_messages
         )
 
-    async def settle(self, told: Settlement) -> None:
+    async def settle(self, settlement: Settlement) -> None:
         """Acknowledge, fail or extend; returns once the acknowledgements are durable. These need no
         session. Raises SubscriptionNotFound, InvalidArgument or a write error."""
         self._host.refuse_if_closing()
-        subscription = self._host.subscription_named(told.subscription, told.consumer_name)
+        subscription = self._host.subscription_named(
+            settlement.subscription, settlement.consumer_name
+        )
         if subscription is None:
             raise SubscriptionNotFound(
-                f"{self._host.name} has no subscription {told.subscription!r}"
+                f"{self._host.name} has no subscription {settlement.subscription!r}"
             )
-        if told.lease_s > self.limits.longest_lease_s:
+        if settlement.lease_s > self.limits.longest_lease_s:
             raise InvalidArgument(
                 f"a lease can last at most {self.limits.longest_lease_s:g} s (setting"
                 " pull.longest_lease_s)"
             )
-        found = self._sessions.get((told.subscription, told.consumer_name))
+        found = self._sessions.get((settlement.subscription, settlement.consumer_name))
         session = None if found is None or found[1].closed else found[1]
-        if told.extend:
+        if settlement.extend:
             if session is None:
                 raise InvalidArgument("the leases are over; the messages are delivered again")
-            session.extend(told.extend, told.lease_s or self.limits.lease_s)
+            session.extend(settlement.extend, settlement.lease_s or self.limits.lease_s)
         if session is not None:
-            for failed in told.negative:
+            for failed in settlement.negative:
                 session.fail(failed.positions, failed.delay_ms, failed.reason)
-            session.give_back(told.unused)
-        if told.individual or told.cumulative is not None:
-            await done(partial(subscription.acknowledge, told.individual, told.cumulative))
+            session.give_back(settlement.unused)
+        if settlement.individual or settlement.cumulative is not None:
+            await done(
+                partial(subscription.acknowledge, settlement.individual, settlement.cumulative)
+            )
             if session is not None:
-                individual, last = subscription.since_seek(told.individual, told.cumulative)
+                individual, last = subscription.since_seek(
+                    settlement.individual, settlement.cumulative
+                )
                 session.settled(individual)
                 if last is not None:
                     session.settled_through(last)
-        if told.close and session is not None:
+        if settlement.close and session is not None:
             session.close()
-            self._sessions.pop((told.subscription, told.consumer_name), None)
+            self._sessions.pop((settlement.subscription, settlement.consumer_name), None)
 
     def close(self) -> None:
         if self._sweeper is not None:
@@ -174,14 +180,14 @@ class PullSessions:
 
     # --- sessions
 
-    def _check(self, opening: OpenConsumer, asked: PullRequest) -> None:
+    def _check(self, opening: OpenConsumer, request: PullRequest) -> None:
         if not opening.subscription:
             raise InvalidArgument("a pull needs a subscription; to read without one use a reader")
         if not opening.consumer_name or len(opening.consumer_name.encode()) > MAX_NAME_BYTES:
             raise InvalidArgument(f"the consumer name must have 1 to {MAX_NAME_BYTES:,} bytes")
-        if asked.max_messages < 1 and not asked.subscribe_only:
+        if request.max_messages < 1 and not request.subscribe_only:
             raise InvalidArgument("a pull must ask for at least one message")
-        if asked.lease_s > self.limits.longest_lease_s:
+        if request.lease_s > self.limits.longest_lease_s:
             raise InvalidArgument(
                 f"a lease can last at most {self.limits.longest_lease_s:g} s (setting"
                 " pull.longest_lease_s)"
@@ -232,7 +238,7 @@ class PullSessions:
     def _leased(self, session: PullSession, key: Key, ends_s: float) -> None:
         self._deadline_number += 1
         heapq.heappush(self._deadlines, (ends_s, self._deadline_number, session, key))
-        if len(self._deadlines) > self._most_deadlines:
+        if len(self._deadlines) > self._max_deadlines:
             self._drop_settled()
 
     def _drop_settled(self) -> None:
@@ -241,25 +247,25 @@ class PullSessions:
             deadline for deadline in self._deadlines if deadline[2].holds(deadline[3], deadline[0])
         ]
         heapq.heapify(self._deadlines)
-        self._most_deadlines = 2 * len(self._deadlines) + LEAST_DEADLINES
+        self._max_deadlines = 2 * len(self._deadlines) + MIN_DEADLINES
 
     async def _sweep(self) -> None:
         while self._sessions or self._deadlines:
-            self.look_at_time()
+            self.expire()
             pause_s = SWEEP_S
             if self._deadlines:
                 pause_s = min(pause_s, self._deadlines[0][0] - self._clock.monotonic_s())
             await self._clock.sleep(max(pause_s, 0.001))
 
-    def look_at_time(self) -> None:
+    def expire(self) -> None:
         """End expired leases and idle sessions."""
         now_s = self._clock.monotonic_s()
         while self._deadlines and self._deadlines[0][0] <= now_s:
             _, _, session, key = heapq.heappop(self._deadlines)
             session.expire(key, now_s)
-        if now_s - self._looked_for_idle_s < SWEEP_S:
+        if now_s - self._idle_checked_s < SWEEP_S:
             return
-        self._looked_for_idle_s = now_s
+        self._idle_checked_s = now_s
         for name, (_, session) in list(self._sessions.items()):
             if session.closed:
                 del self._sessions[name]

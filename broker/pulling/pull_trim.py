@@ -10,7 +10,7 @@ from magnetar.entry import EntryView, indexes_of, parse_header, parse_prefix, se
 from magnetar.errors import InvalidFrame, NotSupported
 
 
-def meant_mask(delivery: Delivery) -> int:
+def delivered_mask(delivery: Delivery) -> int:
     """The mask of the delivered messages within their entry."""
     if delivery.picked:
         return int.from_bytes(delivery.picked, "little")
@@ -18,12 +18,14 @@ def meant_mask(delivery: Delivery) -> int:
     return ((1 << count) - 1) & ~int.from_bytes(delivery.skip, "little")
 
 
-def meant_position(delivery: Delivery) -> MessagePosition:
-    """`meant_mask` as a message position."""
-    return MessagePosition(delivery.ledger_id, delivery.entry_id, batch_mask=meant_mask(delivery))
+def delivered_position(delivery: Delivery) -> MessagePosition:
+    """`delivered_mask` as a message position."""
+    return MessagePosition(
+        delivery.ledger_id, delivery.entry_id, batch_mask=delivered_mask(delivery)
+    )
 
 
-def keep_bytes(
+def trim_to_bytes(
     deliveries: Sequence[Delivery], max_bytes: int
 ) -> tuple[list[Delivery], list[MessagePosition]]:
     """Split into the deliveries that fit (at least one message) and the messages to give back."""
@@ -31,22 +33,22 @@ def keep_bytes(
     for number, delivery in enumerate(deliveries):
         if len(delivery.entry) > left:
             kept, rest = _split(delivery, left, at_least_one=number == 0)
-            later = map(meant_position, deliveries[number + 1 :])
+            later = map(delivered_position, deliveries[number + 1 :])
             return [*deliveries[:number], *kept], [*rest, *later]
         left -= len(delivery.entry)
     return list(deliveries), []
 
 
-def keep_alone(
+def isolate_last_attempt(
     deliveries: Sequence[Delivery], max_deliveries: int
 ) -> tuple[list[Delivery], list[MessagePosition]]:
     """Split into deliveries to send and messages to give back, so that a failed message on its last
     attempt goes alone. If it crashes the worker, no other message is dead-lettered with it."""
     for number, delivery in enumerate(deliveries):
         if delivery.redelivery_count > 0 and 0 < max_deliveries <= delivery.redelivery_count + 1:
-            later = [*map(meant_position, deliveries[number + 1 :])]
+            later = [*map(delivered_position, deliveries[number + 1 :])]
             if number:
-                return list(deliveries[:number]), [meant_position(delivery), *later]
+                return list(deliveries[:number]), [delivered_position(delivery), *later]
             kept, rest = _split(delivery, 0, at_least_one=True)
             return kept, [*rest, *later]
     return list(deliveries), []
@@ -57,7 +59,7 @@ def _split(
 ) -> tuple[list[Delivery], list[MessagePosition]]:
     prefix_view = memoryview(delivery.entry)
     _, batch = parse_prefix(prefix_view)
-    mask = meant_mask(delivery)
+    mask = delivered_mask(delivery)
     indexes = indexes_of(mask)
     try:
         view = EntryView(batch, verify=False)
@@ -73,13 +75,13 @@ def _split(
             fitting += 1
         fitting = max(fitting, 1) if at_least_one else fitting
         if not fitting:
-            return [], [meant_position(delivery)]
+            return [], [delivered_position(delivery)]
         if fitting == view.count:
             return [delivery], []
         part = select(view, places[:fitting])
     except (InvalidFrame, NotSupported):
         # Send an undecodable entry whole, so that the client sees the error.
-        return ([delivery], []) if at_least_one else ([], [meant_position(delivery)])
+        return ([delivery], []) if at_least_one else ([], [delivered_position(delivery)])
     prefix = bytes(prefix_view[: len(delivery.entry) - len(batch)])
     kept_mask = mask & ((2 << indexes[fitting - 1]) - 1)
     kept = delivery._replace(

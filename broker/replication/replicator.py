@@ -231,7 +231,7 @@ class Replicator:
         if confirmed != self._dated:
             entry = await log.next_readable(await log.before_ordinal(confirmed.ordinal))
             records = await log.managed.schedule.read_after(confirmed.record, 1, 1)
-            times_ms = [decode_schedule_record(one.body).head.append_time_ms for one in records]
+            times_ms = [decode_schedule_record(one.body).header.append_time_ms for one in records]
             times_ms += [entry.append_time_ms] if entry else []
             self._oldest_ms = min(times_ms, default=0)
             self._dated = confirmed if times_ms else None

@@ -132,7 +132,7 @@ class Selection:
 
     def add_record(self, frame: pb.ReplicateRequest, at: Position, record: ScheduleRecord) -> int:
         own = self._state.own_ledger(at.ledger_id, scheduled=True)
-        copied = record.head.copied or Copied(
+        copied = record.header.copied or Copied(
             Origin(HERE, own.ledger_id, at.entry_id), schedule_number(at.entry_id)
         )
         if not self._route.carries(copied.origin.cluster_id):
@@ -160,7 +160,7 @@ class Selection:
             return batch, mask
         for index in range(len(times_ms)):
             place = SchedulePlace(at.ledger_id, at.entry_id, index)
-            if history.was_cancelled(place) and record.head.copied:
+            if history.was_cancelled(place) and record.header.copied:
                 times_ms[index] = _NEVER_MS  # in a ring, the peer must pass the cancellation on
             elif history.was_cancelled(place):
                 mask ^= 1 << index

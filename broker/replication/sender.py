@@ -229,10 +229,10 @@ class Sender:
             entry = self._records.popleft()
             record = decode_schedule_record(entry.body)
             added = self._selection.add_record(frame, entry.position, record)
-            self._count(flight, added, len(entry.body), record.head.append_time_ms)
+            self._count(flight, added, len(entry.body), record.header.append_time_ms)
             numbered = 0 if isinstance(record, Cancelled) else parse_header(record.batch).count
             self._sent = Progress(
-                self._sent.ordinal, entry.position, record.head.first_sequence + numbered
+                self._sent.ordinal, entry.position, record.header.first_sequence + numbered
             )
 
     def _add_entries(self, frame: pb.ReplicateRequest, flight: Flight) -> None:

@@ -44,7 +44,7 @@ class ConsumerStream:
             await self._writer.run_beside(self._serve(opening, frames))
         finally:
             if self._session is not None:
-                self._session.cut()
+                self._session.connection_lost()
 
     async def _serve(self, opening: pb.OpenConsumer, frames: AsyncIterator[bytes]) -> None:
         keep_alive_ms = self._writer.keep_alive(
@@ -67,7 +67,7 @@ class ConsumerStream:
                 topic=session.topic,
                 consumer_name=session.name,
                 keep_alive_ms=keep_alive_ms,
-                return_token=session.return_token if session.tells_beginnings else "",
+                return_token=session.return_token if session.reports_begun else "",
                 acknowledgements_may_wait=session.acknowledgements_may_wait,
                 skipped_messages=session.skipped_messages,
                 missed_messages=session.missed_messages,

@@ -67,7 +67,7 @@ class PullService:
             await principal_of(self._broker.access, context), opening, pull
         )
         if context.cancelled() or request.wait_only:
-            result.unanswered()
+            result.undelivered()
         return pb.ReceiveReply(
             deliveries=() if request.wait_only else map(_delivery, result.deliveries),
             consumer_name=opening.consumer_name,

@@ -3,7 +3,7 @@
 Each request (a batch, a cancellation, a move) becomes a record, which takes effect when the driver
 calls `stored`. `take` returns due messages in the order of their marks, each at most once, and
 never passes a record in flight. The driver appends them to the log together with the last mark.
-After a crash, `replay` rebuilds the state from the records, with `handed` taken from the log.
+After a crash, `replay` rebuilds the state from the records, with `taken_up_to` taken from the log.
 
 New messages wait in a memtable. When it grows large, it is frozen and written to a run, a sorted
 file on the bookies, while a second memtable takes new messages. The finished run replaces the
@@ -33,7 +33,7 @@ from broker.schedule.in_flight import InFlight
 from broker.schedule.late import LATE_MS, Late, LateMessages
 from broker.schedule.memtable import Memtable
 from broker.schedule.pending_batch import PendingBatch, Waiting
-from broker.schedule.records import BatchScheduled, Cancelled, Head, Moved, ScheduleRecord, Target
+from broker.schedule.records import BatchScheduled, Cancelled, Header, Moved, ScheduleRecord, Target
 from broker.schedule.runs.due import Due
 from broker.schedule.runs.run import Run
 from broker.schedule.tombstones import TombstoneStream
@@ -52,7 +52,7 @@ class State(Enum):
     WAITING = "waiting"
     CHANGING = "changing"
     """Waiting, with a cancellation or a move in flight."""
-    HANDED = "handed"
+    TAKEN = "taken"
     CANCELLED = "cancelled"
 
 
@@ -109,7 +109,7 @@ class ScheduleCore:
     """`take` returns increasing marks; records get increasing sequence numbers."""
 
     def __init__(self) -> None:
-        self.handed = NOTHING
+        self.taken_up_to = NOTHING
         """All messages up to this mark were handed to the log, or skipped for a tombstone."""
         self.logged = NOTHING
         """The last mark handed to the log."""
@@ -140,7 +140,7 @@ class ScheduleCore:
     def floor_ms(self) -> int:
         """The earliest due time for new messages. It follows the fired messages, and also rises
         while a record in flight holds firing back, so that new records cannot do so forever."""
-        return max(self.handed.due_ms, self._held_back_ms, 0)
+        return max(self.taken_up_to.due_ms, self._held_back_ms, 0)
 
     def floor_for(self, deliver_at_ms: Sequence[int], now_ms: int) -> int:
         """The floor for a record with these times. If the schedule is ahead of the clock, messages
@@ -156,7 +156,7 @@ class ScheduleCore:
         """Number a batch whose record is about to be written; no due time is below the floor."""
         floor_ms = self.floor_ms if floor_ms is None else floor_ms
         admitted = self._numbered(batch, deliver_at_ms, floor_ms)
-        self._in_flight.push(_Admitted(admitted), admitted.least)
+        self._in_flight.push(_Admitted(admitted), admitted.lowest)
         return admitted
 
     def _numbered(
@@ -164,12 +164,12 @@ class ScheduleCore:
         batch: Buffer,
         deliver_at_ms: Sequence[int],
         floor_ms: int,
-        named: SchedulePlace | None = None,
+        original_place: SchedulePlace | None = None,
     ) -> PendingBatch:
         dues = array("q", [due if due > floor_ms else floor_ms for due in deliver_at_ms])
-        numbered = PendingBatch(batch, dues, self.next_sequence, named)
+        numbered = PendingBatch(batch, dues, self.next_sequence, original_place)
         if floor_ms - min(deliver_at_ms) > LATE_MS:
-            numbered.asked_ms = deliver_at_ms
+            numbered.requested_ms = deliver_at_ms
         self.next_sequence += numbered.count
         return numbered
 
@@ -188,8 +188,8 @@ class ScheduleCore:
         return None if mark is None else self._known(place, mark)
 
     def _known(self, place: SchedulePlace, mark: ScheduleMark) -> Known:
-        if mark <= self.handed:
-            return Known(State.HANDED, mark)
+        if mark <= self.taken_up_to:
+            return Known(State.TAKEN, mark)
         return Known(State.CHANGING if self.is_changing(place) else State.WAITING, mark)
 
     def is_changing(self, place: SchedulePlace) -> bool:
@@ -216,8 +216,8 @@ class ScheduleCore:
     def cancel(self, targets: tuple[Target, ...]) -> None:
         """Begin to cancel WAITING messages; the caller writes the record."""
         self._changing.update(target.place for target in targets)
-        least = min(target.mark for target in targets)
-        self._in_flight.push(_Cancelling(targets), least)
+        lowest = min(target.mark for target in targets)
+        self._in_flight.push(_Cancelling(targets), lowest)
 
     def move(
         self, target: Target, batch: Buffer, deliver_at_ms: int, floor_ms: int | None = None
@@ -227,7 +227,7 @@ class ScheduleCore:
         self._changing.add(target.place)
         floor_ms = self.floor_ms if floor_ms is None else floor_ms
         moved = self._numbered(batch, (deliver_at_ms,), floor_ms, target.place)
-        self._in_flight.push(_Moving(target, moved), min(target.mark, moved.least))
+        self._in_flight.push(_Moving(target, moved), min(target.mark, moved.lowest))
         return moved
 
     def stored(self, ledger_id: int, entry_id: int) -> None:
@@ -245,11 +245,11 @@ class ScheduleCore:
 
     def _insert(self, batch: PendingBatch, ledger_id: int, entry_id: int) -> None:
         batch.ledger_id, batch.entry_id = ledger_id, entry_id
-        asked_ms, batch.asked_ms = batch.asked_ms, None
-        for index, asked in enumerate(asked_ms or ()):
+        requested_ms, batch.requested_ms = batch.requested_ms, None
+        for index, requested in enumerate(requested_ms or ()):
             mark = batch.mark_of(index)
-            if mark.due_ms > self.floor_ms and mark.due_ms - asked > LATE_MS:
-                self.late.add(Late(asked, mark, batch.place_of(index)))
+            if mark.due_ms > self.floor_ms and mark.due_ms - requested > LATE_MS:
+                self.late.add(Late(requested, mark, batch.place_of(index)))
         if batch.left:
             self.count += batch.left
             self._active.insert(batch)
@@ -264,7 +264,7 @@ class ScheduleCore:
 
     def _withdraw(self, target: Target, record: tuple[int, int]) -> None:
         """Keep the message from firing under this mark."""
-        if target.mark <= self.handed:
+        if target.mark <= self.taken_up_to:
             return  # during replay: the previous owner already skipped it
         found = self._find(target.place)
         if found is not None and found[0].mark_of(found[1]) == target.mark:
@@ -274,11 +274,11 @@ class ScheduleCore:
             batch.withdraw(index)
             self.count -= 1
             if self._frozen is not None and batch.key in self._frozen.batches:
-                self._active.bury(target.mark, record)  # the run being written has it
+                self._active.add_tombstone(target.mark, record)  # the run being written has it
             if not batch.left:
                 self._drop(batch)
         elif target.mark.sequence < self.covered_sequence:
-            self.count -= self._active.bury(target.mark, record)
+            self.count -= self._active.add_tombstone(target.mark, record)
 
     def _cancelled(self, targets: Sequence[Target], record: tuple[int, int]) -> None:
         for target in targets:
@@ -290,7 +290,10 @@ class ScheduleCore:
         self._changing.discard(target.place)
         self._withdraw(target, record)
         self.history.moved(
-            target.place, batch.least, record, batch.asked_ms[0] if batch.asked_ms else None
+            target.place,
+            batch.lowest,
+            record,
+            batch.requested_ms[0] if batch.requested_ms else None,
         )
 
     def _drop(self, batch: PendingBatch) -> None:
@@ -325,7 +328,7 @@ class ScheduleCore:
         source = self._heap[0][3]
         if not isinstance(source, Run):
             return True
-        return source.ready and self._buried(head) is not None
+        return source.ready and self._find_tombstone(head) is not None
 
     @property
     def held_back(self) -> bool:
@@ -349,7 +352,7 @@ class ScheduleCore:
         due = source.current()
         return not now_ms < due.view.deliver_at_ms(due.batch_index) < head[0]
 
-    def in_the_way(self, now_ms: int) -> Late | None:
+    def blocking(self, now_ms: int) -> Late | None:
         """The first message, if it is at the floor but no longer due, because the clock went back.
         All that become due would queue behind it."""
         head = self._head()
@@ -359,10 +362,10 @@ class ScheduleCore:
         if isinstance(source, Run):
             return None
         due = source.current()
-        asked_ms = due.view.deliver_at_ms(due.batch_index)
-        if not now_ms + LATE_MS < asked_ms < head[0]:
+        requested_ms = due.view.deliver_at_ms(due.batch_index)
+        if not now_ms + LATE_MS < requested_ms < head[0]:
             return None
-        return Late(asked_ms, ScheduleMark(*head), due.name)
+        return Late(requested_ms, ScheduleMark(*head), due.name)
 
     def _head(self) -> tuple[int, int] | None:
         """The lowest pending mark. Updates heap items that have become stale."""
@@ -394,12 +397,12 @@ class ScheduleCore:
                 break
             source = self._heap[0][3]
             if isinstance(source, Run):
-                buried = self._buried(head) if source.ready else None
-                if buried is None:
+                has_tombstone = self._find_tombstone(head) if source.ready else None
+                if has_tombstone is None:
                     break
-                if buried:
+                if has_tombstone:
                     source.advance()
-                    self.handed = ScheduleMark(*head)
+                    self.taken_up_to = ScheduleMark(*head)
                     continue
             due = source.current()
             if messages and due.view.header.codec is not codec:
@@ -409,19 +412,19 @@ class ScheduleCore:
                 break
             codec = due.view.header.codec
             messages.append(due)
-            self.handed = ScheduleMark(*head)
+            self.taken_up_to = ScheduleMark(*head)
             source.advance()
             if isinstance(source, PendingBatch) and not source.left:
                 self._drop(source)
         if not messages:
             return None
         self.count -= len(messages)
-        self.logged = self.handed
-        return Taken(messages, self.handed)
+        self.logged = self.taken_up_to
+        return Taken(messages, self.taken_up_to)
 
-    def _buried(self, mark: tuple[int, int]) -> bool | None:
+    def _find_tombstone(self, mark: tuple[int, int]) -> bool | None:
         """Whether this mark has a tombstone; None if a block must be loaded to tell."""
-        return self.is_buried(mark) or self._tombstones.holds(mark)
+        return self.has_tombstone(mark) or self._tombstones.holds(mark)
 
     # --- flushing to runs
 
@@ -444,12 +447,12 @@ class ScheduleCore:
         crash could leave them in neither the log nor the run."""
         assert self._frozen is None, "one run at a time is made of the table"
         self._frozen, self._active = self._active, Memtable()
-        self._frozen.keep()
-        self._frozen.pass_tombstones(self.logged)
+        self._frozen.take_snapshot()
+        self._frozen.drop_tombstones(self.logged)
         self._frozen_sequence = self.stored_sequence
         return self._frozen
 
-    def thaw(self, run: Run | None) -> None:
+    def finish_flush(self, run: Run | None) -> None:
         """Replace the frozen memtable with its finished run; None if there was nothing to write."""
         assert self._frozen is not None, "freeze comes first"
         frozen, self._frozen = self._frozen, None
@@ -460,13 +463,14 @@ class ScheduleCore:
         self.replace_runs((), run)
         self._sweep()
 
-    def pass_tombstones(self, fired: ScheduleMark) -> None:
-        """Drop tombstones up to `fired`, which is durable in the log, or up to `handed` if there
+    def drop_tombstones(self, fired: ScheduleMark) -> None:
+        """Drop tombstones up to `fired`, which is durable in the log, or up to `taken_up_to`
+        if there
         are no runs."""
-        unneeded = fired if self.runs or self._frozen is not None else self.handed
-        self._active.pass_tombstones(unneeded)
+        unneeded = fired if self.runs or self._frozen is not None else self.taken_up_to
+        self._active.drop_tombstones(unneeded)
 
-    def buries_behind(self, fired: ScheduleMark) -> bool:
+    def has_tombstone_after(self, fired: ScheduleMark) -> bool:
         """Whether a memtable has a tombstone after this mark. A new owner would recover it, and
         expect to find its message in a run."""
         return any(mark > fired for table in self._tables for mark in table.tombstones)
@@ -478,11 +482,11 @@ class ScheduleCore:
             return True
         if self._frozen is not None and place in self._frozen.moved:
             return True  # the run that is being written will name it
-        return any(run.foot.names.every.holds(place) for run in self.runs.values())
+        return any(run.footer.names.every.holds(place) for run in self.runs.values())
 
-    def replace_runs(self, gone: Iterable[int], run: Run | None) -> None:
-        """Retire the runs in `gone`, and add `run`."""
-        for ledger_id in gone:
+    def replace_runs(self, retired_ids: Iterable[int], run: Run | None) -> None:
+        """Retire the runs in `retired_ids`, and add `run`."""
+        for ledger_id in retired_ids:
             retired = self.runs.pop(ledger_id, None)
             if retired is not None:
                 retired.retire()
@@ -501,12 +505,12 @@ class ScheduleCore:
 
     # --- recovery
 
-    def resume(self, handed: ScheduleMark, next_sequence: int, covered_sequence: int) -> None:
+    def resume(self, taken_up_to: ScheduleMark, next_sequence: int, covered_sequence: int) -> None:
         """Restore the progress recorded in log, state and runs. Call this first."""
-        self.handed = self.logged = max(self.handed, handed)
+        self.taken_up_to = self.logged = max(self.taken_up_to, taken_up_to)
         self.covered_sequence = max(self.covered_sequence, covered_sequence)
         self.next_sequence = self.stored_sequence = max(
-            self.next_sequence, next_sequence, self.handed.sequence + 1, covered_sequence
+            self.next_sequence, next_sequence, self.taken_up_to.sequence + 1, covered_sequence
         )
 
     def resume_run(self, run: Run) -> None:
@@ -531,13 +535,17 @@ class ScheduleCore:
                 self._insert(replayed, *place)
 
     def _replayed(
-        self, head: Head, batch: Buffer, deliver_at_ms: Sequence[int], named: SchedulePlace | None
+        self,
+        head: Header,
+        batch: Buffer,
+        deliver_at_ms: Sequence[int],
+        original_place: SchedulePlace | None,
     ) -> PendingBatch:
         after = max(self.next_sequence, head.first_sequence + len(deliver_at_ms))
         self.next_sequence = head.first_sequence
-        replayed = self._numbered(batch, deliver_at_ms, head.floor_ms, named)
+        replayed = self._numbered(batch, deliver_at_ms, head.floor_ms, original_place)
         self.next_sequence = self.stored_sequence = after
-        replayed.pass_over(self.handed)
+        replayed.skip_up_to(self.taken_up_to)
         return replayed
 
     # --- queries
@@ -555,10 +563,10 @@ class ScheduleCore:
 
     def waiting(self, after: ScheduleMark) -> Iterator[Waiting]:
         """The pending messages in memory after this mark, in firing order."""
-        streams = [table.waiting(max(after, self.handed)) for table in self._tables]
+        streams = [table.waiting(max(after, self.taken_up_to)) for table in self._tables]
         return heapq.merge(*streams, key=lambda waiting: waiting[0])
 
-    def is_buried(self, mark: tuple[int, int]) -> bool:
+    def has_tombstone(self, mark: tuple[int, int]) -> bool:
         """Whether a memtable has a tombstone for this mark."""
         frozen = self._frozen  # hot path: called for each message that fires from a run
         return mark in self._active.tombstones or (frozen is not None and mark in frozen.tombstones)

@@ -26,7 +26,7 @@ class History:
     def __init__(self) -> None:
         self._changes: dict[SchedulePlace, ScheduleMark | None] = {}
         self._fresh: dict[SchedulePlace, Record] = {}
-        self._asked_ms: dict[SchedulePlace, int] = {}
+        self._requested_ms: dict[SchedulePlace, int] = {}
         """The requested time of a move whose mark was raised to the floor."""
 
     def __len__(self) -> int:
@@ -36,11 +36,15 @@ class History:
         self._change(place, None, record)
 
     def moved(
-        self, place: SchedulePlace, mark: ScheduleMark, record: Record, asked_ms: int | None = None
+        self,
+        place: SchedulePlace,
+        mark: ScheduleMark,
+        record: Record,
+        requested_ms: int | None = None,
     ) -> None:
         self._change(place, mark, record)
-        if asked_ms is not None:
-            self._asked_ms[place] = asked_ms
+        if requested_ms is not None:
+            self._requested_ms[place] = requested_ms
 
     def _change(self, place: SchedulePlace, mark: ScheduleMark | None, record: Record) -> None:
         self._remove(place)
@@ -50,7 +54,7 @@ class History:
 
     def _remove(self, place: SchedulePlace) -> None:
         self._changes.pop(place, None)
-        self._asked_ms.pop(place, None)
+        self._requested_ms.pop(place, None)
 
     def was_cancelled(self, place: SchedulePlace) -> bool:
         return self._changes.get(place, _UNCHANGED) is None
@@ -61,7 +65,7 @@ class History:
     def moved_to_ms(self, place: SchedulePlace) -> int | None:
         """The time that the latest move asked for. The floor means nothing to other clusters."""
         mark = self.moved_to(place)
-        return None if mark is None else self._asked_ms.get(place, mark.due_ms)
+        return None if mark is None else self._requested_ms.get(place, mark.due_ms)
 
     @property
     def size_bytes(self) -> int:

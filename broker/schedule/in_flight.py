@@ -19,7 +19,7 @@ class InFlight(Generic[Item]):
 
     def __init__(self) -> None:
         self._items: deque[tuple[int, Item]] = deque()
-        self._least: deque[tuple[int, ScheduleMark]] = deque()
+        self._lowest: deque[tuple[int, ScheduleMark]] = deque()
         """Candidates for the lowest mark, in increasing order, each with its item's number."""
         self._pushed = 0
 
@@ -29,19 +29,19 @@ class InFlight(Generic[Item]):
     @property
     def barrier(self) -> ScheduleMark | None:
         """The lowest mark that a record in flight affects, if any."""
-        return self._least[0][1] if self._least else None
+        return self._lowest[0][1] if self._lowest else None
 
     def push(self, item: Item, mark: ScheduleMark) -> None:
         """Add a record; `mark` is the lowest one it affects."""
         self._items.append((self._pushed, item))
-        while self._least and self._least[-1][1] >= mark:
-            self._least.pop()
-        self._least.append((self._pushed, mark))
+        while self._lowest and self._lowest[-1][1] >= mark:
+            self._lowest.pop()
+        self._lowest.append((self._pushed, mark))
         self._pushed += 1
 
     def pop(self) -> Item:
         """Remove and return the oldest record."""
         number, item = self._items.popleft()
-        if self._least and self._least[0][0] == number:
-            self._least.popleft()
+        if self._lowest and self._lowest[0][0] == number:
+            self._lowest.popleft()
         return item

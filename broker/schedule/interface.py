@@ -8,7 +8,7 @@ from enum import Enum
 from magnetar.entry import SchedulePlace
 
 
-class ScheduleAnswer(Enum):
+class ScheduleResult(Enum):
     """The outcome of cancelling or moving a message. All but UNKNOWN are definite."""
 
     CANCELLED = "cancelled"

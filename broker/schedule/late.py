@@ -21,15 +21,15 @@ if TYPE_CHECKING:
 
 LATE_MS: Final = 1_000
 """A message that would be late by less is not moved: clocks are always corrected a little."""
-MOVED_AT_ONCE: Final = 256
+MAX_MOVES_PER_GROUP: Final = 256
 
 _log = logging.getLogger(__name__)
 
 
 class Late(NamedTuple):
-    """A message whose mark is later than its requested time, `asked_ms`."""
+    """A message whose mark is later than its requested time, `requested_ms`."""
 
-    asked_ms: int
+    requested_ms: int
     mark: ScheduleMark
     place: SchedulePlace
 
@@ -43,43 +43,44 @@ class LateMessages:
     @property
     def next_ms(self) -> int | None:
         """The earliest requested time, if any."""
-        return self._heap[0].asked_ms if self._heap else None
+        return self._heap[0].requested_ms if self._heap else None
 
     def add(self, late: Late) -> None:
         heapq.heappush(self._heap, late)
 
-    def take(self, now_ms: int, most: int) -> list[Late]:
+    def take(self, now_ms: int, limit: int) -> list[Late]:
         """Remove the messages whose requested time has come; return those whose mark is not due."""
         found: list[Late] = []
-        while self._heap and self._heap[0].asked_ms <= now_ms and len(found) < most:
+        while self._heap and self._heap[0].requested_ms <= now_ms and len(found) < limit:
             late = heapq.heappop(self._heap)
             if late.mark.due_ms > now_ms:
                 found.append(late)
         return found
 
 
-class Hastening:
-    """Moves late messages at their requested time, in groups; calls `go_on` after each group."""
+class LateMessageMover:
+    """Moves late messages at their requested time, in groups; calls `on_moved` after each group."""
 
     def __init__(
-        self, messages: LateMessages, requests: Requests, go_on: Callable[[], None]
+        self, messages: LateMessages, requests: Requests, on_moved: Callable[[], None]
     ) -> None:
         self._messages = messages
         self._requests = requests
-        self._go_on = go_on
+        self._on_moved = on_moved
         self._task: asyncio.Task[None] | None = None
 
     @property
     def next_ms(self) -> int | None:
-        """When to call `look` next; None while a group is being moved, or if nothing is late."""
+        """When to call `move_due` next; None while a group is being moved, or if nothing is
+        late."""
         return None if self._task is not None else self._messages.next_ms
 
-    def look(self, now_ms: int, in_the_way: Late | None = None) -> None:
+    def move_due(self, now_ms: int, blocking: Late | None = None) -> None:
         """Start moving the messages whose requested time has come. The same move puts one that is
-        `in_the_way` back after the present mark."""
+        `blocking` back after the present mark."""
         if self._task is not None:
             return
-        found = [in_the_way] if in_the_way else self._messages.take(now_ms, MOVED_AT_ONCE)
+        found = [blocking] if blocking else self._messages.take(now_ms, MAX_MOVES_PER_GROUP)
         if found:
             self._task = asyncio.get_running_loop().create_task(self._move(found))
 
@@ -90,10 +91,13 @@ class Hastening:
     async def _move(self, found: list[Late]) -> None:
         try:
             await asyncio.gather(
-                *(self._requests.move(one.place, one.asked_ms, only_from=one.mark) for one in found)
+                *(
+                    self._requests.move(one.place, one.requested_ms, only_from=one.mark)
+                    for one in found
+                )
             )
         except MagnetarError as error:  # the topic is closing, or they fire at their marks
             _log.warning("delayed messages are late: %s", error)
         finally:
             self._task = None
-        self._go_on()
+        self._on_moved()

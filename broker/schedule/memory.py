@@ -7,7 +7,7 @@ from typing import Protocol
 
 from magnetar.runtime.clock import Clock
 
-NOTICE_PAUSE_S = 60.0
+WARNING_INTERVAL_S = 60.0
 """Minimum time between two warnings that producers are held back."""
 
 _log = logging.getLogger(__name__)
@@ -27,7 +27,7 @@ class MemoryUser(Protocol):
     def reduce(self) -> None:
         """Start flushing the memtable to a run."""
 
-    def room_again(self) -> None:
+    def resume_producers(self) -> None:
         """Resume producers that were held back."""
 
 
@@ -38,7 +38,7 @@ class ScheduleMemory:
     def __init__(self, limit_bytes: int, clock: Clock) -> None:
         self._limit_bytes = limit_bytes
         self._clock = clock
-        self._told_s: float | None = None
+        self._warned_s: float | None = None
         self._users: dict[MemoryUser, int] = {}
         self._reducing: dict[MemoryUser, int] = {}
         """The bytes that each running flush will free."""
@@ -84,17 +84,17 @@ class ScheduleMemory:
         if size_bytes:
             self._users[user] = size_bytes
         if self.full and not was_full:
-            self._tell()
+            self._warn()
         if was_full and not self.full:
             for one in (user, *self._users):
-                one.room_again()
+                one.resume_producers()
         elif was_full and not size_bytes:
-            user.room_again()  # it has left `_users`, so it would not be resumed later
+            user.resume_producers()  # it has left `_users`, so it would not be resumed later
 
-    def _tell(self) -> None:
+    def _warn(self) -> None:
         now_s = self._clock.monotonic_s()
-        if self._told_s is None or now_s - self._told_s >= NOTICE_PAUSE_S:
-            self._told_s = now_s
+        if self._warned_s is None or now_s - self._warned_s >= WARNING_INTERVAL_S:
+            self._warned_s = now_s
             _log.warning(
                 "producers of delayed messages are held back until runs of these are written: %d"
                 " bytes wait in memory, more than twice schedule_memory_bytes (%d)",

@@ -37,26 +37,30 @@ class Memtable:
     def insert(self, batch: PendingBatch) -> None:
         self.batches[batch.key] = batch
         self.size_bytes += batch.size_bytes
-        if batch.named is not None:
-            self.moved[batch.named] = batch
+        if batch.original_place is not None:
+            self.moved[batch.original_place] = batch
 
     def drop(self, batch: PendingBatch) -> bool:
         """Remove a batch; returns False if it is not in this memtable."""
         if self.batches.pop(batch.key, None) is None:
             return False
         self.size_bytes -= batch.size_bytes
-        if batch.named is not None and self.moved.get(batch.named) is batch:
-            del self.moved[batch.named]
+        if batch.original_place is not None and self.moved.get(batch.original_place) is batch:
+            del self.moved[batch.original_place]
         return True
 
     def find(self, place: SchedulePlace) -> tuple[PendingBatch, int] | None:
         """The message's original batch, and its index in it."""
         batch = self.batches.get((place.ledger_id, place.entry_id))
-        if batch is None or batch.named is not None or not 0 <= place.batch_index < batch.count:
+        if (
+            batch is None
+            or batch.original_place is not None
+            or not 0 <= place.batch_index < batch.count
+        ):
             return None
         return batch, place.batch_index
 
-    def bury(self, mark: ScheduleMark, record: tuple[int, int]) -> bool:
+    def add_tombstone(self, mark: ScheduleMark, record: tuple[int, int]) -> bool:
         """Add a tombstone; returns False if it already exists."""
         if mark in self.tombstones:
             return False
@@ -64,24 +68,24 @@ class Memtable:
         self.size_bytes += TOMBSTONE_BYTES
         return True
 
-    def pass_tombstone(self, mark: ScheduleMark) -> None:
+    def drop_tombstone(self, mark: ScheduleMark) -> None:
         """Drop a tombstone that firing has passed."""
         if self.tombstones.pop(mark, None) is not None:
             self.size_bytes -= TOMBSTONE_BYTES
 
-    def pass_tombstones(self, handed: ScheduleMark) -> None:
+    def drop_tombstones(self, taken_up_to: ScheduleMark) -> None:
         """Drop all tombstones up to this mark."""
-        for mark in [mark for mark in self.tombstones if mark <= handed]:
-            self.pass_tombstone(mark)
+        for mark in [mark for mark in self.tombstones if mark <= taken_up_to]:
+            self.drop_tombstone(mark)
 
-    def keep(self) -> None:
-        """Take a snapshot of the pending messages for `kept`."""
+    def take_snapshot(self) -> None:
+        """Take a snapshot of the pending messages for `snapshot`."""
         for batch in self.batches.values():
-            batch.keep()
+            batch.take_snapshot()
 
-    def kept(self) -> Iterator[Waiting]:
-        """The messages that were pending when `keep` was called, in firing order."""
-        streams = [batch.kept() for batch in self.batches.values()]
+    def snapshot(self) -> Iterator[Waiting]:
+        """The messages that were pending when `take_snapshot` was called, in firing order."""
+        streams = [batch.snapshot() for batch in self.batches.values()]
         return heapq.merge(*streams, key=lambda waiting: waiting[0])
 
     def waiting(self, after: ScheduleMark) -> Iterator[Waiting]:

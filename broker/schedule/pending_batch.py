@@ -30,15 +30,14 @@ def _resident_bytes(batch: Buffer) -> int:
 class PendingBatch:
     """A batch's bytes, and a cursor over its messages in firing order.
 
-    A moved message has a batch of its own, and `named` is its original place.
+    A moved message has a batch of its own, and `original_place` is its original place.
     """
 
     __slots__ = (
-        "_kept",
         "_order",
+        "_snapshot",
         "_view",
         "_withdrawn",
-        "asked_ms",
         "at",
         "batch",
         "count",
@@ -47,7 +46,8 @@ class PendingBatch:
         "first_sequence",
         "ledger_id",
         "left",
-        "named",
+        "original_place",
+        "requested_ms",
         "size_bytes",
     )
 
@@ -58,23 +58,23 @@ class PendingBatch:
         batch: Buffer,
         dues_ms: array[int],
         first_sequence: int,
-        named: SchedulePlace | None = None,
+        original_place: SchedulePlace | None = None,
     ) -> None:
         self.batch = batch
         self.dues_ms = dues_ms
         self.first_sequence = first_sequence
-        self.named = named
+        self.original_place = original_place
         self.count = self.left = len(dues_ms)
         self.at = 0
         """The cursor's position in the firing order."""
         self.ledger_id = self.entry_id = -1
-        self.asked_ms: Sequence[int] | None = None
+        self.requested_ms: Sequence[int] | None = None
         """The requested times, if the floor delays some of them a lot. Cleared once stored."""
         self.size_bytes = (
             _resident_bytes(batch) + BATCH_OVERHEAD_BYTES + MESSAGE_OVERHEAD_BYTES * self.count
         )
         self._withdrawn = 0
-        self._kept: tuple[int, int] | None = None
+        self._snapshot: tuple[int, int] | None = None
         self._view: EntryView | None = None
         self._order: array[int] | None = None
         if not all(map(le, dues_ms, islice(dues_ms, 1, None))):
@@ -93,7 +93,7 @@ class PendingBatch:
         return self.ledger_id, self.entry_id
 
     @property
-    def least(self) -> ScheduleMark:
+    def lowest(self) -> ScheduleMark:
         """The lowest mark in the batch."""
         return self.mark_of(self._order[0] if self._order is not None else 0)
 
@@ -105,7 +105,7 @@ class PendingBatch:
         return ScheduleMark(self.dues_ms[index], self.first_sequence + index)
 
     def place_of(self, index: int) -> SchedulePlace:
-        return self.named or SchedulePlace(self.ledger_id, self.entry_id, index)
+        return self.original_place or SchedulePlace(self.ledger_id, self.entry_id, index)
 
     def is_withdrawn(self, index: int) -> bool:
         """Whether the message was cancelled or moved."""
@@ -138,7 +138,7 @@ class PendingBatch:
         self.at += 1
         self.left -= 1
 
-    def pass_over(self, mark: ScheduleMark) -> None:
+    def skip_up_to(self, mark: ScheduleMark) -> None:
         """Skip the messages up to `mark`, which have already fired."""
         while self.at < self.count and self.mark_of(self.index(self.at)) <= mark:
             if not self.is_withdrawn(self.index(self.at)):
@@ -147,19 +147,19 @@ class PendingBatch:
 
     # --- queries
 
-    def keep(self) -> None:
-        """Take a snapshot of the pending messages for `kept`."""
-        self._kept = (self.at, self._withdrawn)
+    def take_snapshot(self) -> None:
+        """Take a snapshot of the pending messages for `snapshot`."""
+        self._snapshot = (self.at, self._withdrawn)
 
-    def kept(self) -> Iterator[Waiting]:
-        """The messages that were pending when `keep` was called, in firing order."""
-        assert self._kept is not None, "keep comes first"
-        return self._from(*self._kept, ScheduleMark(-1, -1))
+    def snapshot(self) -> Iterator[Waiting]:
+        """The messages that were pending when `take_snapshot` was called, in firing order."""
+        assert self._snapshot is not None, "keep comes first"
+        return self._from(*self._snapshot, ScheduleMark(-1, -1))
 
     def was_withdrawn(self, index: int) -> bool:
-        """Whether the message was already withdrawn when `keep` was called."""
-        assert self._kept is not None, "keep comes first"
-        return bool(self._kept[1] >> index & 1)
+        """Whether the message was already withdrawn when `take_snapshot` was called."""
+        assert self._snapshot is not None, "keep comes first"
+        return bool(self._snapshot[1] >> index & 1)
 
     def waiting(self, after: ScheduleMark) -> Iterator[Waiting]:
         """The pending messages after this mark, in firing order."""

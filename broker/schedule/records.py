@@ -35,7 +35,7 @@ _COUNT: Final = struct.Struct("<I")
 _COPIED: Final = struct.Struct("<Qqq")
 _VERSION: Final = 1
 _COPY_VERSION: Final = 2
-TARGETS_A_RECORD: Final = 4_096
+TARGETS_PER_RECORD: Final = 4_096
 """Keeps a record small enough for one entry."""
 
 
@@ -53,7 +53,7 @@ class Target(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Head:
+class Header:
     """The header of every record."""
 
     owner_epoch: int
@@ -67,7 +67,7 @@ class Head:
 class BatchScheduled:
     """A producer's batch, all of whose messages are to be delivered later."""
 
-    head: Head
+    header: Header
     batch: Buffer
 
 
@@ -75,7 +75,7 @@ class BatchScheduled:
 class Cancelled:
     """Cancels pending messages."""
 
-    head: Head
+    header: Header
     targets: tuple[Target, ...]
 
 
@@ -83,7 +83,7 @@ class Cancelled:
 class Moved:
     """Moves a pending message. `batch` contains only that message, with its new time."""
 
-    head: Head
+    header: Header
     target: Target
     batch: Buffer
 
@@ -94,18 +94,22 @@ ScheduleRecord = BatchScheduled | Cancelled | Moved
 def encode_schedule_record(record: ScheduleRecord) -> bytes:
     match record:
         case BatchScheduled():
-            return _sealed(_Kind.BATCH, record.head, record.batch)
+            return _with_checksum(_Kind.BATCH, record.header, record.batch)
         case Cancelled():
             targets = b"".join(map(_pack_target, record.targets))
-            return _sealed(_Kind.CANCELLED, record.head, _COUNT.pack(len(record.targets)), targets)
+            return _with_checksum(
+                _Kind.CANCELLED, record.header, _COUNT.pack(len(record.targets)), targets
+            )
         case Moved():
-            return _sealed(_Kind.MOVED, record.head, _pack_target(record.target), record.batch)
+            return _with_checksum(
+                _Kind.MOVED, record.header, _pack_target(record.target), record.batch
+            )
 
 
-def _sealed(kind: _Kind, head: Head, *parts: Buffer) -> bytes:
+def _with_checksum(kind: _Kind, header: Header, *parts: Buffer) -> bytes:
     version, name = _VERSION, b""
-    if head.copied is not None:
-        origin, number = head.copied
+    if header.copied is not None:
+        origin, number = header.copied
         version, name = _COPY_VERSION, origin.cluster_id.encode()
         parts = (_COPIED.pack(origin.ledger_id, origin.entry_id, number), name, *parts)
     fixed = _FIXED.pack(
@@ -113,10 +117,10 @@ def _sealed(kind: _Kind, head: Head, *parts: Buffer) -> bytes:
         version,
         kind,
         len(name),
-        head.owner_epoch,
-        head.append_time_ms,
-        head.first_sequence,
-        head.floor_ms,
+        header.owner_epoch,
+        header.append_time_ms,
+        header.first_sequence,
+        header.floor_ms,
     )
     body = b"".join((fixed[4:], *parts))
     return crc32c(body).to_bytes(4, "little") + body
@@ -143,16 +147,16 @@ def decode_schedule_record(data: Buffer) -> ScheduleRecord:
             end = _COPIED.size + name_bytes
             origin = Origin(str(rest[_COPIED.size : end], "utf-8"), ledger_id, entry_id)
             rest, copied = rest[end:], Copied(origin, number)
-        head = Head(epoch, time_ms, sequence, floor_ms, copied)
+        header = Header(epoch, time_ms, sequence, floor_ms, copied)
         match _Kind(kind):
             case _Kind.BATCH:
-                return BatchScheduled(head, rest)
+                return BatchScheduled(header, rest)
             case _Kind.CANCELLED:
                 (count,) = _COUNT.unpack_from(rest)
-                return Cancelled(head, _targets(rest[_COUNT.size :], count))
+                return Cancelled(header, _targets(rest[_COUNT.size :], count))
             case _Kind.MOVED:
                 (target,) = _targets(rest[: _TARGET.size], 1)
-                return Moved(head, target, rest[_TARGET.size :])
+                return Moved(header, target, rest[_TARGET.size :])
     except (struct.error, UnicodeDecodeError) as error:
         raise CorruptRecord(f"a schedule record does not read: {error}") from error
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from magnetar.errors import ResourceInUse
 
 
-def in_the_way(topic: str, messages: int, otherwise: str) -> ResourceInUse:
-    """`otherwise` tells the user the alternative to cancelling the messages."""
+def delayed_messages_error(topic: str, messages: int, alternative: str) -> ResourceInUse:
+    """`alternative` tells the user the alternative to cancelling the messages."""
     return ResourceInUse(
         f"{topic} still has delayed messages ({messages}); `magnetar admin schedule list"
-        f" {topic}` shows them: cancel them, or {otherwise}"
+        f" {topic}` shows them: cancel them, or {alternative}"
     )

@@ -12,9 +12,14 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from broker.schedule.core import Known, State
-from broker.schedule.interface import ScheduleAnswer, ScheduledMessage, SchedulePage
-from broker.schedule.records import TARGETS_A_RECORD, BatchScheduled, Target, decode_schedule_record
-from broker.schedule.runs.blocks import Fate
+from broker.schedule.interface import ScheduledMessage, SchedulePage, ScheduleResult
+from broker.schedule.records import (
+    TARGETS_PER_RECORD,
+    BatchScheduled,
+    Target,
+    decode_schedule_record,
+)
+from broker.schedule.runs.blocks import Status
 from broker.schedule.runs.due import Due
 from broker.state.replication_state import Copied
 from ledger.position import Position
@@ -38,8 +43,8 @@ class Requests:
     def __init__(self, schedule: Schedule) -> None:
         self._schedule = schedule
 
-    async def cancel(self, places: Sequence[SchedulePlace]) -> list[ScheduleAnswer]:
-        answers: dict[SchedulePlace, ScheduleAnswer] = {}
+    async def cancel(self, places: Sequence[SchedulePlace]) -> list[ScheduleResult]:
+        results: dict[SchedulePlace, ScheduleResult] = {}
         left = list(dict.fromkeys(places))
         while left:
             self._schedule.refuse_if_closing()
@@ -60,17 +65,17 @@ class Requests:
                     others[place] = known
             await asyncio.gather(
                 *(
-                    self._schedule.record_cancelled(tuple(targets[at : at + TARGETS_A_RECORD]))
-                    for at in range(0, len(targets), TARGETS_A_RECORD)
+                    self._schedule.record_cancelled(tuple(targets[at : at + TARGETS_PER_RECORD]))
+                    for at in range(0, len(targets), TARGETS_PER_RECORD)
                 )
             )
-            answers.update((target.place, ScheduleAnswer.CANCELLED) for target in targets)
+            results.update((target.place, ScheduleResult.CANCELLED) for target in targets)
             for place, known in others.items():
-                answer = await self._settled(place, known)
-                if answer is not None:
-                    answers[place] = answer
-            left = [place for place in left if place not in answers]
-        return [answers[place] for place in places]
+                result = await self._settled(place, known)
+                if result is not None:
+                    results[place] = result
+            left = [place for place in left if place not in results]
+        return [results[place] for place in places]
 
     async def move(
         self,
@@ -79,7 +84,7 @@ class Requests:
         *,
         only_from: ScheduleMark | None = None,
         copied: Copied | None = None,
-    ) -> ScheduleAnswer:
+    ) -> ScheduleResult:
         """With `only_from`, the message is moved only if it still has that mark."""
         if not 0 < deliver_at_ms <= TIME_MAX_MS:
             raise InvalidArgument(f"{deliver_at_ms} is not a time in milliseconds since the epoch")
@@ -88,11 +93,11 @@ class Requests:
             elsewhere = await self._mark_elsewhere(place)
             known = self._look_up(place, elsewhere)
             if only_from is not None and (known is None or known.mark != only_from):
-                return ScheduleAnswer.UNKNOWN
+                return ScheduleResult.UNKNOWN
             if known is None or known.state is not State.WAITING:
-                answer = await self._settled(place, known)
-                if answer is not None:
-                    return answer
+                result = await self._settled(place, known)
+                if result is not None:
+                    return result
                 continue
             message = self._schedule.core.message(place)
             if message is None:
@@ -105,23 +110,23 @@ class Requests:
             await self._schedule.record_moved(
                 Target(known.mark, place), batch, deliver_at_ms, copied
             )
-            return ScheduleAnswer.MOVED
+            return ScheduleResult.MOVED
 
-    async def _settled(self, place: SchedulePlace, known: Known | None) -> ScheduleAnswer | None:
+    async def _settled(self, place: SchedulePlace, known: Known | None) -> ScheduleResult | None:
         """The final answer for a message that is not WAITING; None if it must be looked up
         again."""
         if known is None:
-            return ScheduleAnswer.UNKNOWN
+            return ScheduleResult.UNKNOWN
         match known.state:
             case State.CANCELLED:
-                return ScheduleAnswer.CANCELLED
-            case State.HANDED:
+                return ScheduleResult.CANCELLED
+            case State.TAKEN:
                 while self._schedule.fired < known.mark:
-                    await self._schedule.until_something_is_stored()
-                return ScheduleAnswer.DELIVERED
+                    await self._schedule.wait_for_write()
+                return ScheduleResult.DELIVERED
             case State.CHANGING:
                 if self._schedule.core.is_changing(place):  # the change may have ended since
-                    await self._schedule.until_something_is_stored()
+                    await self._schedule.wait_for_write()
         return None
 
     def _look_up(self, place: SchedulePlace, elsewhere: _Elsewhere) -> Known | None:
@@ -138,7 +143,7 @@ class Requests:
             return None
         name = await self._schedule.name_in_runs(place)
         if name is not None:
-            cancelled = name.fate is Fate.CANCELLED
+            cancelled = name.status is Status.CANCELLED
             return Known(State.CANCELLED, name.mark) if cancelled else name.mark
         return await self._in_ledgers(place)
 
@@ -156,9 +161,9 @@ class Requests:
         view = EntryView(record.batch, verify=False)
         if not 0 <= place.batch_index < view.count:
             return None
-        due_ms = max(view.deliver_at_ms(place.batch_index), record.head.floor_ms)
-        mark = ScheduleMark(due_ms, record.head.first_sequence + place.batch_index)
-        return Known(State.HANDED, mark) if mark <= core.handed else None
+        due_ms = max(view.deliver_at_ms(place.batch_index), record.header.floor_ms)
+        mark = ScheduleMark(due_ms, record.header.first_sequence + place.batch_index)
+        return Known(State.TAKEN, mark) if mark <= core.taken_up_to else None
 
     async def list(
         self, *, from_ms: int = 0, until_ms: int | None = None, limit: int = 100, cursor: str = ""

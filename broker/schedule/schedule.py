@@ -18,15 +18,16 @@ from typing import Protocol, TypeVar
 
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
+from broker.schedule.compaction import Compactor
 from broker.schedule.core import NOTHING, ScheduleCore, Taken
-from broker.schedule.interface import ScheduleAnswer, SchedulePage
-from broker.schedule.late import Hastening
+from broker.schedule.interface import SchedulePage, ScheduleResult
+from broker.schedule.late import LateMessageMover
 from broker.schedule.loading import BlockLoader
 from broker.schedule.memory import ScheduleMemory
 from broker.schedule.records import (
     BatchScheduled,
     Cancelled,
-    Head,
+    Header,
     Moved,
     ScheduleRecord,
     Target,
@@ -37,7 +38,6 @@ from broker.schedule.requests import Requests
 from broker.schedule.runs.blocks import Name
 from broker.schedule.runs.due import Due
 from broker.schedule.runs.reader import RunReader
-from broker.schedule.upkeep import Upkeep
 from broker.settings import BrokerLimits
 from broker.state.replication_state import Copied, ReplicationState
 from broker.state.schedule_positions import SchedulePositions
@@ -55,13 +55,13 @@ REPLAY_BYTES = 4 << 20
 AHEAD_MS = 1_000
 """Blocks of runs are loaded this long before their messages are due."""
 LOOK_AHEAD_EVERY_MS = 50
-LISTED_AT_ONCE = 1_000
+LIST_STEP_MESSAGES = 1_000
 """Messages that a listing takes from memory and from each run in one step."""
 SLEEP_MAX_S = 30.0
 """Longest timer, since the wall clock may be changed meanwhile."""
 
 OnRecorded = Callable[[Position], None]
-Told = TypeVar("Told")
+T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -125,7 +125,7 @@ class Schedule:
         self._stopped = False
         self._something_stored = Waiters()
         self._requests = Requests(self)
-        self._hastening = Hastening(self.core.late, self._requests, self.fire)
+        self._late_mover = LateMessageMover(self.core.late, self._requests, self.fire)
         self._pauses = 0
         """Firing is suspended while this is above 0."""
         self._look_ahead_ms = 0
@@ -133,7 +133,7 @@ class Schedule:
         self._memory = memory
         self._reader = RunReader(self._store.runs)
         self._loader = BlockLoader(self.core, self._reader, clock, self.fire)
-        self._upkeep = Upkeep(
+        self._compactor = Compactor(
             self.core,
             self._store.runs,
             self._reader,
@@ -156,7 +156,7 @@ class Schedule:
         core.resume(self._log.fired, self._positions.next_sequence, covered.sequence)
         await runs.drop_unfinished()
         for run in await asyncio.gather(
-            *(self._reader.open(run, core.handed) for run in runs.finished)
+            *(self._reader.open(run, core.taken_up_to) for run in runs.finished)
         ):
             core.resume_run(run)
         after = min(covered.record, self._positions.position)
@@ -170,7 +170,7 @@ class Schedule:
     def _replay(self, position: Position, record: ScheduleRecord, waits: bool) -> None:
         """`waits` is true if no run covers the record."""
         times_ms: Sequence[int] = ()
-        if isinstance(record, BatchScheduled) and record.head.copied is None:
+        if isinstance(record, BatchScheduled) and record.header.copied is None:
             header = parse_header(record.batch)
             self._positions.sources.replay(
                 header.producer_name,
@@ -184,10 +184,10 @@ class Schedule:
             times_ms = EntryView(record.batch, verify=False).delivery_times_ms()
         if position > self._positions.position:
             new_messages = len(times_ms) if isinstance(record, BatchScheduled) else 0
-            self._replication.record_stored(position, new_messages, record.head.copied)
+            self._replication.record_stored(position, new_messages, record.header.copied)
         if waits:
             self.core.replay(position.ledger_id, position.entry_id, record, times_ms)
-        self.core.resume(NOTHING, record.head.first_sequence + len(times_ms), 0)
+        self.core.resume(NOTHING, record.header.first_sequence + len(times_ms), 0)
 
     def start(self) -> None:
         """Start firing."""
@@ -198,15 +198,15 @@ class Schedule:
         self._stopped = True
         self._disarm()
         self._loader.stop()
-        self._upkeep.stop()
-        self._hastening.stop()
+        self._compactor.stop()
+        self._late_mover.stop()
         self._memory.left(self)
         self._something_stored.wake()
 
     @property
     def blocked_reason(self) -> str | None:
         """Why the schedule is stuck, for an operator; None if it is not."""
-        return self._loader.blocked_reason or self._upkeep.blocked_reason
+        return self._loader.blocked_reason or self._compactor.blocked_reason
 
     @property
     def congested(self) -> bool:
@@ -214,7 +214,7 @@ class Schedule:
         some."""
         return self._memory.full and self.core.memory_bytes > 0
 
-    def room_again(self) -> None:
+    def resume_producers(self) -> None:
         """Resume producers that were held back."""
         self._host.release_producers()
 
@@ -249,10 +249,10 @@ class Schedule:
     ) -> None:
         """Schedule a batch; `on_stored` gets its place, in the order of the calls. A failure
         closes the topic instead."""
-        head = self._head(deliver_at_ms, copied)
-        body = encode_schedule_record(BatchScheduled(head, batch))
+        header = self._header(deliver_at_ms, copied)
+        body = encode_schedule_record(BatchScheduled(header, batch))
         count = len(deliver_at_ms)
-        self.core.admit(memoryview(body)[len(body) - len(batch) :], deliver_at_ms, head.floor_ms)
+        self.core.admit(memoryview(body)[len(body) - len(batch) :], deliver_at_ms, header.floor_ms)
 
         def stored(place: Position) -> None:
             self._counters.scheduled_messages += count
@@ -265,7 +265,7 @@ class Schedule:
         """Cancel pending messages. This is not a coroutine, so that they cannot fire before it
         starts. The future completes when the record is durable, or raises NotOwner if the topic
         closes first. Cancelling the future does not stop the write."""
-        body = encode_schedule_record(Cancelled(self._head(), targets))
+        body = encode_schedule_record(Cancelled(self._header(), targets))
         self.core.cancel(targets)
 
         def stored(_place: Position) -> None:
@@ -277,10 +277,10 @@ class Schedule:
         self, target: Target, batch: bytes, deliver_at_ms: int, copied: Copied | None = None
     ) -> asyncio.Future[None]:
         """Move a pending message; see `record_cancelled`. `batch` contains only that message."""
-        head = self._head((deliver_at_ms,), copied)
-        body = encode_schedule_record(Moved(head, target, batch))
+        header = self._header((deliver_at_ms,), copied)
+        body = encode_schedule_record(Moved(header, target, batch))
         content = memoryview(body)[len(body) - len(batch) :]
-        self.core.move(target, content, deliver_at_ms, head.floor_ms)
+        self.core.move(target, content, deliver_at_ms, header.floor_ms)
 
         def stored(place: Position) -> None:
             self._replication.record_stored(place, 0, copied)
@@ -308,10 +308,10 @@ class Schedule:
         self._write(body, stored, failed)
         return done
 
-    def _head(self, deliver_at_ms: Sequence[int] = (), copied: Copied | None = None) -> Head:
+    def _header(self, deliver_at_ms: Sequence[int] = (), copied: Copied | None = None) -> Header:
         core, now_ms = self.core, self._clock.wall_ms()
         floor_ms = core.floor_for(deliver_at_ms, now_ms)
-        return Head(self._log.managed.owner.epoch, now_ms, core.next_sequence, floor_ms, copied)
+        return Header(self._log.managed.owner.epoch, now_ms, core.next_sequence, floor_ms, copied)
 
     def _write(
         self,
@@ -340,12 +340,12 @@ class Schedule:
 
     # --- administration
 
-    async def cancel(self, places: Sequence[SchedulePlace]) -> list[ScheduleAnswer]:
+    async def cancel(self, places: Sequence[SchedulePlace]) -> list[ScheduleResult]:
         return await self._requests.cancel(places)
 
     async def move(
         self, place: SchedulePlace, deliver_at_ms: int, copied: Copied | None = None
-    ) -> ScheduleAnswer:
+    ) -> ScheduleResult:
         return await self._requests.move(place, deliver_at_ms, copied=copied)
 
     async def list(
@@ -356,20 +356,22 @@ class Schedule:
         )
 
     async def waiting(
-        self, after: ScheduleMark, limit: int, tell: Callable[[ScheduleMark, Due], Told]
-    ) -> Sequence[tuple[ScheduleMark, Told]]:
+        self, after: ScheduleMark, limit: int, convert: Callable[[ScheduleMark, Due], T]
+    ) -> Sequence[tuple[ScheduleMark, T]]:
         """The first pending messages past `after`, from memory and runs, in firing order. Each is
-        mapped by `tell` at once, since the payloads might not fit in memory."""
-        found: list[tuple[ScheduleMark, Told]] = []
+        mapped by `convert` at once, since the payloads might not fit in memory."""
+        found: list[tuple[ScheduleMark, T]] = []
         bound: ScheduleMark | None = after
         while bound is not None and len(found) < limit:
             after, core = bound, self.core
-            some = min(limit - len(found), LISTED_AT_ONCE)
-            in_memory = [(mark, tell(mark, due)) for mark, due in islice(core.waiting(after), some)]
+            some = min(limit - len(found), LIST_STEP_MESSAGES)
+            in_memory = [
+                (mark, convert(mark, due)) for mark, due in islice(core.waiting(after), some)
+            ]
             runs = list(core.runs.values())
             try:
                 in_runs, bound = await self._reader.waiting(
-                    runs, max(after, core.handed), some, tell
+                    runs, max(after, core.taken_up_to), some, convert
                 )
             except LedgerNotFound:
                 if runs == list(core.runs.values()):
@@ -378,7 +380,9 @@ class Schedule:
                 bound = after  # a flush or a merge changed them while they were read
                 continue
             in_runs = [
-                one for one in in_runs if one[0] > core.handed and not core.is_buried(one[0])
+                one
+                for one in in_runs
+                if one[0] > core.taken_up_to and not core.has_tombstone(one[0])
             ]
             if len(in_memory) == some:
                 last = in_memory[-1][0]
@@ -416,10 +420,10 @@ class Schedule:
     async def maintain(self) -> None:
         """Free space on the bookies: flush if most of the ledgers' content is obsolete, and delete
         unneeded ledgers that the last checkpoint covers. Raises LedgerFenced."""
-        await self._upkeep.tidy()
-        waits_bytes = self.core.memory_bytes
-        enough_bytes = self._limits.schedule_ledger_bytes + 2 * waits_bytes
-        if waits_bytes and self._store.size_bytes > enough_bytes:
+        await self._compactor.compact()
+        pending_bytes = self.core.memory_bytes
+        enough_bytes = self._limits.schedule_ledger_bytes + 2 * pending_bytes
+        if pending_bytes and self._store.size_bytes > enough_bytes:
             self.reduce()
         await self.free()
         if not self.core.count and self.core.memory_bytes:
@@ -429,7 +433,7 @@ class Schedule:
         """Delete the ledgers that nobody needs. Raises LedgerFenced."""
         if self.core.oldest is None and not self._store.pending_bytes:
             await self._store.roll()
-        async with self._quiet():
+        async with self._firing_paused():
             unneeded = min(self._positions.durable_position, self._before(self.core.oldest))
             unneeded = min([unneeded, *self._replication.unsent_records_after])
             oldest = self.core.oldest_needed(self._store.first_needed_ledger(unneeded))
@@ -457,25 +461,25 @@ class Schedule:
 
     @property
     def is_reducing(self) -> bool:
-        return self._upkeep.is_flushing or self._stopped
+        return self._compactor.is_flushing or self._stopped
 
     def reduce(self) -> None:
         if not self._stopped:
-            self._upkeep.flush()
+            self._compactor.flush()
 
     async def _freeze(self) -> Covered:
-        async with self._quiet():
+        async with self._firing_paused():
             self.core.freeze()
             return Covered(self._positions.position, self.core.stored_sequence)
 
     @asynccontextmanager
-    async def _quiet(self) -> AsyncIterator[None]:
+    async def _firing_paused(self) -> AsyncIterator[None]:
         """Pause firing until all fired entries are durable; before that, their messages are safe
         only in the schedule's records. Do not await inside the block."""
         self._pauses += 1
         try:
             while self._firing:
-                await self.until_something_is_stored()
+                await self.wait_for_write()
             yield
         finally:
             self._pauses -= 1
@@ -509,7 +513,7 @@ class Schedule:
             if taken is not None:
                 self._append(taken)
                 self._collect(now_ms)
-        self._hastening.look(now_ms, self.core.in_the_way(now_ms))
+        self._late_mover.move_due(now_ms, self.core.blocking(now_ms))
         self._arm()
 
     def _collect(self, now_ms: int) -> None:
@@ -555,7 +559,7 @@ class Schedule:
         firing."""
         core, loop = self.core, asyncio.get_running_loop()
         now_ms = self._clock.wall_ms()
-        due_ms, late_ms = core.fires_ms(now_ms), self._hastening.next_ms
+        due_ms, late_ms = core.fires_ms(now_ms), self._late_mover.next_ms
         if due_ms is None or core.held_back or self._is_busy:
             return
         if core.is_ready:
@@ -591,7 +595,7 @@ class Schedule:
         """The last mark that is durable in the log."""
         return self._log.fired
 
-    async def until_something_is_stored(self) -> None:
+    async def wait_for_write(self) -> None:
         """Wait until a record or a fired entry is stored. Raises NotOwner if the topic closes."""
         self._host.refuse_if_closing()
         await self._something_stored.wait()

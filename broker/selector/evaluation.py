@@ -207,10 +207,10 @@ def _in(expression: In) -> Condition:
         unknown = False
         for wanted, read in ((numbers, number_of), (truths, truth_of)):
             if wanted:
-                said = read(value)
-                if said in wanted:
+                converted = read(value)
+                if converted in wanted:
                     return True
-                unknown = unknown or said is None
+                unknown = unknown or converted is None
         return None if unknown else False
 
     return evaluate

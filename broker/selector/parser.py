@@ -45,7 +45,7 @@ _COMPARISONS = {one.value: one for one in Comparison}
 _SUMS = {one.value: one for one in (Arithmetic.ADD, Arithmetic.SUBTRACT)}
 _PRODUCTS = {one.value: one for one in (Arithmetic.MULTIPLY, Arithmetic.DIVIDE)}
 _FIELDS = {one.value: one for one in FieldName}
-_OF_ROCKETMQ = {"TAGS": FieldName.TAG, "KEYS": FieldName.KEY}
+_ROCKETMQ_NAMES = {"TAGS": FieldName.TAG, "KEYS": FieldName.KEY}
 """RocketMQ's reserved names. A property of the same name takes precedence."""
 _CONDITION = (ValueKind.TRUTH, ValueKind.OPEN)
 _NUMBER = (ValueKind.NUMBER, ValueKind.OPEN)
@@ -70,7 +70,7 @@ class _Parser:
     def parse(self) -> Expression:
         start = self._peek()
         found = self._climb(_OR)
-        self._want(found, _CONDITION, start, "the filter")
+        self._check_kind(found, _CONDITION, start, "the filter")
         if self._peek().kind is not Kind.END:
             self._fail(f"expected AND, OR or the end, found {self._peek()}")
         if height_of(found) > MAX_DEPTH:
@@ -105,7 +105,7 @@ class _Parser:
     def _fail(self, problem: str, token: Token | None = None) -> NoReturn:
         raise FilterSyntaxError(problem, self._text, (token or self._peek()).offset)
 
-    def _want(
+    def _check_kind(
         self, found: Expression, kinds: tuple[ValueKind, ...], token: Token, what: str
     ) -> None:
         kind = kind_of(found)
@@ -120,18 +120,18 @@ class _Parser:
 
     # --- precedence
 
-    def _climb(self, loosest: int) -> Expression:
+    def _climb(self, min_precedence: int) -> Expression:
         self._depth += 1
         if self._depth > MAX_DEPTH:
             self._fail(f"nested more than {MAX_DEPTH} deep")
         start = self._peek()
         left = self._prefix()
-        while (strength := self._strength()) >= loosest:
-            left = self._infix(left, start, strength)
+        while (precedence := self._precedence()) >= min_precedence:
+            left = self._infix(left, start, precedence)
         self._depth -= 1
         return left
 
-    def _strength(self) -> int:
+    def _precedence(self) -> int:
         if self._is("OR"):
             return _OR
         if self._is("AND"):
@@ -146,11 +146,11 @@ class _Parser:
         token = self._next()
         if token.kind is Kind.KEYWORD and token.text == "NOT":
             operand = self._climb(_NOT)
-            self._want(operand, _CONDITION, token, "what NOT turns round")
+            self._check_kind(operand, _CONDITION, token, "what NOT turns round")
             return self._node(Not(operand), token)
         if token.kind is Kind.SIGN and token.text in "+-":
             operand = self._climb(_SIGN)
-            self._want(operand, _NUMBER, token, "what has a sign")
+            self._check_kind(operand, _NUMBER, token, "what has a sign")
             return self._node(
                 Negative(operand)
                 if token.text == "-"
@@ -170,7 +170,9 @@ class _Parser:
             return self._node(Property(token.text), token)
         field = _FIELDS.get(token.text)
         return self._node(
-            Property(token.text, _OF_ROCKETMQ.get(token.text)) if field is None else Field(field),
+            Property(token.text, _ROCKETMQ_NAMES.get(token.text))
+            if field is None
+            else Field(field),
             token,
         )
 
@@ -192,35 +194,35 @@ class _Parser:
 
     # --- operators
 
-    def _infix(self, left: Expression, start: Token, strength: int) -> Expression:
+    def _infix(self, left: Expression, start: Token, precedence: int) -> Expression:
         token = self._peek()
-        if strength in (_OR, _AND):
-            return self._chain(left, start, strength)
-        if strength == _COMPARE:
+        if precedence in (_OR, _AND):
+            return self._chain(left, start, precedence)
+        if precedence == _COMPARE:
             found = self._comparison(left, start)
-            if self._strength() == _COMPARE:
+            if self._precedence() == _COMPARE:
                 self._fail("comparisons do not follow each other; join them with AND")
             return found
         self._next()
         right_start = self._peek()
-        right = self._climb(strength + 1)
+        right = self._climb(precedence + 1)
         for operand, place in ((left, start), (right, right_start)):
-            self._want(operand, _NUMBER, place, "what is calculated with")
-        signs = _SUMS if strength == _SUM else _PRODUCTS
+            self._check_kind(operand, _NUMBER, place, "what is calculated with")
+        signs = _SUMS if precedence == _SUM else _PRODUCTS
         return self._node(Calculate(signs[token.text], left, right), token)
 
-    def _chain(self, first: Expression, start: Token, strength: int) -> Expression:
+    def _chain(self, first: Expression, start: Token, precedence: int) -> Expression:
         """`a AND b AND c` as one node, so that long chains are not deep."""
-        word = "AND" if strength == _AND else "OR"
+        word = "AND" if precedence == _AND else "OR"
         operands = [first]
-        self._want(first, _CONDITION, start, f"what {word} joins")
+        self._check_kind(first, _CONDITION, start, f"what {word} joins")
         while self._is(word):
             token = self._next()
             place = self._peek()
-            operand = self._climb(strength + 1)
-            self._want(operand, _CONDITION, place, f"what {word} joins")
+            operand = self._climb(precedence + 1)
+            self._check_kind(operand, _CONDITION, place, f"what {word} joins")
             operands.append(self._node(operand, token))
-        return And(tuple(operands)) if strength == _AND else Or(tuple(operands))
+        return And(tuple(operands)) if precedence == _AND else Or(tuple(operands))
 
     def _comparison(self, left: Expression, start: Token) -> Expression:
         token = self._next()
@@ -249,13 +251,13 @@ class _Parser:
 
     def _compare(self, left: Expression, sign: Comparison, token: Token) -> Expression:
         right = self._climb(_SUM)
-        self._fit(left, right, token)
+        self._check_comparable(left, right, token)
         truth = ValueKind.TRUTH in (kind_of(left), kind_of(right))
         if truth and sign not in (Comparison.EQUAL, Comparison.UNEQUAL):
             self._fail("TRUE and FALSE are compared with = and <> only", token)
         return self._node(Compare(sign, left, right), token)
 
-    def _fit(self, left: Expression, right: Expression, token: Token) -> None:
+    def _check_comparable(self, left: Expression, right: Expression, token: Token) -> None:
         kinds = (kind_of(left), kind_of(right))
         if kinds[0] is not kinds[1] and ValueKind.OPEN not in kinds:
             self._fail(f"{kinds[0].value} is compared with {kinds[1].value}", token)
@@ -265,7 +267,7 @@ class _Parser:
         self._expect("AND")
         highest = self._climb(_SUM)
         for one, other in ((operand, lowest), (operand, highest), (lowest, highest)):
-            self._fit(one, other, token)
+            self._check_comparable(one, other, token)
             if ValueKind.TRUTH in (kind_of(one), kind_of(other)):
                 self._fail("TRUE and FALSE have no order", token)
         return self._node(Between(operand, lowest, highest), token)
@@ -281,7 +283,7 @@ class _Parser:
                 if isinstance(option, TruthLiteral) or isinstance(option.value, str):
                     self._fail("what has a sign is a number", place)
                 option = Literal(-option.value)
-            self._fit(operand, option, place)
+            self._check_comparable(operand, option, place)
             options.append(option)
             if not self._skip(","):
                 break
@@ -289,7 +291,7 @@ class _Parser:
         return self._node(In(operand, tuple(options)), token)
 
     def _like(self, operand: Expression, start: Token, token: Token) -> Expression:
-        self._want(operand, _TEXT, start, "what LIKE looks at")
+        self._check_kind(operand, _TEXT, start, "what LIKE looks at")
         pattern, escape = self._next(), ""
         if pattern.kind is not Kind.TEXT:
             self._fail(f"expected a pattern in '', found {pattern}", pattern)

@@ -20,14 +20,14 @@ def full_mask(count: int) -> int:
     return (1 << count) - 1
 
 
-def lowest_bits(mask: int, most: int) -> int:
-    """The lowest `most` ones of `mask`."""
-    if mask.bit_count() <= most:
+def lowest_bits(mask: int, limit: int) -> int:
+    """The lowest `limit` ones of `mask`."""
+    if mask.bit_count() <= limit:
         return mask
     low, high = 0, mask.bit_length()
-    while low < high:  # the shortest run of low bits that has `most` ones
+    while low < high:  # the shortest run of low bits that has `limit` ones
         middle = (low + high) // 2
-        if (mask & full_mask(middle)).bit_count() < most:
+        if (mask & full_mask(middle)).bit_count() < limit:
             low = middle + 1
         else:
             high = middle

@@ -46,7 +46,7 @@ class Source:
         "changed",
         "confirmed",
         "epoch",
-        "forgetful",
+        "history_truncated",
         "idle_since_ms",
         "in_flight",
         "last_pushed",
@@ -65,7 +65,7 @@ class Source:
         self.confirmed: deque[StoredBatch] = deque()
         self.changed: list[StoredBatch] = []
         self.idle_since_ms = 0
-        self.forgetful = False
+        self.history_truncated = False
         """Whether batches older than those in `confirmed` were forgotten."""
         self.partitions = 0
         """The partitions that the topic had when a producer first opened this name here; 0 if it
@@ -86,9 +86,9 @@ class Source:
         if last > pushed:
             self._expect_all(range(first, pushed + 1) if ids is None else ids)
             raise SequenceOverlap(pushed)
-        for flying in self.in_flight:
-            if flying.first <= first and last <= flying.last:
-                return flying
+        for pending in self.in_flight:
+            if pending.first <= first and last <= pending.last:
+                return pending
         for stored in reversed(self.confirmed):
             if stored.first_sequence_id <= first and last <= stored.last_sequence_id:
                 return stored
@@ -96,7 +96,7 @@ class Source:
         if self.in_flight and last >= self.in_flight[0].first:
             # Batched differently than before, and partly in flight: the receipt must wait until the
             # last part is stored.
-            return next(flying for flying in self.in_flight if last <= flying.last)
+            return next(pending for pending in self.in_flight if last <= pending.last)
         return StoredBatch(first, last, 0, -1)
 
     def _expect_all(self, ids: Iterable[int]) -> None:
@@ -111,7 +111,7 @@ class Source:
         for number in ids:
             if number > self.last_pushed or not ranges:
                 return
-            if number < ranges[0][0] and self.forgetful:
+            if number < ranges[0][0] and self.history_truncated:
                 continue
             while at < len(ranges) and ranges[at][1] < number:
                 at += 1
@@ -124,9 +124,9 @@ class Source:
     def push(self, first: int, last: int, count: int = 0) -> BatchInFlight:
         """Record that a new batch is being written."""
         self.last_pushed = last
-        flying = BatchInFlight(first, last, count)
-        self.in_flight.append(flying)
-        return flying
+        pending = BatchInFlight(first, last, count)
+        self.in_flight.append(pending)
+        return pending
 
     def overlapping(self, first: int, last: int) -> list[StoredBatch]:
         """The remembered batches with ids in this range, oldest first."""
@@ -149,7 +149,7 @@ class Source:
         self.last_stored = last
         if len(self.confirmed) > keep:
             self.confirmed.popleft()
-            self.forgetful = True
+            self.history_truncated = True
         if len(self.changed) > keep:
             del self.changed[0]
 
@@ -201,7 +201,7 @@ class Deduplication:
             source = self._sources[of.name] = Source(of.name, of.automatic)
         return source
 
-    def know(self, names: Iterable[str]) -> None:
+    def add_names(self, names: Iterable[str]) -> None:
         """Add the producers of the other map, so that they expire from both."""
         for name in names:
             if name not in self._sources:
@@ -250,12 +250,12 @@ class Deduplication:
         while len(source.confirmed) > self._keep:
             source.confirmed.popleft()
         if len(source.confirmed) >= min(self._keep, CERTAIN_BATCHES):
-            source.forgetful = True
+            source.history_truncated = True
         source.last_stored = max(source.last_stored, progress.last_sequence_id)
         source.last_pushed = source.last_stored
         source.changed.clear()
 
-    def nobody_is_connected(self, now_ms: int) -> None:
+    def mark_all_idle(self, now_ms: int) -> None:
         """After a change of owner, mark as idle the generated names that were still connected."""
         for source in self._sources.values():
             if source.automatic and not source.idle_since_ms:

@@ -4,7 +4,8 @@ Each exclusive producer gets a higher topic epoch. It may reconnect with that ep
 producer was admitted meanwhile; then it is fenced. The caller makes `record` durable before it
 answers; this module does no I/O.
 
-`OPENINGS` maps the state and the request to an answer, and `AFTER` the answer to the next state.
+`DECISIONS` maps the state and the request to an answer, and `NEXT_STATE` the answer to the
+next state.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from magnetar.errors import (
 )
 
 
-class Seat(Enum):
+class AccessState(Enum):
     """The topic's state with regard to producers."""
 
     FREE = "free"
@@ -39,18 +40,18 @@ class Seat(Enum):
     """An exclusive producer lost its link: it may come back, and others may come."""
 
 
-class Coming(Enum):
+class RequestKind(Enum):
     """The kind of a producer's request."""
 
     SHARED = "shared"
     EXCLUSIVE = "exclusive"
     WAITING = "waiting"
     FENCING = "fencing"
-    BACK = "back"
+    RECONNECTING = "reconnecting"
     """The exclusive producer of the latest epoch reconnects."""
 
 
-class Answer(Enum):
+class Decision(Enum):
     """The outcome of a producer's request."""
 
     ADMITTED = "admitted"
@@ -64,56 +65,60 @@ class Answer(Enum):
     FENCED = "fenced"
 
 
-OPENINGS: dict[Seat, dict[Coming, Answer]] = {
-    Seat.FREE: {
-        Coming.SHARED: Answer.ADMITTED,
-        Coming.EXCLUSIVE: Answer.GRANTED,
-        Coming.WAITING: Answer.GRANTED,
-        Coming.FENCING: Answer.GRANTED,
-        Coming.BACK: Answer.FENCED,
+DECISIONS: dict[AccessState, dict[RequestKind, Decision]] = {
+    AccessState.FREE: {
+        RequestKind.SHARED: Decision.ADMITTED,
+        RequestKind.EXCLUSIVE: Decision.GRANTED,
+        RequestKind.WAITING: Decision.GRANTED,
+        RequestKind.FENCING: Decision.GRANTED,
+        RequestKind.RECONNECTING: Decision.FENCED,
     },
-    Seat.SHARED: {
-        Coming.SHARED: Answer.ADMITTED,
-        Coming.EXCLUSIVE: Answer.BUSY,
-        Coming.WAITING: Answer.QUEUED,
-        Coming.FENCING: Answer.GRANTED,
-        Coming.BACK: Answer.FENCED,
+    AccessState.SHARED: {
+        RequestKind.SHARED: Decision.ADMITTED,
+        RequestKind.EXCLUSIVE: Decision.BUSY,
+        RequestKind.WAITING: Decision.QUEUED,
+        RequestKind.FENCING: Decision.GRANTED,
+        RequestKind.RECONNECTING: Decision.FENCED,
     },
-    Seat.HELD: {
-        Coming.SHARED: Answer.BUSY,
-        Coming.EXCLUSIVE: Answer.BUSY,
-        Coming.WAITING: Answer.QUEUED,
-        Coming.FENCING: Answer.GRANTED,
-        Coming.BACK: Answer.REGAINED,
+    AccessState.HELD: {
+        RequestKind.SHARED: Decision.BUSY,
+        RequestKind.EXCLUSIVE: Decision.BUSY,
+        RequestKind.WAITING: Decision.QUEUED,
+        RequestKind.FENCING: Decision.GRANTED,
+        RequestKind.RECONNECTING: Decision.REGAINED,
     },
-    Seat.EXPECTED: {
-        Coming.SHARED: Answer.BUSY,
-        Coming.EXCLUSIVE: Answer.BUSY,
-        Coming.WAITING: Answer.QUEUED,
-        Coming.FENCING: Answer.GRANTED,
-        Coming.BACK: Answer.REGAINED,
+    AccessState.EXPECTED: {
+        RequestKind.SHARED: Decision.BUSY,
+        RequestKind.EXCLUSIVE: Decision.BUSY,
+        RequestKind.WAITING: Decision.QUEUED,
+        RequestKind.FENCING: Decision.GRANTED,
+        RequestKind.RECONNECTING: Decision.REGAINED,
     },
-    Seat.LEFT: {
-        Coming.SHARED: Answer.ADMITTED,
-        Coming.EXCLUSIVE: Answer.GRANTED,
-        Coming.WAITING: Answer.GRANTED,
-        Coming.FENCING: Answer.GRANTED,
-        Coming.BACK: Answer.REGAINED,
+    AccessState.LEFT: {
+        RequestKind.SHARED: Decision.ADMITTED,
+        RequestKind.EXCLUSIVE: Decision.GRANTED,
+        RequestKind.WAITING: Decision.GRANTED,
+        RequestKind.FENCING: Decision.GRANTED,
+        RequestKind.RECONNECTING: Decision.REGAINED,
     },
 }
-AFTER = {Answer.ADMITTED: Seat.SHARED, Answer.GRANTED: Seat.HELD, Answer.REGAINED: Seat.HELD}
+NEXT_STATE = {
+    Decision.ADMITTED: AccessState.SHARED,
+    Decision.GRANTED: AccessState.HELD,
+    Decision.REGAINED: AccessState.HELD,
+}
 """Any other answer changes nothing."""
 
-_COMING = {
-    AccessMode.SHARED: Coming.SHARED,
-    AccessMode.EXCLUSIVE: Coming.EXCLUSIVE,
-    AccessMode.WAIT_FOR_EXCLUSIVE: Coming.WAITING,
-    AccessMode.EXCLUSIVE_WITH_FENCING: Coming.FENCING,
+_REQUEST_KINDS = {
+    AccessMode.SHARED: RequestKind.SHARED,
+    AccessMode.EXCLUSIVE: RequestKind.EXCLUSIVE,
+    AccessMode.WAIT_FOR_EXCLUSIVE: RequestKind.WAITING,
+    AccessMode.EXCLUSIVE_WITH_FENCING: RequestKind.FENCING,
 }
 
 
 @dataclass(eq=False, slots=True)
-class Admission:
+class ProducerGrant:
     """One producer's request for access, which lives until the producer leaves."""
 
     name: str
@@ -125,11 +130,11 @@ class Admission:
 
 
 @dataclass(frozen=True, slots=True)
-class Entered:
+class AccessResult:
     """The answer, and the producers that it fences."""
 
-    answer: Answer
-    fenced: tuple[Admission, ...] = ()
+    decision: Decision
+    fenced: tuple[ProducerGrant, ...] = ()
 
 
 class ProducerAccess:
@@ -137,29 +142,31 @@ class ProducerAccess:
 
     def __init__(self, waiting_limit: int) -> None:
         self._waiting_limit = waiting_limit
-        self.seat = Seat.FREE
+        self.state = AccessState.FREE
         self.epoch = 0
         self.claimant = ""
         """The producer that may reconnect with the latest epoch; empty if there is none."""
-        self._shared: set[Admission] = set()
-        self._holder: Admission | None = None
-        self._waiting: deque[Admission] = deque()
+        self._shared: set[ProducerGrant] = set()
+        self._holder: ProducerGrant | None = None
+        self._waiting: deque[ProducerGrant] = deque()
 
     @property
     def record(self) -> TopicEpoch:
         """The state that must be durable before a producer is answered."""
-        return TopicEpoch(self.epoch, self.claimant, self.seat in (Seat.HELD, Seat.EXPECTED))
+        return TopicEpoch(
+            self.epoch, self.claimant, self.state in (AccessState.HELD, AccessState.EXPECTED)
+        )
 
     def restore(self, record: TopicEpoch) -> None:
         """Apply the next record of the state ledger."""
         self.epoch, self.claimant = record.epoch, record.claimant
         if not record.claimant:
-            self.seat = Seat.FREE
+            self.state = AccessState.FREE
         else:
-            self.seat = Seat.EXPECTED if record.connected else Seat.LEFT
+            self.state = AccessState.EXPECTED if record.connected else AccessState.LEFT
 
     @property
-    def holder(self) -> Admission | None:
+    def holder(self) -> ProducerGrant | None:
         """The exclusive producer."""
         return self._holder
 
@@ -168,111 +175,109 @@ class ProducerAccess:
         """Number of producers waiting for exclusive access."""
         return len(self._waiting)
 
-    def enter(self, admission: Admission, *, returning: bool = False) -> Entered:
+    def enter(self, grant: ProducerGrant, *, returning: bool = False) -> AccessResult:
         """Decide on a request. A shared producer that is `returning` to a place kept for it passes
         those that wait. Raises ProducerBusy, ProducerFenced or InvalidArgument."""
-        coming = self._coming(admission)
-        answer = OPENINGS[self.seat][coming]
-        if coming is Coming.SHARED and self._waiting and not returning:
-            answer = Answer.BUSY  # otherwise the waiting producers could starve
-        match answer:
-            case Answer.ADMITTED:
-                self._shared.add(admission)
+        kind = self._classify(grant)
+        decision = DECISIONS[self.state][kind]
+        if kind is RequestKind.SHARED and self._waiting and not returning:
+            decision = Decision.BUSY  # otherwise the waiting producers could starve
+        match decision:
+            case Decision.ADMITTED:
+                self._shared.add(grant)
                 self.claimant = ""
-            case Answer.GRANTED:
-                return Entered(answer, self._grant(admission))
-            case Answer.REGAINED:
-                return Entered(answer, self._regain(admission))
-            case Answer.QUEUED:
+            case Decision.GRANTED:
+                return AccessResult(decision, self._grant(grant))
+            case Decision.REGAINED:
+                return AccessResult(decision, self._regain(grant))
+            case Decision.QUEUED:
                 if len(self._waiting) >= self._waiting_limit:
                     raise ProducerBusy(
                         f"limit of producers waiting for the topic reached"
                         f" ({self._waiting_limit:,}; setting waiting_producers_per_topic)"
                     )
-                self._waiting.append(admission)
-            case Answer.BUSY:
-                raise ProducerBusy(self._why_busy())
-            case Answer.FENCED:
-                raise _outdated(admission, self.epoch)
-        self.seat = AFTER.get(answer, self.seat)
-        return Entered(answer)
+                self._waiting.append(grant)
+            case Decision.BUSY:
+                raise ProducerBusy(self._busy_reason())
+            case Decision.FENCED:
+                raise _outdated(grant, self.epoch)
+        self.state = NEXT_STATE.get(decision, self.state)
+        return AccessResult(decision)
 
-    def leave(self, admission: Admission, *, permanently: bool) -> Admission | None:
+    def leave(self, grant: ProducerGrant, *, permanently: bool) -> ProducerGrant | None:
         """Remove a producer that closed (`permanently`) or lost its connection. Returns the waiting
         producer that gets the topic, if any. Harmless if repeated, or after fencing."""
-        if admission in self._shared:
-            self._shared.discard(admission)
+        if grant in self._shared:
+            self._shared.discard(grant)
             if not self._shared:
-                self.seat = Seat.FREE
-        elif admission is self._holder:
+                self.state = AccessState.FREE
+        elif grant is self._holder:
             self._holder = None
             if permanently:
                 self.claimant = ""
-            self.seat = Seat.FREE if permanently else Seat.LEFT
-        elif admission in self._waiting:
-            self._waiting.remove(admission)
+            self.state = AccessState.FREE if permanently else AccessState.LEFT
+        elif grant in self._waiting:
+            self._waiting.remove(grant)
         return self._promote()
 
-    def expect_no_more(self) -> Admission | None:
+    def end_grace_period(self) -> ProducerGrant | None:
         """End the exclusive producer's grace period for reconnecting; returns as `leave` does."""
-        if self.seat is Seat.EXPECTED:
-            self.seat = Seat.LEFT
+        if self.state is AccessState.EXPECTED:
+            self.state = AccessState.LEFT
         return self._promote()
 
-    def _coming(self, admission: Admission) -> Coming:
+    def _classify(self, grant: ProducerGrant) -> RequestKind:
         """Classify a request. Raises ProducerFenced if its epoch is no longer valid."""
-        if not admission.topic_epoch:
-            return _COMING[admission.mode]
-        if admission.mode is AccessMode.SHARED:
+        if not grant.topic_epoch:
+            return _REQUEST_KINDS[grant.mode]
+        if grant.mode is AccessMode.SHARED:
             raise InvalidArgument("a shared producer has no topic epoch")
-        if admission.topic_epoch != self.epoch or admission.name != self.claimant:
-            raise _outdated(admission, self.epoch)
-        return Coming.BACK
+        if grant.topic_epoch != self.epoch or grant.name != self.claimant:
+            raise _outdated(grant, self.epoch)
+        return RequestKind.RECONNECTING
 
-    def _grant(self, admission: Admission) -> tuple[Admission, ...]:
+    def _grant(self, grant: ProducerGrant) -> tuple[ProducerGrant, ...]:
         out = [*self._shared, *self._waiting]
         if self._holder is not None:
             out.append(self._holder)
-        error = ProducerFenced(
-            f"producer {admission.name!r} took the topic for itself, with fencing"
-        )
+        error = ProducerFenced(f"producer {grant.name!r} took the topic for itself, with fencing")
         for one in out:
             one.fenced = error
         self._shared.clear()
         self._waiting.clear()
-        self._seat(admission)
+        self._set_holder(grant)
         return tuple(out)
 
-    def _regain(self, admission: Admission) -> tuple[Admission, ...]:
+    def _regain(self, grant: ProducerGrant) -> tuple[ProducerGrant, ...]:
         """Readmit the exclusive producer, and end its older stream if that is still open."""
-        before, self._holder = self._holder, admission
-        self.seat = AFTER[Answer.REGAINED]
+        before, self._holder = self._holder, grant
+        self.state = NEXT_STATE[Decision.REGAINED]
         if before is None:
             return ()
         before.fenced = ConnectionFailed(
-            f"another stream of producer {admission.name!r} came later; open it again"
+            f"another stream of producer {grant.name!r} came later; open it again"
         )
         return (before,)
 
-    def _seat(self, admission: Admission) -> None:
+    def _set_holder(self, grant: ProducerGrant) -> None:
         self.epoch += 1
-        admission.topic_epoch = self.epoch
-        self.claimant = admission.name
-        self._holder = admission
-        self.seat = AFTER[Answer.GRANTED]
+        grant.topic_epoch = self.epoch
+        self.claimant = grant.name
+        self._holder = grant
+        self.state = NEXT_STATE[Decision.GRANTED]
 
-    def _promote(self) -> Admission | None:
-        if not self._waiting or OPENINGS[self.seat][Coming.WAITING] is not Answer.GRANTED:
+    def _promote(self) -> ProducerGrant | None:
+        if not self._waiting or DECISIONS[self.state][RequestKind.WAITING] is not Decision.GRANTED:
             return None
         first = self._waiting.popleft()
-        self._seat(first)
+        self._set_holder(first)
         return first
 
-    def _why_busy(self) -> str:
-        match self.seat:
-            case Seat.HELD:
+    def _busy_reason(self) -> str:
+        match self.state:
+            case AccessState.HELD:
                 return f"the topic has an exclusive producer, {self.claimant!r}"
-            case Seat.EXPECTED:
+            case AccessState.EXPECTED:
                 return (
                     f"the topic's exclusive producer, {self.claimant!r}, has a moment to come back"
                     " after a change of owner; try again"
@@ -283,8 +288,8 @@ class ProducerAccess:
                 return f"the topic has {len(self._shared)} other producers"
 
 
-def _outdated(admission: Admission, epoch: int) -> ProducerFenced:
+def _outdated(grant: ProducerGrant, epoch: int) -> ProducerFenced:
     return ProducerFenced(
-        f"producer {admission.name!r} had the topic under epoch {admission.topic_epoch}; others"
+        f"producer {grant.name!r} had the topic under epoch {grant.topic_epoch}; others"
         f" published since, or could have (the epoch is {epoch} now)"
     )

@@ -259,10 +259,10 @@ def records_of(name: str, counts: Iterable[RedeliveryCount]) -> Iterator[Redeliv
         yield Redelivered(name, tuple(part))
 
 
-def first_bytes(text: str, most: int) -> str:
-    """Truncate a text to `most` bytes of UTF-8."""
+def first_bytes(text: str, limit: int) -> str:
+    """Truncate a text to `limit` bytes of UTF-8."""
     raw = text.encode()
-    return text if len(raw) <= most else raw[:most].decode(errors="ignore")
+    return text if len(raw) <= limit else raw[:limit].decode(errors="ignore")
 
 
 def _record(first_ordinal: int, mask: int, history: History) -> RedeliveryCount:

@@ -37,8 +37,8 @@ from ledger.position import Position
 from magnetar.entry import EntryView, Origin, Prefix
 from magnetar.runtime.network import Buffer
 
-RUNS_A_RECORD: Final = 2_000
-CHUNKS_A_RECORD: Final = 256
+RUNS_PER_RECORD: Final = 2_000
+CHUNKS_PER_RECORD: Final = 256
 DUE: Final = -1
 """The entry id in the origin of a delayed message that was copied only when it was due."""
 
@@ -255,8 +255,8 @@ class ReplicationState:
             return
         for origins, first in ((self.schedule, key), (self.log, ordinal)):
             runs = tuple(origins.between(first, origins.end))
-            for at in range(0, len(runs), RUNS_A_RECORD):
-                yield RunsAdded(origins is self.schedule, runs[at : at + RUNS_A_RECORD])
+            for at in range(0, len(runs), RUNS_PER_RECORD):
+                yield RunsAdded(origins is self.schedule, runs[at : at + RUNS_PER_RECORD])
         yield Received(tuple(self.watermarks), tuple(self.complete_until_ms.items()))
         yield from self.cursors.values()
 
@@ -274,5 +274,5 @@ def held_records(
     name: str, ledger: OriginLedger, bits: OrdinalBitmap
 ) -> Iterator[AcknowledgementsHeld]:
     chunks = tuple(bits.above(0))
-    for at in range(0, len(chunks), CHUNKS_A_RECORD):
-        yield AcknowledgementsHeld(name, ledger, chunks[at : at + CHUNKS_A_RECORD])
+    for at in range(0, len(chunks), CHUNKS_PER_RECORD):
+        yield AcknowledgementsHeld(name, ledger, chunks[at : at + CHUNKS_PER_RECORD])

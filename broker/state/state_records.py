@@ -23,8 +23,8 @@ from broker.state.replication_records import (
 )
 from magnetar.errors import CorruptRecord
 
-SOURCES_A_RECORD = 200
-BATCHES_A_RECORD = 10_000
+SOURCES_PER_RECORD = 200
+BATCHES_PER_RECORD = 10_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -661,7 +661,7 @@ def in_parts(sources: Iterable[SourceProgress]) -> list[tuple[SourceProgress, ..
     for source in sources:
         part.append(source)
         batches += len(source.batches)
-        if len(part) >= SOURCES_A_RECORD or batches >= BATCHES_A_RECORD:
+        if len(part) >= SOURCES_PER_RECORD or batches >= BATCHES_PER_RECORD:
             parts.append(tuple(part))
             part, batches = [], 0
     if part:

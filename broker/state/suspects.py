@@ -14,7 +14,7 @@ from broker.state.cursor import Cursor
 from broker.state.ordinal_heap import OrdinalHeap
 from broker.state.state_records import Suspected
 
-ENTRIES_A_RECORD = 10_000
+ENTRIES_PER_RECORD = 10_000
 """Entries named in one state record."""
 
 
@@ -90,5 +90,5 @@ class Suspects:
 
     def _records(self, name: str, ordinals: Iterable[int]) -> Iterator[Suspected]:
         marks = [(first, self._masks[first]) for first in sorted(ordinals)]
-        for start in range(0, len(marks), ENTRIES_A_RECORD):
-            yield Suspected(name, tuple(marks[start : start + ENTRIES_A_RECORD]))
+        for start in range(0, len(marks), ENTRIES_PER_RECORD):
+            yield Suspected(name, tuple(marks[start : start + ENTRIES_PER_RECORD]))

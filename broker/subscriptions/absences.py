@@ -31,15 +31,15 @@ class Absences:
     def begin(self, consumer: ConsumerSession) -> None:
         """Start the grace period of a consumer whose connection broke."""
         subscription = self._subscription
-        subscription.dispatcher.step_out(consumer)
-        most_ms = subscription.policies.consumer_return_ms
+        subscription.dispatcher.suspend(consumer)
+        grace_ms = subscription.policies.consumer_return_ms
         expected = bool(consumer.held) or consumer.lost_access
-        if expected and most_ms and not subscription.dispatcher.lost_track:
+        if expected and grace_ms and not subscription.dispatcher.has_untracked:
             self._timers[consumer] = asyncio.get_running_loop().call_later(
-                most_ms / 1000, self._give_up, consumer
+                grace_ms / 1000, self._expire, consumer
             )
         else:
-            self._give_up(consumer)
+            self._expire(consumer)
 
     def replace(self, token: str) -> None:
         """End the old session of a consumer that reconnects before its broken connection was
@@ -52,7 +52,7 @@ class Absences:
     def refuse_if_reserved(self, request: OpenConsumer) -> None:
         """Make a new consumer retry while the only one reconnects with new credentials."""
         if (
-            self._subscription.dispatcher.mode.of_one
+            self._subscription.dispatcher.mode.single_consumer
             and self._returning(request) is None
             and any(one.lost_access for one in self._timers)
         ):
@@ -64,7 +64,7 @@ class Absences:
     def admit(self, consumer: ConsumerSession, request: OpenConsumer, epoch: int) -> None:
         """Add a consumer; one that reconnects keeps its messages."""
         dispatcher = self._subscription.dispatcher
-        consumer.tells_beginnings = request.tells_beginnings
+        consumer.reports_begun = request.tells_beginnings
         consumer.return_token = (
             f"{epoch}-{consumer.consumer_id}" if request.tells_beginnings else _identity(request)
         )
@@ -75,16 +75,16 @@ class Absences:
             # Keep the token: it tells the client that it resumed, and still works if this reply is
             # lost.
             consumer.return_token = before.return_token
-            dispatcher.come_back(before, consumer, consumer.begun)
+            dispatcher.reconnect(before, consumer, consumer.begun)
             return
-        if dispatcher.mode.of_one:
-            self.give_up_all()  # later messages must not come before theirs
+        if dispatcher.mode.single_consumer:
+            self.expire_all()  # later messages must not come before theirs
         dispatcher.join(consumer)
 
-    def give_up_all(self) -> None:
+    def expire_all(self) -> None:
         """Treat all absent consumers as lost."""
         for consumer in list(self._timers):
-            self._give_up(consumer)
+            self._expire(consumer)
 
     def clear(self) -> None:
         """Forget the absent consumers without taking their messages back."""
@@ -105,7 +105,7 @@ class Absences:
         if timer is not None:
             timer.cancel()
 
-    def _give_up(self, consumer: ConsumerSession) -> None:
+    def _expire(self, consumer: ConsumerSession) -> None:
         self._end(consumer)
         self._subscription.lost(consumer)
 

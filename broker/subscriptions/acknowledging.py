@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from broker.api import MessagePosition
 from broker.dispatch.in_flight import Key
-from broker.dispatch.returns import Returns
+from broker.dispatch.outcomes import OutcomeHandler
 from broker.log.topic_log import TopicLog
 from broker.on_done import OnDone, done
 from broker.settings import BrokerLimits
@@ -52,14 +52,14 @@ class Acknowledging:
     def __init__(
         self,
         host: AcknowledgingHost,
-        returns: Returns,
+        outcomes: OutcomeHandler,
         log: TopicLog,
         limits: BrokerLimits,
         clock: Clock,
         floor: int,
     ) -> None:
         self._host = host
-        self._returns = returns
+        self._outcomes = outcomes
         self._log = log
         self._limits = limits
         self._clock = clock
@@ -105,23 +105,23 @@ class Acknowledging:
             )
             return
         unknown: list[tuple[Acknowledge, MessagePosition]] = []
-        wrong: InvalidArgument | None = None
-        asked = [(self._acknowledge_one, position) for position in individual]
+        invalid: InvalidArgument | None = None
+        requested = [(self._acknowledge_one, position) for position in individual]
         if cumulative is not None:
-            asked.append((self._acknowledge_through, cumulative))
-        for acknowledge, position in asked:
-            span = self._returns.span_of((position.ledger_id, position.entry_id))
+            requested.append((self._acknowledge_through, cumulative))
+        for acknowledge, position in requested:
+            span = self._outcomes.span_of((position.ledger_id, position.entry_id))
             if span is None:
                 unknown.append((acknowledge, position))
                 continue
             try:
                 acknowledge(*span, position)
             except InvalidArgument as error:
-                wrong = wrong or error
+                invalid = invalid or error
         if unknown:
-            self.spawn(self._acknowledge_unknown(unknown, wrong, on_done))
+            self.spawn(self._acknowledge_unknown(unknown, invalid, on_done))
         else:
-            self._settle_with(on_done, wrong)
+            self._settle_with(on_done, invalid)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Start a task that is cancelled when the subscription closes."""
@@ -131,14 +131,14 @@ class Acknowledging:
 
     async def _acknowledge_unknown(
         self,
-        asked: Sequence[tuple[Acknowledge, MessagePosition]],
-        wrong: InvalidArgument | None,
+        requested: Sequence[tuple[Acknowledge, MessagePosition]],
+        invalid: InvalidArgument | None,
         on_done: OnDone,
     ) -> None:
         """Acknowledge positions that are not tracked, by reading their entries. A seek in the
         meantime cancels the rest."""
         epoch = self._host.epoch
-        for acknowledge, position in asked:
+        for acknowledge, position in requested:
             if self._log.was_trimmed(position.ledger_id):
                 continue
             try:
@@ -147,12 +147,12 @@ class Acknowledging:
                     break
                 acknowledge(entry.first_ordinal, entry.count, position)
             except InvalidArgument as error:
-                wrong = wrong or error
+                invalid = invalid or error
             except MagnetarError as error:
                 self.schedule_flush()
                 on_done(error)
                 return
-        self._settle_with(on_done, wrong)
+        self._settle_with(on_done, invalid)
 
     def _acknowledge_one(self, first: int, count: int, position: MessagePosition) -> None:
         host, mask = self._host, position.mask_of(count)
@@ -166,7 +166,7 @@ class Acknowledging:
             self._delta.add_mask(first, mask)
             if first in host.counts and host.cursor.mask(first, count) == full_mask(count):
                 host.counts.forget(first)
-        self._returns.settle((position.ledger_id, position.entry_id), mask)
+        self._outcomes.settle((position.ledger_id, position.entry_id), mask)
 
     def _acknowledge_through(self, first: int, count: int, position: MessagePosition) -> None:
         self._advance(first + position.mask_of(count).bit_length())
@@ -176,34 +176,34 @@ class Acknowledging:
         cursor.advance(floor)
         self._dirty = True
         self._host.counts.forget_below(cursor.floor)
-        self._returns.settle_below(floor)
+        self._outcomes.settle_below(floor)
 
     # --- messages skipped by the broker
 
-    def pass_trimmed(self, first_ordinal: int) -> None:
+    def acknowledge_below(self, first_ordinal: int) -> None:
         """Acknowledge everything below this ordinal."""
         if self._host.cursor.floor < first_ordinal:
             self._advance(first_ordinal)
             self.schedule_flush()
             self._host.wake()
 
-    def pass_range(self, first: int, end: int) -> None:
+    def acknowledge_range(self, first: int, end: int) -> None:
         """Acknowledge first..end-1 without delivery; none of them may be in flight."""
         if first < end:
             self._host.cursor.add_range(first, end)
-            self._returns.settle_range(first, end)
-            self._passed(lambda delta: delta.add_range(first, end))
+            self._outcomes.settle_range(first, end)
+            self._record_skipped(lambda delta: delta.add_range(first, end))
 
-    def pass_mask(self, key: Key, first: int, count: int, mask: int) -> None:
-        """Like `pass_range`, for messages of one entry."""
+    def acknowledge_mask(self, key: Key, first: int, count: int, mask: int) -> None:
+        """Like `acknowledge_range`, for messages of one entry."""
         host = self._host
         if not host.name:
             host.cursor.advance(first)  # a reader's cursor needs only this entry's bits
         mask &= ~host.cursor.mask(first, count)
         if mask:
             host.cursor.add_mask(first, mask)
-            self._returns.settle(key, mask)
-            self._passed(lambda delta: delta.add_mask(first, mask))
+            self._outcomes.settle(key, mask)
+            self._record_skipped(lambda delta: delta.add_mask(first, mask))
 
     def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
         """See Subscription.acknowledge_ordinals."""
@@ -217,11 +217,11 @@ class Acknowledging:
                 cursor.add_range(first, end)
                 self._delta.add_range(max(first, cursor.floor), end)
         if before != (cursor.floor, cursor.acknowledged_above_floor):
-            self._returns.settle_acknowledged(cursor)
-            self._passed(lambda _delta: None)
+            self._outcomes.settle_acknowledged(cursor)
+            self._record_skipped(lambda _delta: None)
             self._host.wake()
 
-    def _passed(self, note: Callable[[OrdinalBitmap], None]) -> None:
+    def _record_skipped(self, note: Callable[[OrdinalBitmap], None]) -> None:
         self._host.counts.forget_below(self._host.cursor.floor)
         if self._host.durable:
             note(self._delta)
@@ -230,16 +230,16 @@ class Acknowledging:
 
     # --- durability
 
-    def _settle_with(self, on_done: OnDone, wrong: InvalidArgument | None = None) -> None:
-        """Call `on_done` once all changes are durable, with `wrong` if a position was invalid."""
-        answer = on_done if wrong is None else (lambda error: on_done(error or wrong))
+    def _settle_with(self, on_done: OnDone, invalid: InvalidArgument | None = None) -> None:
+        """Call `on_done` once all changes are durable, with `invalid` if a position was invalid."""
+        complete = on_done if invalid is None else (lambda error: on_done(error or invalid))
         writing = self._writing_since_s is not None
         if not self._host.durable or not (self._unwritten or writing):
             self._dirty = self._dirty and self._host.durable
             self._delta = OrdinalBitmap()
-            answer(None)
+            complete(None)
         else:
-            self._waiting.append(answer)
+            self._waiting.append(complete)
             self.schedule_flush()
         self._host.wake()
 
@@ -303,7 +303,7 @@ class Acknowledging:
         """Discard unwritten acknowledgements after a seek."""
         self._delta = OrdinalBitmap()
 
-    def answer(self, error: MagnetarError | None) -> None:
+    def complete(self, error: MagnetarError | None) -> None:
         """Answer all pending acknowledgements. Later calls of `flushed` raise the error too."""
         self._ended_by = error
         waiting, self._waiting = self._waiting, []

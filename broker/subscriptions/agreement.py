@@ -20,7 +20,7 @@ from magnetar.topic import TopicName
 from metadata.subscriptions import SubscriptionSettings
 
 
-class Joined(Protocol):
+class JoinedSubscription(Protocol):
     """The subscription that a consumer joins."""
 
     name: str
@@ -54,7 +54,7 @@ def settings_of(request: OpenConsumer, topic: str) -> SubscriptionSettings:
 
 def agreed_settings(
     current: SubscriptionSettings,
-    subscription: Joined,
+    subscription: JoinedSubscription,
     kind: SubscriptionKind,
     wanted: SubscriptionSettings,
     joining: Joining,
@@ -76,20 +76,20 @@ def agreed_settings(
     if conflict is None:
         # An application can move to a new role while it runs.
         return replace(current, roles=wanted.roles or current.roles)
-    name, (has, asked) = group_of(subscription.name), conflict
+    name, (has, requested) = group_of(subscription.name), conflict
     if joining is Joining.RECONNECTING:
         raise InvalidArgument(
             f"subscription {name!r} was changed while this consumer was away: it is used {has}, not"
-            f" {asked}; subscribe again with its new settings, or under another name"
+            f" {requested}; subscribe again with its new settings, or under another name"
         )
     if subscription.in_use and not subscription.consumers:
         raise ConnectionFailed(
-            f"subscription {name!r} waits for a consumer that uses it {has}, not {asked}; try again"
-            " when that one has not reconnected in time (policy consumer_return_ms)"
+            f"subscription {name!r} waits for a consumer that uses it {has}, not {requested};"
+            " try again when that one has not reconnected in time (policy consumer_return_ms)"
         )
     raise ConsumerBusy(
-        f"subscription {name!r} is in use {has}, not {asked}; all its consumers take the same type"
-        " and filter, and the same options or none"
+        f"subscription {name!r} is in use {has}, not {requested}; all its consumers take the"
+        " same type and filter, and the same options or none"
     )
 
 
@@ -117,7 +117,7 @@ def _with_omitted(
 
 
 def _conflict(
-    subscription: Joined,
+    subscription: JoinedSubscription,
     kind: SubscriptionKind,
     wanted: SubscriptionSettings,
     current: SubscriptionSettings,

@@ -45,11 +45,11 @@ async def expire_messages(subscription: Subscription, older_than_ms: int) -> int
 async def skip_below(subscription: Subscription, end: int) -> int:
     """Skip all messages below this ordinal, also those that consumers have prefetched."""
     before = subscription.backlog_messages
-    subscription.pass_trimmed(end)
-    given_up = before - subscription.backlog_messages
+    subscription.acknowledge_below(end)
+    skipped = before - subscription.backlog_messages
     await subscription.withdraw_below(end)
     await subscription.flushed()
-    return given_up
+    return skipped
 
 
 def ordinal_after_unacknowledged(cursor: Cursor, messages: int) -> int:

@@ -19,7 +19,7 @@ from broker.state.cursor import full_mask
 from magnetar.entry import indexes_of
 from magnetar.runtime.clock import Clock
 
-READS_A_TURN = 64
+READS_PER_SCAN = 64
 """Reads of a backlog in one round of maintenance."""
 FIRST_READ_ENTRIES = 16
 """Often only a few messages have expired since the last round."""
@@ -36,7 +36,7 @@ class BacklogHost(ExpiryHost, Protocol):
     def dropping(self, below: int) -> None:
         """Announce that messages below this ordinal expire in this cluster."""
 
-    def pass_range(self, first: int, end: int) -> None:
+    def acknowledge_range(self, first: int, end: int) -> None:
         """Acknowledge first..end-1 without delivery."""
 
 
@@ -78,7 +78,7 @@ class BacklogExpiry:
         before = host.backlog_messages
         ttl_ms = host.policies.message_ttl_ms
         if ttl_ms and not host.policies.dead_letter_expired:
-            await self._expire_until(now_ms - ttl_ms, owed=True)
+            await self._expire_until(now_ms - ttl_ms, exhausted=True)
         try:
             await self._read_head()
         except BaseException:
@@ -104,7 +104,7 @@ class BacklogExpiry:
         many."""
         self._expiry.begin_turn()
         before = self._host.backlog_messages
-        await self._expire_until(self._clock.wall_ms() - age_ms, owed=False)
+        await self._expire_until(self._clock.wall_ms() - age_ms, exhausted=False)
         self._host.wake()
         return before - self._host.backlog_messages
 
@@ -112,8 +112,9 @@ class BacklogExpiry:
         """Check again in the next round, for example after a policy change."""
         self._quiet_until_ms = 0
 
-    async def _expire_until(self, time_ms: int, *, owed: bool) -> None:
-        """Discard the messages appended up to this time, except those in flight. With `owed`, those
+    async def _expire_until(self, time_ms: int, *, exhausted: bool) -> None:
+        """Discard the messages appended up to this time, except those in flight. With
+        `exhausted`, those
         that failed too often are also kept, for the dead-letter topic."""
         after = await self._log.before_time(time_ms + 1)
         end = await self._log.ordinal_after(after)
@@ -122,24 +123,24 @@ class BacklogExpiry:
             return
         self._host.dropping(end)
         before = self._host.backlog_messages
-        for first, mask in sorted(self._kept_masks(owed=owed).items()):
+        for first, mask in sorted(self._kept_masks(exhausted=exhausted).items()):
             kept_end = first + mask.bit_length()
             if kept_end <= at:
                 continue
             if first >= end:
                 break
-            self._host.pass_range(at, first)
+            self._host.acknowledge_range(at, first)
             beside = full_mask(mask.bit_length()) & ~mask & full_mask(end - first)
             for index in indexes_of(beside):
-                self._host.pass_range(first + index, first + index + 1)
+                self._host.acknowledge_range(first + index, first + index + 1)
             at = max(at, min(kept_end, end))
-        self._host.pass_range(at, end)
+        self._host.acknowledge_range(at, end)
         self._expiry.expired_messages += before - self._host.backlog_messages
 
-    def _kept_masks(self, *, owed: bool) -> dict[int, int]:
+    def _kept_masks(self, *, exhausted: bool) -> dict[int, int]:
         kept = dict(self._in_flight.masks())
-        others = self._expiry.given_masks()
-        for first, mask in chain(others, self._expiry.owed_masks() if owed else ()):
+        others = self._expiry.dead_lettering_masks()
+        for first, mask in chain(others, self._expiry.exhausted_masks() if exhausted else ()):
             kept[first] = kept.get(first, 0) | mask
         return kept
 
@@ -150,7 +151,7 @@ class BacklogExpiry:
             return
         self._quiet_until_ms, self._unfinished = None, False
         after = await self._log.before_ordinal(floor)
-        for turn in range(READS_A_TURN):
+        for turn in range(READS_PER_SCAN):
             count = READ_ENTRIES if turn else FIRST_READ_ENTRIES
             entries = await self._log.read(after, count, READ_BYTES)
             if not entries:
@@ -162,7 +163,7 @@ class BacklogExpiry:
                 self._host.dropping(max(expired, default=0))
             in_flight = self._in_flight.masks()
             for entry in entries:
-                if not self._judge(entry, in_flight.get(entry.first_ordinal, 0)):
+                if not self._expire_entry(entry, in_flight.get(entry.first_ordinal, 0)):
                     self._seen_floor = self._host.cursor.floor
                     return
             after = entries[-1].position
@@ -170,7 +171,7 @@ class BacklogExpiry:
             self._quiet_until_ms, self._unfinished = 0, True
         self._seen_floor = self._host.cursor.floor
 
-    def _judge(self, entry: StoredEntry, in_flight: int) -> bool:
+    def _expire_entry(self, entry: StoredEntry, in_flight: int) -> bool:
         """Expire the entry's overdue messages. Returns False if the scan must stop, because one is
         still live or the dead-letter queue is full."""
         mask = full_mask(entry.count)
@@ -182,7 +183,7 @@ class BacklogExpiry:
             return False
         live = self._expiry.live(entry, mask & ~in_flight)
         if not self._host.policies.dead_letter_expired:
-            live &= ~self._expiry.owed(entry)
+            live &= ~self._expiry.exhausted(entry)
         kept = live | (mask & in_flight)
         if kept:
             self._wait_for(self._expiry.due_ms(entry, kept))

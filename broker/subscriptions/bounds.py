@@ -21,7 +21,7 @@ BOUNDS = (
     Block.REASONS_BOUND,
 )
 """The possible results of `bounds_met`."""
-NOTICE_PAUSE_S = 60.0
+WARNING_INTERVAL_S = 60.0
 """Minimum time between two warnings about the same limit of a subscription."""
 
 _log = logging.getLogger(__name__)
@@ -33,10 +33,10 @@ def bounds_met(subscription: SubscriptionView) -> list[Block]:
     met = sender.bounds_met()
     if sender.consumer_bound_met():
         met.append(Block.CONSUMER_BOUND)
-    waits_for = subscription.limit_waited_for()
+    waits_for = subscription.blocking_limit()
     if waits_for is not None:
         met.append(waits_for)
-    if sender.lost_track:
+    if sender.has_untracked:
         met.append(Block.TRACKING_BOUND)
     if subscription.counts.reasons_full:
         met.append(Block.REASONS_BOUND)
@@ -49,38 +49,38 @@ def text_of(subscription: SubscriptionView, block: Block) -> str:
     return block.value if problem is None else f"{block.value}: {problem}"
 
 
-class BoundNotice:
+class BoundMonitor:
     """Logs when a bound begins to hold a subscription back."""
 
     def __init__(self, subscription: SubscriptionView, clock: Clock) -> None:
         self._subscription = subscription
         self._clock = clock
         self._met: list[Block] = []
-        self._hurried_consumer_id = 0
+        self._notified_consumer_id = 0
         """Consumers up to this id were told to acknowledge at once."""
         self._logged_s: dict[Block, float] = {}
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Check the limits; called after each dispatch turn."""
         was, self._met = self._met, bounds_met(self._subscription)
         for block in self._met:
             if block not in was:
-                self._tell(block)
+                self._warn(block)
         if self._met:
-            self._hurry()
+            self._request_acknowledgements()
 
-    def _hurry(self) -> None:
+    def _request_acknowledgements(self) -> None:
         consumers = self._subscription.consumers
-        if consumers and consumers[-1].consumer_id > self._hurried_consumer_id:
+        if consumers and consumers[-1].consumer_id > self._notified_consumer_id:
             for consumer in consumers:
-                if consumer.consumer_id > self._hurried_consumer_id:
-                    consumer.tell(ConsumerEvent.ACKNOWLEDGE_AT_ONCE)
-            self._hurried_consumer_id = consumers[-1].consumer_id
+                if consumer.consumer_id > self._notified_consumer_id:
+                    consumer.notify(ConsumerEvent.ACKNOWLEDGE_AT_ONCE)
+            self._notified_consumer_id = consumers[-1].consumer_id
 
-    def _tell(self, block: Block) -> None:
+    def _warn(self, block: Block) -> None:
         now_s = self._clock.monotonic_s()
         logged_s = self._logged_s.get(block)
-        if logged_s is None or now_s - logged_s >= NOTICE_PAUSE_S:
+        if logged_s is None or now_s - logged_s >= WARNING_INTERVAL_S:
             self._logged_s[block] = now_s
             _log.warning(
                 "%s, subscription %s: %s",

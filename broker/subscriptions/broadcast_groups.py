@@ -12,7 +12,7 @@ from broker.subscriptions.by_name import Subscriptions
 from magnetar.errors import ConsumerBusy
 
 
-def named(request: OpenConsumer, existing: Subscriptions[Any]) -> OpenConsumer:
+def with_internal_name(request: OpenConsumer, existing: Subscriptions[Any]) -> OpenConsumer:
     """Put the internal subscription name into the request. A group and a subscription cannot share
     a name. Raises InvalidArgument or ConsumerBusy."""
     if request.kind is SubscriptionKind.BROADCAST:

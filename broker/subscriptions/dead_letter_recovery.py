@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import Protocol
 
-from broker.dispatch.returns import Returns
+from broker.dispatch.outcomes import OutcomeHandler
 from broker.log.stored_entry import StoredEntry
 from broker.log.topic_log import TopicLog
 from broker.settings import BrokerLimits
@@ -34,13 +34,13 @@ class DeadLetterRecovery:
     def __init__(
         self,
         host: RecoveryHost,
-        returns: Returns,
+        outcomes: OutcomeHandler,
         log: TopicLog,
         limits: BrokerLimits,
         clock: Clock,
     ) -> None:
         self._host = host
-        self._returns = returns
+        self._outcomes = outcomes
         self._log = log
         self._limits = limits
         self._clock = clock
@@ -55,19 +55,19 @@ class DeadLetterRecovery:
         if self._host.max_deliveries:
             ordinals = self._host.counts.delivered_at_least(self._host.max_deliveries)
             if ordinals:
-                self._task = asyncio.get_running_loop().create_task(self._look(ordinals))
+                self._task = asyncio.get_running_loop().create_task(self._recover(ordinals))
 
     def close(self) -> None:
         if self._task is not None:
             self._task.cancel()
 
-    async def _look(self, ordinals: list[int]) -> None:
+    async def _recover(self, ordinals: list[int]) -> None:
         end = 0
         for ordinal in ordinals:
             if ordinal >= end:
-                end = await self._give_up_from(ordinal)
+                end = await self._dead_letter_from(ordinal)
 
-    async def _give_up_from(self, ordinal: int) -> int:
+    async def _dead_letter_from(self, ordinal: int) -> int:
         """Process one read of entries from this ordinal; returns the ordinal after them."""
         while True:
             try:
@@ -78,12 +78,12 @@ class DeadLetterRecovery:
                 await self._clock.sleep(self._limits.read_retry_s)
         for entry in entries:
             if entry.first_ordinal in self._host.counts:
-                self._give_up(entry)
+                self._dead_letter(entry)
         return max([ordinal + 1, *(entry.end_ordinal for entry in entries)])
 
-    def _give_up(self, entry: StoredEntry) -> None:
+    def _dead_letter(self, entry: StoredEntry) -> None:
         host, first = self._host, entry.first_ordinal
         mask = full_mask(entry.count) & ~host.cursor.mask(first, entry.count)
         for part, history in host.counts.split(first, mask) if mask else ():
             if 0 < host.max_deliveries <= history.count:
-                self._returns.give_up(entry, part, history.count, history.reason)
+                self._outcomes.dead_letter(entry, part, history.count, history.reason)

@@ -17,7 +17,7 @@ from broker.state.state_records import ConsumersCounted, StateRecord
 from tenants.policies import TopicPolicies
 
 
-class Expecting(Protocol):
+class ExpectedConsumersHost(Protocol):
     """What this needs of its subscription."""
 
     name: str
@@ -35,7 +35,7 @@ class Expecting(Protocol):
 
 
 class ExpectedConsumers:
-    def __init__(self, subscription: Expecting) -> None:
+    def __init__(self, subscription: ExpectedConsumersHost) -> None:
         self._subscription = subscription
         self._timers: deque[asyncio.TimerHandle] = deque()
         self._stored = ConsumersCounted(subscription.name, subscription.kind, 0)

@@ -30,7 +30,7 @@ from broker.dispatch.dead_letter_port import DeadLetters
 from broker.dispatch.dispatcher import Dispatcher
 from broker.dispatch.expiry import Expiry
 from broker.dispatch.mode import Mode
-from broker.dispatch.returns import Failure
+from broker.dispatch.outcomes import Failure
 from broker.dispatch.subscription_stats import Block
 from broker.dispatch.waiting import Wait
 from broker.log.stored_entry import StoredEntry
@@ -59,7 +59,7 @@ from broker.subscriptions.absences import Absences
 from broker.subscriptions.acknowledging import Acknowledging
 from broker.subscriptions.agreement import agreed_settings, settings_of
 from broker.subscriptions.backlog_expiry import BacklogExpiry
-from broker.subscriptions.bounds import BoundNotice
+from broker.subscriptions.bounds import BoundMonitor
 from broker.subscriptions.dead_letter_recovery import DeadLetterRecovery
 from broker.subscriptions.expected_consumers import ExpectedConsumers
 from broker.subscriptions.subscription_filter import SubscriptionFilter
@@ -163,11 +163,11 @@ class Subscription:
             self, log, self.expiry, self.dispatcher.in_flight, clock
         )
         self._acknowledging = Acknowledging(
-            self, self.dispatcher.returns, log, limits, clock, floor
+            self, self.dispatcher.outcomes, log, limits, clock, floor
         )
-        self._notice = BoundNotice(self, clock)
+        self._bound_monitor = BoundMonitor(self, clock)
         self.dead_letter_recovery = DeadLetterRecovery(
-            self, self.dispatcher.returns, log, limits, clock
+            self, self.dispatcher.outcomes, log, limits, clock
         )
         self.absences = Absences(self)
         self.expected = ExpectedConsumers(self)
@@ -299,18 +299,18 @@ class Subscription:
         self._recalled = True
         for consumer in self.consumers:
             if consumer.held:
-                consumer.tell(ConsumerEvent.ACKNOWLEDGE_AT_ONCE)
-                consumer.tell(ConsumerEvent.STANDS_BY)
+                consumer.notify(ConsumerEvent.ACKNOWLEDGE_AT_ONCE)
+                consumer.notify(ConsumerEvent.STANDS_BY)
 
     def dispatch_blocked(self) -> Block | None:
         """Why all dispatch is paused: a limit is reached, or another broker may still be
         dispatching. None if it is not paused."""
-        limit = self.limit_waited_for()
+        limit = self.blocking_limit()
         if limit is None and self.name and self.dispatcher.mode.guarded:
             return self._host.guarded_dispatch_blocked()
         return limit
 
-    def limit_waited_for(self) -> Block | None:
+    def blocking_limit(self) -> Block | None:
         """The limit that pauses all dispatch, if any."""
         if self.expiry.full:
             return Block.DEAD_LETTER_BOUND
@@ -318,19 +318,19 @@ class Subscription:
 
     def turn_ended(self) -> None:
         """See DispatchHost."""
-        self._notice.look()
+        self._bound_monitor.check()
         if self._host.terminated:
-            self._tell_end()
+            self._notify_end()
 
-    def _tell_end(self) -> None:
+    def _notify_end(self) -> None:
         if not self.dispatcher.delivered_everything:
             return
         if self.dispatcher.mode.sharing and self.backlog_messages:
             return  # unacknowledged messages may still be redelivered to any consumer
         for consumer in self.consumers:
-            if not consumer.told_end and self.dispatcher.is_active(consumer):
-                consumer.told_end = True
-                consumer.tell(ConsumerEvent.END_OF_TOPIC)
+            if not consumer.end_notified and self.dispatcher.is_active(consumer):
+                consumer.end_notified = True
+                consumer.notify(ConsumerEvent.END_OF_TOPIC)
 
     # --- consumers
 
@@ -438,9 +438,9 @@ class Subscription:
             raise ConsumerBusy(
                 f"member {self.member!r} of broadcast subscription {name!r} already has a consumer"
             )
-        if 0 < (most := self.policies.max_consumers_per_subscription) <= len(self.consumers):
+        if 0 < (limit := self.policies.max_consumers_per_subscription) <= len(self.consumers):
             raise ConsumerBusy(
-                f"consumer limit of subscription {name!r} reached ({most:,}; policy"
+                f"consumer limit of subscription {name!r} reached ({limit:,}; policy"
                 " max_consumers_per_subscription); close a consumer or raise the limit"
             )
         if len(self.consumers) >= self._limits.consumers_per_subscription:
@@ -450,9 +450,9 @@ class Subscription:
                 " consumers_per_subscription)"
             )
 
-    def cut(self, session: ConsumerSession) -> None:
+    def connection_lost(self, session: ConsumerSession) -> None:
         """Handle a consumer's broken connection; it may reconnect."""
-        may_return = session.tells_beginnings or session.lost_access
+        may_return = session.reports_begun or session.lost_access
         if self._closed or not may_return or session not in self.consumers:
             self.detach(session)
             return
@@ -463,9 +463,9 @@ class Subscription:
 
     def lost(self, session: ConsumerSession) -> None:
         """Take back the messages of a consumer that did not reconnect in time."""
-        if self.dispatcher.lost_track:
+        if self.dispatcher.has_untracked:
             self._started = False
-        self.dispatcher.give_up(session, self.dispatcher.returns.take_back_lost)
+        self.dispatcher.remove_absent(session, self.dispatcher.outcomes.take_back_lost)
         self._acknowledging.schedule_flush()
 
     def detach(self, session: ConsumerSession) -> None:
@@ -475,7 +475,7 @@ class Subscription:
         if self._closed:
             self.consumers.remove(session)
             return
-        if self.dispatcher.lost_track:
+        if self.dispatcher.has_untracked:
             self._started = False
         self.dispatcher.leave(session)
         self.expected.store_soon()
@@ -485,7 +485,7 @@ class Subscription:
 
     def disconnect(self, session: ConsumerSession, error: MagnetarError) -> None:
         """End a consumer that is not at fault, so none of its messages counts as failed."""
-        self.dispatcher.returns.take_back_unused(session, {})
+        self.dispatcher.outcomes.take_back_unused(session, {})
         session.end(error)
 
     async def unsubscribe(self, session: ConsumerSession) -> None:
@@ -500,7 +500,7 @@ class Subscription:
     def forgotten(self) -> None:
         """Close after deletion; pending acknowledgements succeed without a write."""
         self.close()
-        self._acknowledging.answer(None)
+        self._acknowledging.complete(None)
 
     def close(self) -> None:
         """Stop all work; the topic goes away or the subscription is deleted."""
@@ -513,7 +513,7 @@ class Subscription:
 
     def fail(self, error: MagnetarError) -> None:
         """Fail the pending acknowledgements."""
-        self._acknowledging.answer(error)
+        self._acknowledging.complete(error)
 
     # --- acknowledgements
 
@@ -569,7 +569,7 @@ class Subscription:
     def drop_below(self, ordinal: int) -> None:
         """Give up everything below this ordinal, in this cluster only."""
         self.dropping(ordinal)
-        self.pass_trimmed(ordinal)
+        self.acknowledge_below(ordinal)
 
     async def withdraw_below(self, ordinal: int) -> None:
         """Have consumers drop what they prefetched below this ordinal; call after skipping it."""
@@ -579,21 +579,21 @@ class Subscription:
         if entry is not None and entry.first_ordinal < ordinal <= self.cursor.floor:
             index = ordinal - 1 - entry.first_ordinal
             for consumer in self.consumers:
-                consumer.tell(Withdrawn(MessagePosition(entry.ledger_id, entry.entry_id, index)))
+                consumer.notify(Withdrawn(MessagePosition(entry.ledger_id, entry.entry_id, index)))
 
-    def pass_trimmed(self, first_ordinal: int) -> None:
+    def acknowledge_below(self, first_ordinal: int) -> None:
         """Acknowledge everything below this ordinal."""
-        self._acknowledging.pass_trimmed(first_ordinal)
+        self._acknowledging.acknowledge_below(first_ordinal)
         self.expiry.forget_below(self.cursor.floor)
 
-    def pass_range(self, first: int, end: int) -> None:
+    def acknowledge_range(self, first: int, end: int) -> None:
         """Acknowledge first..end-1 without delivery; none of them may be in flight."""
-        self._acknowledging.pass_range(first, end)
+        self._acknowledging.acknowledge_range(first, end)
 
-    def passed_over(self, entry: StoredEntry, mask: int) -> None:
+    def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
         """Acknowledge messages that the filter rejected or that have expired."""
         key = (entry.ledger_id, entry.entry_id)
-        self._acknowledging.pass_mask(key, entry.first_ordinal, entry.count, mask)
+        self._acknowledging.acknowledge_mask(key, entry.first_ordinal, entry.count, mask)
 
     def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
         """Acknowledge messages that were consumed in another cluster, even if they are in flight
@@ -699,24 +699,24 @@ class Subscription:
         """See ConsumerSession.negative."""
         if not self.name:
             return
-        session.told_end = False  # announce the end again after these redeliveries
+        session.end_notified = False  # announce the end again after these redeliveries
         failure = Failure(counted, delay_ms / 1000, reason)
-        most = self._limits.acknowledge_positions
-        self._failed(session, positions[:most], failure)
-        if len(positions) > most:
-            self._acknowledging.spawn(self._failed_too(session, positions[most:], failure))
+        limit = self._limits.acknowledge_positions
+        self._fail_positions(session, positions[:limit], failure)
+        if len(positions) > limit:
+            self._acknowledging.spawn(self._fail_in_chunks(session, positions[limit:], failure))
 
-    async def _failed_too(
+    async def _fail_in_chunks(
         self, session: ConsumerSession, positions: Sequence[MessagePosition], failure: Failure
     ) -> None:
         """Process the rest of a long list in chunks, yielding to the event loop between them."""
-        most = self._limits.acknowledge_positions
-        for start in range(0, len(positions), most):
+        limit = self._limits.acknowledge_positions
+        for start in range(0, len(positions), limit):
             await yield_to_loop()
             if not session.closed:
-                self._failed(session, positions[start : start + most], failure)
+                self._fail_positions(session, positions[start : start + limit], failure)
 
-    def _failed(
+    def _fail_positions(
         self, session: ConsumerSession, positions: Sequence[MessagePosition], failure: Failure
     ) -> None:
         lost = []
@@ -725,30 +725,32 @@ class Subscription:
             sent = self.dispatcher.in_flight.get(key)
             if sent is not None:
                 with suppress(InvalidArgument):  # there is nobody to answer
-                    self.dispatcher.returns.take_back(
+                    self.dispatcher.outcomes.take_back(
                         session, key, position.mask_of(sent.count), failure
                     )
-            elif self.dispatcher.lost_track:
+            elif self.dispatcher.has_untracked:
                 lost.append(position)
         if lost:
-            self._acknowledging.spawn(self._take_lost_back(lost, failure))
+            self._acknowledging.spawn(self._take_back_untracked(lost, failure))
         self._acknowledging.schedule_flush()
         self.dispatcher.offer(session)
 
-    async def _take_lost_back(self, positions: Sequence[MessagePosition], failure: Failure) -> None:
-        beginnings = self.dispatcher.beginnings
+    async def _take_back_untracked(
+        self, positions: Sequence[MessagePosition], failure: Failure
+    ) -> None:
+        restarts = self.dispatcher.restarts
         for position in positions:
             try:
                 entry = await self._log.entry_at(position.ledger_id, position.entry_id)
                 mask = position.mask_of(entry.count)
             except MagnetarError:
                 continue  # not a message of this topic, or unreadable now: it stays unacknowledged
-            if beginnings != self.dispatcher.beginnings:
+            if restarts != self.dispatcher.restarts:
                 return  # dispatch restarted, and redelivers them anyway
             mask &= ~self.cursor.mask(entry.first_ordinal, entry.count)
-            mask &= ~self.dispatcher.returns.known_of((entry.ledger_id, entry.entry_id))
+            mask &= ~self.dispatcher.outcomes.tracked_mask((entry.ledger_id, entry.entry_id))
             for part, before in self.counts.split(entry.first_ordinal, mask) if mask else ():
-                self.dispatcher.returns.lost(entry, part, before, failure)
+                self.dispatcher.outcomes.take_back_untracked(entry, part, before, failure)
         self._acknowledging.schedule_flush()
         self.dispatcher.schedule()
 
@@ -789,21 +791,21 @@ class Subscription:
             raise SubscriptionNotFound(f"subscription {self.name!r} was deleted meanwhile")
         self.epoch += 1
         self.start = min(self.start, floor)
-        self.absences.give_up_all()
+        self.absences.expire_all()
         self.dispatcher.paused = True
         self.dispatcher.restart(after)
         self.cursor.reset(floor)
         self.counts.clear()
         self.forward_plans.clear()
-        self.dispatcher.returns.take_all_up_again()
+        self.dispatcher.outcomes.forget_dead_lettering()
         self.expiry.reset()
         self._acknowledging.forget_delta()
         self._started = True
         acknowledging = self._acknowledging
         acknowledging.durable_floor = min(acknowledging.durable_floor, floor)
         for consumer in self.consumers:
-            consumer.told_end = False
-            consumer.tell(Repositioned(self.epoch))
+            consumer.end_notified = False
+            consumer.notify(Repositioned(self.epoch))
         try:
             if self.durable:
                 self.write_state(SeeksCounted(self.name, self.epoch), lambda _error: None)

@@ -57,5 +57,5 @@ class SubscriptionOptions:
     def snapshot(self) -> list[StateRecord]:
         """The options' record, unless all have their defaults."""
         record = self._record()
-        is_open = record == OptionsSet(self._subscription.name, HoldFailedKeys.DEFAULT, 0, "")
-        return [] if is_open else [record]
+        is_default = record == OptionsSet(self._subscription.name, HoldFailedKeys.DEFAULT, 0, "")
+        return [] if is_default else [record]

@@ -24,8 +24,8 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
         unacknowledged=dispatcher.in_flight.messages,
         waiting=dispatcher.waiting.delivered,
         delayed=waiting[Wait.TIME],
-        dead_lettering=waiting[Wait.DEAD_LETTER] + subscription.expiry.given_messages,
-        set_aside=waiting[Wait.PATH],
+        dead_lettering=waiting[Wait.DEAD_LETTER] + subscription.expiry.dead_lettering_messages,
+        set_aside=waiting[Wait.KEY],
         held_keys=0 if dispatcher.order is None else dispatcher.order.held_keys,
         draining_keys=draining,
         filter=subscription.filter.expression,
@@ -74,16 +74,18 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
         yield Blocked(Block.STATE_NOT_DURABLE, "a seek is being made durable")
     if dispatcher.problem is not None:
         yield Blocked(Block.UNREADABLE, dispatcher.problem)
-    if dispatcher.lost_track:
+    if dispatcher.has_untracked:
         yield Blocked(Block.TRACKING_BOUND, Block.TRACKING_BOUND.value)
     if subscription.counts.reasons_full:
         yield Blocked(Block.REASONS_BOUND, Block.REASONS_BOUND.value)
     if dispatcher.switching:
         yield Blocked(Block.SWITCHING, Block.SWITCHING.value)
     if not dispatcher.delivered_everything and subscription.consumers:
-        yield from _without_room(subscription)
+        yield from _capacity_reasons(subscription)
     if limit := dispatcher.throttled_by:
-        names = some_of([one.name for one in subscription.consumers if dispatcher.is_active(one)])
+        names = abbreviate_names(
+            [one.name for one in subscription.consumers if dispatcher.is_active(one)]
+        )
         yield Blocked(Block.DISPATCH_RATE, f"delivery is limited to {limit}; slowed down: {names}")
     if draining:
         yield Blocked(Block.DRAINING_KEY, _draining_text(subscription, draining))
@@ -102,7 +104,7 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
         )
 
 
-def _without_room(subscription: Subscription) -> Iterator[Blocked]:
+def _capacity_reasons(subscription: Subscription) -> Iterator[Blocked]:
     """The consumers without room, and the limits that are reached."""
     dispatcher = subscription.dispatcher
     sender = dispatcher.sender
@@ -114,10 +116,10 @@ def _without_room(subscription: Subscription) -> Iterator[Blocked]:
             names.setdefault(Block.CONSUMER_BOUND, []).append(consumer.name)
         elif consumer.permits <= 0:
             names.setdefault(Block.NO_PERMITS, []).append(consumer.name)
-        elif not sender.has_way(consumer):
+        elif not sender.is_writable(consumer):
             names.setdefault(Block.CONSUMER_CROWDED, []).append(consumer.name)
     for block, consumers in names.items():
-        yield Blocked(block, f"{block.value}: {some_of(consumers)}")
+        yield Blocked(block, f"{block.value}: {abbreviate_names(consumers)}")
     for block in sender.bounds_met():
         yield Blocked(block, block.value)
 
@@ -134,10 +136,10 @@ def _draining_text(subscription: Subscription, draining: int) -> str:
             and order.owner(state) is not state.consumer
         }
     )
-    return f"{draining} keys wait for what {some_of(names)} has of them"
+    return f"{draining} keys wait for what {abbreviate_names(names)} has of them"
 
 
-def some_of(names: list[str]) -> str:
+def abbreviate_names(names: list[str]) -> str:
     """The first names, and how many more there are."""
     shown = ", ".join(names[:3])
     return shown if len(names) <= 3 else f"{shown} and {len(names) - 3} more"

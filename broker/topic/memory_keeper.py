@@ -143,7 +143,7 @@ class MemoryKeeper:
             acknowledged = floor if not number else min(acknowledged, floor)
             lost = subscription.backlog_messages
             if moved:
-                subscription.pass_trimmed(ends)
+                subscription.acknowledge_below(ends)
                 lost -= subscription.backlog_messages
             if lost:
                 name = subscription.name

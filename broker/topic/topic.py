@@ -41,7 +41,7 @@ from broker.rates.subscribe_rate import SubscribeRate
 from broker.replication.replica import Replica, Site
 from broker.replication.topic_replication import TopicReplication
 from broker.schedule.memory import ScheduleMemory
-from broker.schedule.remaining import in_the_way
+from broker.schedule.remaining import delayed_messages_error
 from broker.schedule.schedule import Schedule
 from broker.settings import BrokerLimits
 from broker.state.state_records import StateRecord, SubscriptionCreated, SubscriptionDeleted
@@ -171,8 +171,8 @@ class Topic:
         if await has_dead_letters(self.state, self.log):
             self._has_dead_letters, self.policies = True, self.policies.for_dead_letters()
         await self.schedule.load()
-        self.state.sources.know(self.state.schedule.sources.names)
-        self.state.sources.nobody_is_connected(self._clock.wall_ms())
+        self.state.sources.add_names(self.state.schedule.sources.names)
+        self.state.sources.mark_all_idle(self._clock.wall_ms())
         self.refuse_if_closing()
         await self.replication.load()
         self.refuse_if_closing()
@@ -357,7 +357,7 @@ class Topic:
         await self._subscription(request)
 
     async def _subscription(self, request: OpenConsumer) -> Subscription:
-        request = broadcast_groups.named(request, self.state.subscriptions)
+        request = broadcast_groups.with_internal_name(request, self.state.subscriptions)
         name, settings = request.subscription, settings_of(request, self._name)
         floor = 0
         if name not in self.state.subscriptions:
@@ -656,7 +656,7 @@ class Topic:
     def scheduled_in_the_way(self, otherwise: str) -> ResourceInUse | None:
         """The error for ending the topic if it has delayed messages, otherwise None."""
         waiting = self.schedule.count
-        return in_the_way(self._name, waiting, otherwise) if waiting else None
+        return delayed_messages_error(self._name, waiting, otherwise) if waiting else None
 
     async def truncate(self, last_ledger: int | None = None) -> int:
         """See TopicLifecycle.truncate. With `last_ledger`, later ledgers stay."""
@@ -701,7 +701,7 @@ class Topic:
         if self.closing:
             return
         for subscription in self.durable_subscriptions():
-            subscription.absences.give_up_all()  # the next owner would not know of these (I30)
+            subscription.absences.expire_all()  # the next owner would not know of these (I30)
         self.closing = True
         self._expiry_timer.close()
         self.forward_queues.close()

@@ -16,7 +16,7 @@ from broker.state.producer_access import ProducerAccess
 from broker.state.replication_state import ReplicationState
 from broker.state.schedule_positions import SchedulePositions
 from broker.state.state_records import (
-    SOURCES_A_RECORD,
+    SOURCES_PER_RECORD,
     Acknowledged,
     Checkpoint,
     ConsumersCounted,
@@ -277,9 +277,9 @@ class TopicState:
         """Drop automatic names that are idle for too long."""
         names = self.sources.expire(now_ms, self._limits.automatic_source_idle_ms)
         self.schedule.sources.forget(names)
-        for start in range(0, len(names), SOURCES_A_RECORD):
+        for start in range(0, len(names), SOURCES_PER_RECORD):
             self.write(
-                SourcesForgotten(names[start : start + SOURCES_A_RECORD]), lambda _error: None
+                SourcesForgotten(names[start : start + SOURCES_PER_RECORD]), lambda _error: None
             )
 
     def snapshot(self) -> list[StateRecord]:

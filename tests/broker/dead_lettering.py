@@ -51,7 +51,7 @@ class Giver:
         attempts: int = 5,
     ) -> None:
         entry = await self.topic.log.entry_at(ledger_id, entry_id)
-        self.letters.give("s", entry, mask, attempts, reason, self.done.append)
+        self.letters.forward("s", entry, mask, attempts, reason, self.done.append)
 
     async def told(self, times: int = 1) -> None:
         await until(lambda: len(self.done) >= times)

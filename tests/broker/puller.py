@@ -14,7 +14,7 @@ from broker.api import (
     SubscriptionKind,
 )
 from broker.pulling.pull_sessions import PullSessions
-from broker.pulling.pull_trim import meant_mask
+from broker.pulling.pull_trim import delivered_mask
 from broker.selector import parse_filter
 from magnetar.entry import EntryView, parse_prefix
 from tests.broker.world import TOPIC, Node, Publisher, position_of
@@ -61,7 +61,7 @@ class Puller:
     @property
     def positions(self) -> list[MessagePosition]:
         """Of what came with the last pull."""
-        return [position_of(one, mask=meant_mask(one)) for one in self.deliveries]
+        return [position_of(one, mask=delivered_mask(one)) for one in self.deliveries]
 
     @property
     def counts(self) -> list[int]:
@@ -75,7 +75,7 @@ class Puller:
 
     async def time_passes(self, seconds: float) -> None:
         self.node.clock.ahead_s += seconds
-        (await self.pulls()).look_at_time()
+        (await self.pulls()).expire()
         (await self.node.topic()).wake_dispatch()
 
 

@@ -11,7 +11,7 @@ import pytest
 from crc32c import crc32c
 
 from broker.forwarding.redrive import Redrive
-from broker.schedule.interface import ScheduleAnswer
+from broker.schedule.interface import ScheduleResult
 from broker.selector import parse_filter
 from magnetar.cluster_names import CLUSTERS_PROPERTY
 from magnetar.entry import (
@@ -115,7 +115,7 @@ async def rescheduled() -> Message:
         node = await made.broker()
         [receipt] = (await publish(node, delayed=True)).receipts
         schedule = (await node.topic()).schedule
-        assert await schedule.move(place_of(receipt, 1), DUE_MS + 1) is ScheduleAnswer.MOVED
+        assert await schedule.move(place_of(receipt, 1), DUE_MS + 1) is ScheduleResult.MOVED
         return await fire(node)
 
 

@@ -13,7 +13,7 @@ from broker.dispatch.consumer_session import ConsumerSession
 from broker.forwarding.forward_queue import QueueLimits
 from broker.ownership.ownership import ProbeResult
 from broker.publishing.producer_session import ProducerSession
-from broker.schedule.interface import ScheduleAnswer
+from broker.schedule.interface import ScheduleResult
 from broker.schedule.schedule import Schedule
 from broker.settings import BlockLimits, BrokerLimits, BrokerSettings, ReplicationLimits
 from magnetar.entry import SchedulePlace
@@ -226,7 +226,7 @@ class Conversation:
 
     async def _changed(self, request: messages.ChangeSchedule) -> None:
         world = self._process.world
-        answers: list[ScheduleAnswer] = []
+        answers: list[ScheduleResult] = []
         failure, owned = None, world.owner_process() is self._process
         try:
             schedule = (await self._broker.existing_topic(request.topic)).schedule
@@ -351,6 +351,6 @@ class Conversation:
             topic = self._broker.registry.get(world.topic)
             if topic is None or topic.closing:
                 world.losses.unnoticed.add(self._consumer.return_token)
-            self._consumer.cut()
+            self._consumer.connection_lost()
         if self._onward is not None:
             self._onward.close()

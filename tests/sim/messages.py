@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from broker.api import Delivery, LookupResult, MessagePosition, OpenConsumer, Receipt
-from broker.schedule.interface import ScheduleAnswer
+from broker.schedule.interface import ScheduleResult
 from magnetar.entry import SchedulePlace
 from magnetar.errors import MagnetarError
 
@@ -135,7 +135,7 @@ class ScheduleAnswers:
     """`by_owner`: not by a broker that was replaced and has not heard of it."""
 
     request_id: int
-    answers: list[ScheduleAnswer]
+    answers: list[ScheduleResult]
     by_owner: bool
     error: MagnetarError | None = None
 

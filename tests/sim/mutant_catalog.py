@@ -413,8 +413,8 @@ CATALOG: tuple[Mutant, ...] = (
         "an acknowledgement is answered before its delta is on the ack quorum",
         (
             "broker/subscriptions/acknowledging.py",
-            "            self._waiting.append(answer)\n            self.schedule_flush()\n",
-            "            self.schedule_flush()\n            answer(None)\n",
+            "            self._waiting.append(complete)\n            self.schedule_flush()\n",
+            "            self.schedule_flush()\n            complete(None)\n",
         ),
     ),
     _mutant(
@@ -431,7 +431,7 @@ CATALOG: tuple[Mutant, ...] = (
         "delayed_failure_forgotten",
         "a message whose delay is over does not get its turn",
         (
-            "broker/dispatch/returns.py",
+            "broker/dispatch/outcomes.py",
             "        for entry, mask, ordered in self._waiting.due(now_s):\n",
             "        for entry, mask, ordered in self._waiting.due(now_s)[1:]:\n",
         ),
@@ -441,7 +441,7 @@ CATALOG: tuple[Mutant, ...] = (
         "left_consumer_keeps_an_entry",
         "of what a consumer had when it left, an entry is not taken back",
         (
-            "broker/dispatch/returns.py",
+            "broker/dispatch/outcomes.py",
             "        for key in list(consumer.held):\n"
             "            self.take_back(consumer, key, -1, UNUSED if",
             "        for key in list(consumer.held)[1:]:\n"
@@ -543,7 +543,7 @@ CATALOG: tuple[Mutant, ...] = (
         "waiting_counts_as_delivered",
         "what only waited at a worker that was lost counts as a delivery: good ones are given up",
         (
-            "broker/dispatch/returns.py",
+            "broker/dispatch/outcomes.py",
             "            self.take_back(consumer, key, -1, LOST)\n",
             "            self.take_back(consumer, key, -1, LEFT)\n",
         ),
@@ -553,7 +553,7 @@ CATALOG: tuple[Mutant, ...] = (
         "death_in_hand_not_counted",
         "what a worker was handling when it was lost never counts: it ends one after the other",
         (
-            "broker/dispatch/returns.py",
+            "broker/dispatch/outcomes.py",
             "                self.take_back(consumer, key, known, LEFT)\n",
             "                self.take_back(consumer, key, known, LOST)\n",
         ),
@@ -606,7 +606,7 @@ CATALOG: tuple[Mutant, ...] = (
         "tombstones_lost_in_a_merge",
         "a merge drops tombstones of messages that are in other runs",
         (
-            "broker/schedule/upkeep.py",
+            "broker/schedule/compaction.py",
             "            for mark in map(ScheduleMark, dues_ms, sequences):\n",
             "            for mark in map(ScheduleMark, dues_ms[:0], sequences):\n",
         ),
@@ -664,7 +664,7 @@ CATALOG: tuple[Mutant, ...] = (
         "a message may come to stand before what has fired, which a new owner takes for fired",
         (
             "broker/schedule/core.py",
-            "        return max(self.handed.due_ms, self._held_back_ms, 0)\n",
+            "        return max(self.taken_up_to.due_ms, self._held_back_ms, 0)\n",
             "        return 0\n",
         ),
         workload="cluster",
@@ -702,7 +702,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "run_dropped_while_it_is_merged",
         "a run all of which fired is dropped while one is made of it, which is tried for ever",
-        ("broker/schedule/upkeep.py", " or run.ledger_id in self._merged\n", "\n"),
+        ("broker/schedule/compaction.py", " or run.ledger_id in self._merged\n", "\n"),
         workload="cluster",
     ),
     _mutant(

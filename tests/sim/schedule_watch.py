@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from broker.schedule.interface import ScheduleAnswer
+from broker.schedule.interface import ScheduleResult
 from broker.schedule.records import BatchScheduled, Cancelled, Target, decode_schedule_record
 from ledger.wire import AddRequest
 from magnetar.entry import EntryView, ScheduleMark, SchedulePlace, parse_prefix
@@ -99,7 +99,7 @@ class ScheduleWatch:
             self.messages[name].uncertain = True
 
     def answered(
-        self, change: Change, answers: Iterable[ScheduleAnswer], now_s: float, by_owner: bool
+        self, change: Change, answers: Iterable[ScheduleResult], now_s: float, by_owner: bool
     ) -> None:
         """A broker that was replaced knows of no message that came in since."""
         for name, answer in zip(change.names, answers, strict=True):
@@ -107,20 +107,20 @@ class ScheduleWatch:
             message.changing, message.changed_s = False, now_s
             self.counts[f"schedule answered {answer.value}"] += 1
             match answer:
-                case ScheduleAnswer.CANCELLED:
+                case ScheduleResult.CANCELLED:
                     if NEVER not in message.due_ms:
                         self._tell(f"{name} was called cancelled, and nobody asked for that")
                     message.due_ms = {NEVER}
-                case ScheduleAnswer.MOVED:
+                case ScheduleResult.MOVED:
                     if change.due_ms is NEVER:
                         self._tell(f"{name} was called moved, and was to be cancelled")
                     message.due_ms = {change.due_ms}
-                case ScheduleAnswer.DELIVERED:
+                case ScheduleResult.DELIVERED:
                     if message.due_ms == {NEVER}:
                         self._tell(f"{name} was cancelled, and is called delivered")
                     message.due_ms = message.due_ms - {NEVER} or {NEVER}
                     message.delivered_s = now_s
-                case ScheduleAnswer.UNKNOWN if by_owner:
+                case ScheduleResult.UNKNOWN if by_owner:
                     message.unknown_s = now_s
 
     def listed(self, places: set[SchedulePlace], asked_s: float, clock_ms: int) -> None:
@@ -163,7 +163,7 @@ class ScheduleWatch:
         if isinstance(record, Cancelled):
             self._changed(topic, record.targets)
             return
-        view, head = EntryView(record.batch), record.head
+        view, head = EntryView(record.batch), record.header
         if not isinstance(record, BatchScheduled):
             self._changed(topic, (record.target,))
         for index in range(view.count):

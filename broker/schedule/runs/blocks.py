@@ -10,7 +10,7 @@
     kind 3, names: packed by zlib: i64 ledgers, i64 entries, u32 indexes, i64 due times, i64
         numbers, u8 fates: what names a message, its mark here, and what it is known for; in the
         order of the names
-    kind 4, foot: the last entry of every run, see `Foot`
+    kind 4, foot: the last entry of every run, see `Footer`
 
 A run's blocks are sorted by kind.
 """
@@ -34,7 +34,7 @@ from magnetar.runtime.network import Buffer
 _HEAD: Final = struct.Struct("<IBBHI")
 _VERSION: Final = 1
 _NAME_BYTES: Final = 8 * 4 + 4 + 1
-_FOOT: Final = struct.Struct("<qqqqqII")
+_FOOTER: Final = struct.Struct("<qqqqqII")
 _PLACE: Final = struct.Struct("<qqi")
 
 
@@ -42,10 +42,10 @@ class Kind(IntEnum):
     MESSAGES = 1
     TOMBSTONES = 2
     NAMES = 3
-    FOOT = 4
+    FOOTER = 4
 
 
-class Fate(IntEnum):
+class Status(IntEnum):
     """The state of a message in a run's index of names."""
 
     SCHEDULED = 0
@@ -61,7 +61,7 @@ class Name(NamedTuple):
 
     place: SchedulePlace
     mark: ScheduleMark
-    fate: Fate
+    status: Status
 
 
 class MarkBlock:
@@ -105,7 +105,7 @@ class NameRange(NamedTuple):
     def holds(self, place: SchedulePlace) -> bool:
         return self.first <= place <= self.last
 
-    def meets(self, other: NameRange) -> bool:
+    def overlaps(self, other: NameRange) -> bool:
         """Whether the ranges overlap."""
         return (
             not self.is_empty
@@ -134,7 +134,7 @@ class NameIndex:
 
 
 @dataclass(frozen=True, slots=True)
-class Foot:
+class Footer:
     """A run's footer: its indexes and its highest mark, `last`. The ledger has the blocks of
     messages first, then tombstones, then names."""
 
@@ -145,12 +145,12 @@ class Foot:
     message_bytes: int
 
 
-def _sealed(kind: Kind, count: int, *parts: Buffer) -> bytes:
+def _with_checksum(kind: Kind, count: int, *parts: Buffer) -> bytes:
     body = b"".join((_HEAD.pack(0, _VERSION, kind, 0, count)[4:], *parts))
     return crc32c(body).to_bytes(4, "little") + body
 
 
-def _opened(data: Buffer, kind: Kind) -> tuple[int, memoryview]:
+def _verify_header(data: Buffer, kind: Kind) -> tuple[int, memoryview]:
     view = memoryview(data)
     if len(view) < _HEAD.size:
         raise CorruptRecord(f"a block of {len(view)} bytes is cut short")
@@ -164,12 +164,12 @@ def _opened(data: Buffer, kind: Kind) -> tuple[int, memoryview]:
 
 def encode_messages(sequences: array[int], batch: bytes) -> bytes:
     """A block of messages; `batch` holds them with their due times and names."""
-    return _sealed(Kind.MESSAGES, len(sequences), column_bytes(sequences), batch)
+    return _with_checksum(Kind.MESSAGES, len(sequences), column_bytes(sequences), batch)
 
 
 def decode_messages(data: Buffer) -> MarkBlock:
     """Raises CorruptRecord."""
-    count, rest = _opened(data, Kind.MESSAGES)
+    count, rest = _verify_header(data, Kind.MESSAGES)
     try:
         sequences = read_column(rest, 0, "q", count)
         view = EntryView(rest[8 * count :], verify=False)
@@ -184,12 +184,14 @@ def decode_messages(data: Buffer) -> MarkBlock:
 def encode_tombstones(marks: list[ScheduleMark]) -> bytes:
     dues_ms = array("q", [mark.due_ms for mark in marks])
     sequences = array("q", [mark.sequence for mark in marks])
-    return _sealed(Kind.TOMBSTONES, len(marks), column_bytes(dues_ms), column_bytes(sequences))
+    return _with_checksum(
+        Kind.TOMBSTONES, len(marks), column_bytes(dues_ms), column_bytes(sequences)
+    )
 
 
 def decode_tombstones(data: Buffer) -> MarkBlock:
     """Raises CorruptRecord."""
-    count, rest = _opened(data, Kind.TOMBSTONES)
+    count, rest = _verify_header(data, Kind.TOMBSTONES)
     try:
         return MarkBlock(
             read_column(rest, 0, "q", count), read_column(rest, 8 * count, "q", count), None
@@ -205,14 +207,14 @@ def encode_names(names: list[Name]) -> bytes:
         column_bytes(array("I", [name.place.batch_index for name in names])),
         column_bytes(array("q", [name.mark.due_ms for name in names])),
         column_bytes(array("q", [name.mark.sequence for name in names])),
-        bytes([name.fate for name in names]),
+        bytes([name.status for name in names]),
     )
-    return _sealed(Kind.NAMES, len(names), zlib.compress(b"".join(columns), 1))
+    return _with_checksum(Kind.NAMES, len(names), zlib.compress(b"".join(columns), 1))
 
 
 def decode_names(data: Buffer) -> list[Name]:
     """Raises CorruptRecord."""
-    count, rest = _opened(data, Kind.NAMES)
+    count, rest = _verify_header(data, Kind.NAMES)
     try:
         unpacked = memoryview(zlib.decompressobj().decompress(rest, count * _NAME_BYTES + 1))
         if len(unpacked) != count * _NAME_BYTES:
@@ -222,55 +224,55 @@ def decode_names(data: Buffer) -> list[Name]:
         indexes = read_column(unpacked, 16 * count, "I", count)
         dues_ms = read_column(unpacked, 20 * count, "q", count)
         sequences = read_column(unpacked, 28 * count, "q", count)
-        fates = [Fate(fate) for fate in unpacked[36 * count :]]
+        statuses = [Status(status) for status in unpacked[36 * count :]]
     except (InvalidFrame, ValueError, zlib.error) as error:
         raise CorruptRecord(f"a block of names does not read: {error}") from error
     return [
-        Name(SchedulePlace(*place), ScheduleMark(*mark), fate)
-        for place, mark, fate in zip(
+        Name(SchedulePlace(*place), ScheduleMark(*mark), status)
+        for place, mark, status in zip(
             zip(ledger_ids, entry_ids, indexes, strict=True),
             zip(dues_ms, sequences, strict=True),
-            fates,
+            statuses,
             strict=True,
         )
     ]
 
 
-def encode_foot(foot: Foot) -> bytes:
+def encode_footer(footer: Footer) -> bytes:
     """The last entry of a run."""
-    blocks = [len(foot.messages), len(foot.tombstones), len(foot.names)]
-    fixed = _FOOT.pack(
-        foot.messages.count,
-        foot.tombstones.count,
-        foot.last.due_ms,
-        foot.last.sequence,
-        foot.message_bytes,
+    blocks = [len(footer.messages), len(footer.tombstones), len(footer.names)]
+    fixed = _FOOTER.pack(
+        footer.messages.count,
+        footer.tombstones.count,
+        footer.last.due_ms,
+        footer.last.sequence,
+        footer.message_bytes,
         *blocks[1:],
     )
-    for place in (*foot.names.every, *foot.names.changed):
+    for place in (*footer.names.every, *footer.names.changed):
         fixed += _PLACE.pack(*place)
     columns = [
         column_bytes(column)
-        for index in (foot.messages, foot.tombstones)
+        for index in (footer.messages, footer.tombstones)
         for column in (index.dues_ms, index.sequences, index.before)
     ]
-    names = foot.names
+    names = footer.names
     columns += [
         column_bytes(names.ledger_ids),
         column_bytes(names.entry_ids),
         column_bytes(names.batch_indexes),
     ]
-    return _sealed(Kind.FOOT, blocks[0], fixed, *columns)
+    return _with_checksum(Kind.FOOTER, blocks[0], fixed, *columns)
 
 
-def decode_foot(data: Buffer) -> Foot:
+def decode_footer(data: Buffer) -> Footer:
     """Raises CorruptRecord."""
-    message_blocks, rest = _opened(data, Kind.FOOT)
+    message_blocks, rest = _verify_header(data, Kind.FOOTER)
     try:
         (messages, tombstones, due_ms, sequence, message_bytes, tombstone_blocks, name_blocks) = (
-            _FOOT.unpack_from(rest)
+            _FOOTER.unpack_from(rest)
         )
-        at = _FOOT.size
+        at = _FOOTER.size
         places: list[SchedulePlace] = []
         for _ in range(4):
             places.append(SchedulePlace(*_PLACE.unpack_from(rest, at)))
@@ -299,7 +301,7 @@ def decode_foot(data: Buffer) -> Foot:
         entry_ids,
         indexes,
     ) = columns
-    return Foot(
+    return Footer(
         Index(dues, sequences, before, messages),
         Index(tombstone_dues, tombstone_sequences, tombstones_before, tombstones),
         NameIndex(ledger_ids, entry_ids, indexes, NameRange(*places[:2]), NameRange(*places[2:])),

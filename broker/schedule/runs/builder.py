@@ -7,13 +7,13 @@ from dataclasses import replace
 
 from broker.schedule.runs.blocks import (
     NO_NAMES,
-    Fate,
-    Foot,
+    Footer,
     Index,
     Name,
     NameIndex,
     NameRange,
-    encode_foot,
+    Status,
+    encode_footer,
     encode_messages,
     encode_names,
     encode_tombstones,
@@ -107,7 +107,7 @@ class RunBuilder:
         self._names.append(name)
         every, changed = self._name_index.every, self._name_index.changed
         every = _with(every, name.place)
-        if name.fate is not Fate.SCHEDULED:
+        if name.status is not Status.SCHEDULED:
             changed = _with(changed, name.place)
         self._name_index = replace(self._name_index, every=every, changed=changed)
         return block
@@ -122,16 +122,16 @@ class RunBuilder:
         self._name_index.batch_indexes.append(first.batch_index)
         return encode_names(names)
 
-    def foot(self) -> tuple[Foot, bytes]:
+    def footer(self) -> tuple[Footer, bytes]:
         """The footer and its encoding; call this last."""
-        foot = Foot(
+        footer = Footer(
             self._message_index.index(),
             self._tombstone_index.index(),
             self._name_index,
             self._last,
             self._stored_bytes,
         )
-        return foot, encode_foot(foot)
+        return footer, encode_footer(footer)
 
 
 def _with(names: NameRange, place: SchedulePlace) -> NameRange:

@@ -11,17 +11,17 @@ from typing import Final, TypeVar
 
 from broker.log.run_store import RunStore
 from broker.schedule.runs.blocks import (
-    Fate,
     Index,
     MarkBlock,
     Name,
-    decode_foot,
+    Status,
+    decode_footer,
     decode_messages,
     decode_names,
     decode_tombstones,
 )
 from broker.schedule.runs.due import Due
-from broker.schedule.runs.run import Run, block_of, place_behind
+from broker.schedule.runs.run import Run, block_of, position_after
 from magnetar.entry import ScheduleMark, SchedulePlace
 from magnetar.ids import LedgerId
 from metadata.topics import ScheduleRun
@@ -29,7 +29,7 @@ from metadata.topics import ScheduleRun
 NAME_BLOCKS: Final = 32
 """Number of cached blocks of names; requests often concern neighbouring messages."""
 
-Told = TypeVar("Told")
+T = TypeVar("T")
 
 
 class RunReader:
@@ -42,8 +42,8 @@ class RunReader:
 
     async def open(self, run: ScheduleRun, after: ScheduleMark) -> Run:
         """Open a finished run, with its cursors `ready` at the first marks past `after`."""
-        (foot,) = await self._store.read(run.ledger_id, run.entries - 1, 1, 1)
-        opened = Run(run.ledger_id, run.size_bytes, decode_foot(foot), after)
+        (footer,) = await self._store.read(run.ledger_id, run.entries - 1, 1, 1)
+        opened = Run(run.ledger_id, run.size_bytes, decode_footer(footer), after)
         while not (opened.messages.ready and opened.tombstones.ready):
             for number in opened.messages.wanted(_ALWAYS):
                 opened.messages.loaded(number, await self.messages(opened, number))
@@ -89,33 +89,36 @@ class RunReader:
         """The message with this mark, ignoring tombstones; None if no run has it."""
         before = ScheduleMark(mark.due_ms, mark.sequence - 1)
         for run in runs:
-            found = await self.page(run, before, 1, _itself)
+            found = await self.page(run, before, 1, _identity)
             if found and found[0][0] == mark:
                 return found[0][1]
         return None
 
     async def page(
-        self, run: Run, after: ScheduleMark, limit: int, tell: Callable[[ScheduleMark, Due], Told]
-    ) -> list[tuple[ScheduleMark, Told]]:
-        """The run's first messages past `after`, ignoring tombstones. Each is mapped by `tell`, so
+        self, run: Run, after: ScheduleMark, limit: int, convert: Callable[[ScheduleMark, Due], T]
+    ) -> list[tuple[ScheduleMark, T]]:
+        """The run's first messages past `after`, ignoring tombstones. Each is mapped by
+        `convert`, so
         that its block need not stay in memory."""
-        found: list[tuple[ScheduleMark, Told]] = []
-        index = run.foot.messages
+        found: list[tuple[ScheduleMark, T]] = []
+        index = run.footer.messages
         for number in range(block_of(index, after), len(index)):
             block = await self.messages(run, number)
             view = block.view
             assert view is not None
-            for at in range(place_behind(block, after), len(block)):
+            for at in range(position_after(block, after), len(block)):
                 if len(found) == limit:
                     return found
                 mark = ScheduleMark(block.dues_ms[at], block.sequences[at])
-                found.append((mark, tell(mark, Due(view, at, None))))
+                found.append((mark, convert(mark, Due(view, at, None))))
         return found
 
-    async def buried(self, run: Run, after: ScheduleMark, last: ScheduleMark) -> set[ScheduleMark]:
+    async def tombstone_marks(
+        self, run: Run, after: ScheduleMark, last: ScheduleMark
+    ) -> set[ScheduleMark]:
         """The run's tombstones, including at least those past `after` and up to `last`."""
         found: set[ScheduleMark] = set()
-        index = run.foot.tombstones
+        index = run.footer.tombstones
         for number in range(block_of(index, after), len(index)):
             if _first(index, number) > last:
                 break
@@ -128,28 +131,29 @@ class RunReader:
         runs: Sequence[Run],
         after: ScheduleMark,
         limit: int,
-        tell: Callable[[ScheduleMark, Due], Told],
-    ) -> tuple[list[tuple[ScheduleMark, Told]], ScheduleMark | None]:
-        """The messages past `after` that have no tombstone in a run, sorted and mapped by `tell`.
+        convert: Callable[[ScheduleMark, Due], T],
+    ) -> tuple[list[tuple[ScheduleMark, T]], ScheduleMark | None]:
+        """The messages past `after` that have no tombstone in a run, sorted and mapped by
+        `convert`.
         Also returns the mark up to which the list is complete; None if it reaches the end."""
-        pages = [await self.page(run, after, limit, tell) for run in runs]
+        pages = [await self.page(run, after, limit, convert) for run in runs]
         cut = [page[-1][0] for page in pages if len(page) == limit]
         bound = min(cut, default=None)
         found = list(heapq.merge(*pages, key=lambda one: one[0]))
         if bound is not None:
             found = [one for one in found if one[0] <= bound]
         if found:
-            buried: set[ScheduleMark] = set()
+            tombstone_marks: set[ScheduleMark] = set()
             for run in runs:
-                buried |= await self.buried(run, after, found[-1][0])
-            found = [one for one in found if one[0] not in buried]
+                tombstone_marks |= await self.tombstone_marks(run, after, found[-1][0])
+            found = [one for one in found if one[0] not in tombstone_marks]
         return found, bound
 
 
 _ALWAYS: Final = 2**63 - 1
 
 
-def _itself(_mark: ScheduleMark, due: Due) -> Due:
+def _identity(_mark: ScheduleMark, due: Due) -> Due:
     return due
 
 
@@ -160,6 +164,6 @@ def _first(index: Index, number: int) -> ScheduleMark:
 def resolved(names: list[Name]) -> Name | None:
     """The latest of several index entries for one message."""
     for name in names:
-        if name.fate is Fate.CANCELLED:
+        if name.status is Status.CANCELLED:
             return name
     return max(names, key=lambda name: name.mark.sequence, default=None)

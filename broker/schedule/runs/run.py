@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import Final
 
-from broker.schedule.runs.blocks import Foot, Index, MarkBlock, NameIndex
+from broker.schedule.runs.blocks import Footer, Index, MarkBlock, NameIndex
 from broker.schedule.runs.due import Due
 from magnetar.entry import ScheduleMark, SchedulePlace
 from magnetar.ids import LedgerId
@@ -97,7 +97,7 @@ class MarkCursor:
             block = self._blocks.get(self._number)
             if block is None:
                 return
-            self._at = place_behind(block, self._after)
+            self._at = position_after(block, self._after)
             if self._at >= len(block):
                 self._next_block()
 
@@ -112,7 +112,7 @@ def _first(index: Index, number: int) -> tuple[int, int]:
     return index.dues_ms[number], index.sequences[number]
 
 
-def place_behind(block: MarkBlock, mark: ScheduleMark) -> int:
+def position_after(block: MarkBlock, mark: ScheduleMark) -> int:
     """The position of the block's first mark after `mark`."""
     return bisect_right(
         range(len(block)), (*mark,), key=lambda at: (block.dues_ms[at], block.sequences[at])
@@ -122,16 +122,16 @@ def place_behind(block: MarkBlock, mark: ScheduleMark) -> int:
 class Run:
     """A finished run, with two cursors that start after the fired messages."""
 
-    __slots__ = ("_retired", "foot", "ledger_id", "messages", "size_bytes", "tombstones")
+    __slots__ = ("_retired", "footer", "ledger_id", "messages", "size_bytes", "tombstones")
 
     def __init__(
-        self, ledger_id: LedgerId, size_bytes: int, foot: Foot, after: ScheduleMark
+        self, ledger_id: LedgerId, size_bytes: int, footer: Footer, after: ScheduleMark
     ) -> None:
         self.ledger_id = ledger_id
         self.size_bytes = size_bytes
-        self.foot = foot
-        self.messages = MarkCursor(foot.messages, after)
-        self.tombstones = MarkCursor(foot.tombstones, after)
+        self.footer = footer
+        self.messages = MarkCursor(footer.messages, after)
+        self.tombstones = MarkCursor(footer.tombstones, after)
         self._retired = False
 
     def retire(self) -> None:
@@ -161,20 +161,20 @@ class Run:
     @property
     def first_tombstones(self) -> int:
         """The entry of the first block of tombstones."""
-        return len(self.foot.messages)
+        return len(self.footer.messages)
 
     @property
     def first_names(self) -> int:
         """The entry of the first block of names."""
-        return len(self.foot.messages) + len(self.foot.tombstones)
+        return len(self.footer.messages) + len(self.footer.tombstones)
 
     def names_block_of(self, place: SchedulePlace) -> int | None:
         """The block of names that may contain this place, if any."""
-        number = last_not_behind(self.foot.names, place)
+        number = last_block_up_to(self.footer.names, place)
         return number if number >= 0 else None
 
 
-def last_not_behind(names: NameIndex, place: SchedulePlace) -> int:
+def last_block_up_to(names: NameIndex, place: SchedulePlace) -> int:
     """The last block that begins at or before `place`; -1 if there is none."""
     return (
         bisect_right(

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Sequence
 from broker.schedule.runs.blocks import MarkBlock, Name
 from broker.schedule.runs.due import Due
 from broker.schedule.runs.reader import RunReader, resolved
-from broker.schedule.runs.run import Run, block_of, place_behind
+from broker.schedule.runs.run import Run, block_of, position_after
 from magnetar.entry import ScheduleMark
 
 
@@ -20,7 +20,7 @@ class _Scan:
         self._run = run
         self._after = after
         self._tombstones = tombstones
-        index = run.foot.tombstones if tombstones else run.foot.messages
+        index = run.footer.tombstones if tombstones else run.footer.messages
         self._blocks = iter(range(block_of(index, after), len(index)))
         self._at = 0
         self.block: MarkBlock | None = None
@@ -34,7 +34,7 @@ class _Scan:
                 return None
             read = self._reader.tombstones if self._tombstones else self._reader.messages
             self.block = await read(self._run, number)
-            self._at = place_behind(self.block, self._after)
+            self._at = position_after(self.block, self._after)
         return self.block.dues_ms[self._at], self.block.sequences[self._at]
 
     @property
@@ -118,6 +118,6 @@ async def names(reader: RunReader, runs: Sequence[Run]) -> AsyncIterator[Name]:
 
 
 async def _names_of(reader: RunReader, run: Run) -> AsyncIterator[Name]:
-    for number in range(len(run.foot.names)):
+    for number in range(len(run.footer.names)):
         for name in await reader.names(run, number):
             yield name

@@ -276,8 +276,8 @@ async def test_an_idle_active_consumer_stays_active_over_its_reconnect(start, re
     standby = await it.root.subscribe(it.topic, "s", consumer_type=ConsumerType.Failover)
     await it.lapse()
     await until(lambda: admitted(it.owner))
-    choice = admitted(it.owner)[0].session._subscription.dispatcher.sender.choice
-    assert choice.is_active(admitted(it.owner)[0].session) and not standby.is_active
+    picker = admitted(it.owner)[0].session._subscription.dispatcher.sender.picker
+    assert picker.is_active(admitted(it.owner)[0].session) and not standby.is_active
 
 
 async def test_a_rival_waits_while_an_exclusive_consumer_reconnects(start, release):

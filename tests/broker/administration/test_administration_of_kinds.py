@@ -232,13 +232,13 @@ async def test_a_group_of_which_a_part_was_skipped_is_not_told_as_untouched() ->
         admin = await group_of_two(node)
         topic = await node.topic()
         _, second = topic.members_of("group")
-        pass_trimmed = second.pass_trimmed
+        acknowledge_below = second.acknowledge_below
 
         def lost(ordinal: int) -> None:
             topic.abandon()
-            pass_trimmed(ordinal)
+            acknowledge_below(ordinal)
 
-        second.pass_trimmed = lost  # type: ignore[method-assign]
+        second.acknowledge_below = lost  # type: ignore[method-assign]
 
         with pytest.raises(ConnectionFailed, match="1 of 2 members were done"):
             await admin.subscriptions.skip(TOPIC, "group", 1)

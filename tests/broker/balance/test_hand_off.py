@@ -168,7 +168,7 @@ async def test_a_worker_that_died_just_before_leaves_its_messages_as_suspects() 
         dead = await Subscriber.open(old, **options)
         await (await Publisher.open(old)).publish(b"a")
         await dead.receive(1)
-        dead.session.cut()
+        dead.session.connection_lost()
 
         await old.broker.balancer.hand_off(TOPIC, "b2")
 

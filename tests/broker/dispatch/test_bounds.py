@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 import pytest
 
 from broker.api import SubscriptionKind
-from broker.dispatch.expiry import MAX_GIVEN_ENTRIES
+from broker.dispatch.expiry import MAX_DEAD_LETTERING_ENTRIES
 from broker.dispatch.subscription_stats import Block
 from broker.http.dispatch_metrics import dispatch_metrics
 from broker.settings import BrokerLimits
@@ -174,7 +174,7 @@ async def test_dispatch_that_waits_for_the_dead_letter_topic_says_so(
         one = await Subscriber.open(node, permits=0)
         publisher = await Publisher.open(node)
         publisher.session.publish(publisher.batch(b"0"))
-        for number in range(MAX_GIVEN_ENTRIES):
+        for number in range(MAX_DEAD_LETTERING_ENTRIES):
             publisher.session.publish(publisher.batch(b"%d" % number))
         await settle(2_000)
         made.forwarder.gate.clear()

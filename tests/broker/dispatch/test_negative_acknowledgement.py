@@ -214,7 +214,7 @@ class Undertaker:
         self.subscription = subscription
         self.taken: list[tuple[StoredEntry, int, int, str]] = []
 
-        def give(
+        def forward(
             _: TopicDeadLetters,
             name: str,
             entry: StoredEntry,
@@ -226,7 +226,7 @@ class Undertaker:
             assert name == subscription.name
             self.taken.append((entry, mask, attempts, reason))
 
-        patch.setattr(TopicDeadLetters, "give", give)
+        patch.setattr(TopicDeadLetters, "forward", forward)
 
     async def bury(self) -> None:
         """All that was taken is in the dead-letter topic."""

@@ -160,7 +160,7 @@ async def test_counts_stay_exact_whatever_settles_messages() -> None:
         assert subscription.dispatcher.waiting.delivered == 0
         await one.acknowledge(cumulative=positions_of(one.deliveries[2:3])[4])
         assert one.session.unacknowledged == 35
-        subscription.pass_trimmed(40)
+        subscription.acknowledge_below(40)
         assert one.session.unacknowledged == 20
         await one.session.seek(initial_position=EARLIEST)
         assert one.session.unacknowledged == 0

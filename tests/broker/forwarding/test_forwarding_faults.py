@@ -80,7 +80,7 @@ async def give_all_up(node: Node) -> Giver:
     cursor = giver.subscription.cursor
     for entry in await topic.log.read(await topic.log.before_ordinal(0), 1_000, 1 << 24):
         mask = ((1 << entry.count) - 1) & ~cursor.mask(entry.first_ordinal, entry.count)
-        topic.dead_letters.give("s", entry, mask, 3, "too often", giver.done.append)
+        topic.dead_letters.forward("s", entry, mask, 3, "too often", giver.done.append)
     return giver
 
 

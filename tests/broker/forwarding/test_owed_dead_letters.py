@@ -124,7 +124,7 @@ async def test_what_expires_after_it_was_given_up_is_written_once() -> None:
         subscription = await subscription_of(node)
         await subscription.backlog_expiry.run()
         await subscription.backlog_expiry.run()
-        assert subscription.expiry.given_messages == 2
+        assert subscription.expiry.dead_lettering_messages == 2
         made.forwarder.failure = None
         await until(lambda: topic.forward_queues.waiting_messages == 0)
 

@@ -237,7 +237,7 @@ async def test_an_answer_that_reached_nobody_is_given_back_uncounted() -> None:
         pulls = await puller.pulls()
         answer = await pulls.receive(puller.opening, PullRequest(10, 0, 1.0, 30.0))
 
-        answer.unanswered()
+        answer.undelivered()
 
         assert await Puller(node, "other").pull(10) == numbered(0, 1)
         assert pulls.leased_entries == 2
@@ -500,7 +500,7 @@ async def test_what_was_settled_leaves_no_trace_among_the_deadlines() -> None:
         await filled(node, 1)
         puller = Puller(node)
         pulls = await puller.pulls()
-        pulls._most_deadlines = 10
+        pulls._max_deadlines = 10
         for _ in range(50):
             await puller.pull(1, lease_s=3_600)
             await puller.settle(unused=puller.positions)

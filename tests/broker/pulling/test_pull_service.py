@@ -94,7 +94,7 @@ async def test_leases_end_and_are_extended() -> None:
 
         await puller.extend_lease(first, 60_000)
         broker.node.clock.ahead_s += 11
-        topic.pulls.look_at_time()
+        topic.pulls.expire()
 
         assert contents(await puller.pull(2)) == [b"b"]
         with pytest.raises(InvalidArgument, match="the lease is over"):

@@ -57,7 +57,7 @@ async def test_a_consumer_that_comes_back_keeps_what_it_has_in_hand(kind: Subscr
             await publisher.publish(payload)
         await first.receive(3)
 
-        first.session.cut()
+        first.session.connection_lost()
         again = await come_back(node, first, b"a", kind=kind)
 
         assert await again.receive(2) == [b"b", b"c"]
@@ -77,7 +77,7 @@ async def test_others_get_its_messages_after_a_set_time_and_as_suspects() -> Non
         publisher = await Publisher.open(node)
         await publisher.publish(b"a", b"b")
         await first.receive(2)
-        first.session.cut()
+        first.session.connection_lost()
         other = await join(node)
         await settle()
         assert other.payloads == []
@@ -100,7 +100,7 @@ async def test_a_second_loss_counts_what_was_begun_and_nothing_else() -> None:
             chances = {one.last_chance for one in consumer.deliveries}
             assert chances == {False} if deaths < 2 else {False, True}
             consumer.session.begin(positions_of(consumer.deliveries, b"b"))
-            consumer.session.cut()
+            consumer.session.connection_lost()
             consumer = await join(node, max_deliveries=2)
 
         assert await consumer.receive(2) == [b"a", b"c"]
@@ -150,7 +150,7 @@ async def test_who_takes_the_place_of_an_only_consumer_need_not_wait_for_it(
         publisher = await Publisher.open(node)
         await publisher.publish(b"a")
         await first.receive(1)
-        first.session.cut()
+        first.session.connection_lost()
         await publisher.publish(b"b")
 
         second = await join(node, kind, consumer_name="m")
@@ -166,14 +166,14 @@ async def test_nobody_takes_the_place_of_the_active_one_while_it_may_come_back()
         await publisher.publish(b"a")
         await active.receive(1)
 
-        active.session.cut()
+        active.session.connection_lost()
         await publisher.publish(b"b")
         again = await come_back(node, active, b"a", kind=FAILOVER)
         assert await again.receive(1) == [b"b"]
         assert standby.payloads == []
         assert again.events == [ConsumerEvent.BECAME_ACTIVE]
 
-        again.session.cut()
+        again.session.connection_lost()
         assert await standby.receive(2) == [b"a", b"b"]
 
 
@@ -200,7 +200,7 @@ async def test_the_next_owner_of_the_topic_knows_the_suspects(compacted: bool) -
         await publisher.publish(b"a", b"b", b"c")
         await first.receive(3)
         await first.acknowledge(*positions_of(first.deliveries, b"b"))
-        first.session.cut()
+        first.session.connection_lost()
         second = await next_owner(made, node, compacted=compacted)
 
         again = await join(second)
@@ -217,7 +217,7 @@ async def test_while_an_older_broker_may_own_the_topic_next_suspects_are_not_wri
         await publisher.publish(b"a")
         await first.receive(1)
         (await node.topic()).state._level = lambda: FIRST_LEVEL
-        first.session.cut()
+        first.session.connection_lost()
         second = await next_owner(made, node, compacted=True)
 
         again = await join(second)
@@ -234,7 +234,7 @@ async def test_a_consumer_of_an_older_release_is_treated_as_ever() -> None:
         await publisher.publish(b"a")
         await old.receive(1)
 
-        old.session.cut()
+        old.session.connection_lost()
         other = await Subscriber.open(node, shared=True)
         await other.receive(1)
 
@@ -314,9 +314,9 @@ async def test_who_never_heard_that_it_came_back_comes_again() -> None:
         publisher = await Publisher.open(node)
         await publisher.publish(b"a")
         await first.receive(1)
-        first.session.cut()
+        first.session.connection_lost()
         unheard = await come_back(node, first, b"a")
-        unheard.session.cut()
+        unheard.session.connection_lost()
 
         again = await come_back(node, first, b"a")
 
@@ -330,7 +330,7 @@ async def test_a_consumer_that_is_away_when_its_topic_is_unloaded_counts_as_lost
         first = await join(node)
         await (await Publisher.open(node)).publish(b"a")
         await first.receive(1)
-        first.session.cut()
+        first.session.connection_lost()
 
         await node.broker.unload(await node.topic())
 

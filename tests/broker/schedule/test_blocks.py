@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from broker.schedule.runs.blocks import (
-    Fate,
-    Foot,
+    Footer,
     Name,
-    decode_foot,
+    Status,
+    decode_footer,
     decode_messages,
     decode_names,
     decode_tombstones,
@@ -35,9 +35,9 @@ VIEW = EntryView(
 )
 MARKS = [ScheduleMark(8, 6), ScheduleMark(9, 5), ScheduleMark(9, 7)]
 NAMES = [
-    Name(SchedulePlace(3, 4, 0), ScheduleMark(9, 5), Fate.SCHEDULED),
-    Name(SchedulePlace(3, 4, 1), ScheduleMark(8, 6), Fate.MOVED),
-    Name(SchedulePlace(3, 4, 2), ScheduleMark(-1, -1), Fate.CANCELLED),
+    Name(SchedulePlace(3, 4, 0), ScheduleMark(9, 5), Status.SCHEDULED),
+    Name(SchedulePlace(3, 4, 1), ScheduleMark(8, 6), Status.MOVED),
+    Name(SchedulePlace(3, 4, 2), ScheduleMark(-1, -1), Status.CANCELLED),
 ]
 
 
@@ -50,7 +50,7 @@ def messages() -> bytes:
     return encode_messages(array("q", [6, 5]), batch)
 
 
-def build() -> tuple[list[bytes], Foot]:
+def build() -> tuple[list[bytes], Footer]:
     """A run with several blocks of each kind, as its ledger would hold it."""
     builder = RunBuilder(BlockLimits(messages=2, tombstones=2, names=2))
     blocks: list[bytes | None] = []
@@ -61,8 +61,8 @@ def build() -> tuple[list[bytes], Foot]:
     blocks.append(builder.end_tombstones())
     blocks += [builder.add_name(name) for name in NAMES]
     blocks.append(builder.end_names())
-    foot, body = builder.foot()
-    return [*(block for block in blocks if block is not None), body], foot
+    footer, body = builder.footer()
+    return [*(block for block in blocks if block is not None), body], footer
 
 
 BLOCKS = {
@@ -89,7 +89,7 @@ def test_golden_blocks_are_read_as_ever() -> None:
     assert block.view.origin(0).scheduled == SchedulePlace(3, 4, 1)
     assert [*map(ScheduleMark, tombstones.dues_ms, tombstones.sequences)] == MARKS
     assert decode_names(stored("run_names")) == NAMES
-    assert decode_foot(stored("run_foot")) == build()[1]
+    assert decode_footer(stored("run_foot")) == build()[1]
 
 
 def test_names_come_back() -> None:
@@ -102,7 +102,7 @@ def test_damaged_blocks_are_refused(name: str) -> None:
     decode = {
         "run_messages": decode_messages,
         "run_tombs": decode_tombstones,
-        "run_foot": decode_foot,
+        "run_foot": decode_footer,
     }[name]
     damaged = [b"", stored[:7], stored[:-1], stored + b"\0", BLOCKS["run_tombs"]()[:5] + b"\4"]
     damaged += [stored[:at] + bytes([stored[at] ^ 1]) + stored[at + 1 :] for at in (0, 4, 5, 20)]
@@ -112,18 +112,22 @@ def test_damaged_blocks_are_refused(name: str) -> None:
 
 
 def test_a_foot_tells_where_everything_is() -> None:
-    bodies, foot = build()
+    bodies, footer = build()
 
-    run = Run(LedgerId(1), 0, foot, ScheduleMark(-1, -1))
+    run = Run(LedgerId(1), 0, footer, ScheduleMark(-1, -1))
 
-    assert (len(foot.messages), len(foot.tombstones), len(foot.names)) == (2, 2, 2)
-    assert (foot.messages.count, foot.tombstones.count, foot.last) == (3, 3, ScheduleMark(22, 2))
+    assert (len(footer.messages), len(footer.tombstones), len(footer.names)) == (2, 2, 2)
+    assert (footer.messages.count, footer.tombstones.count, footer.last) == (
+        3,
+        3,
+        ScheduleMark(22, 2),
+    )
     assert decode_tombstones(bodies[run.first_tombstones]).dues_ms[0] == 20
     assert decode_names(bodies[run.first_names])[0] == NAMES[0]
     assert run.names_block_of(SchedulePlace(3, 4, 2)) == 1
     assert run.names_block_of(SchedulePlace(3, 3, 9)) is None
-    assert foot.names.changed.holds(SchedulePlace(3, 4, 1))
-    assert not foot.names.changed.holds(SchedulePlace(3, 4, 0))
+    assert footer.names.changed.holds(SchedulePlace(3, 4, 1))
+    assert not footer.names.changed.holds(SchedulePlace(3, 4, 0))
 
 
 @pytest.mark.parametrize(
@@ -138,8 +142,8 @@ def test_a_foot_tells_where_everything_is() -> None:
     ],
 )
 def test_a_cursor_finds_what_comes_behind_a_mark(after: ScheduleMark, left: int) -> None:
-    bodies, foot = build()
-    cursor = MarkCursor(foot.messages, after)
+    bodies, footer = build()
+    cursor = MarkCursor(footer.messages, after)
     seen = []
 
     while cursor.head is not None:
@@ -155,7 +159,7 @@ def test_a_cursor_finds_what_comes_behind_a_mark(after: ScheduleMark, left: int)
 
 
 def test_blocks_are_wanted_when_what_is_in_them_is_due() -> None:
-    _, foot = build()
-    cursor = MarkCursor(foot.messages, ScheduleMark(-1, -1))
+    _, footer = build()
+    cursor = MarkCursor(footer.messages, ScheduleMark(-1, -1))
 
     assert cursor.wanted(7) == [] and cursor.wanted(8) == [0] and cursor.wanted(9) == [0, 1]

@@ -113,7 +113,9 @@ async def test_a_message_that_is_no_longer_due_does_not_hold_up_the_others() -> 
         await pass_time(node, HOUR_MS)
         await until_stored(node, 1)
         await pass_time(node, -HOUR_MS)
-        async with (await node.topic()).schedule._quiet():  # the clock steps back before it fires
+        async with (
+            await node.topic()
+        ).schedule._firing_paused():  # the clock steps back before it fires
             await schedule(publisher, (b"was due", now_ms))
             await pass_time(node, -HOUR_MS)
 

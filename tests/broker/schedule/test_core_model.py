@@ -1,4 +1,4 @@
-"""The schedule's core, its runs and their upkeep beside the plainest model, across crashes.
+"""Checks the core, runs and compaction of the schedule against a simple model, across crashes.
 
 What the model keeps is what the bookies would: the records that were stored, the runs that
 count, and the fired entries that the log has. A crash keeps any prefix of what is in flight to
@@ -18,12 +18,12 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 
+from broker.schedule.compaction import Compactor, Frozen
 from broker.schedule.core import NOTHING, Known, ScheduleCore, State, Taken
 from broker.schedule.late import LATE_MS
-from broker.schedule.records import BatchScheduled, Cancelled, Head, Moved, ScheduleRecord, Target
-from broker.schedule.runs.blocks import Fate
+from broker.schedule.records import BatchScheduled, Cancelled, Header, Moved, ScheduleRecord, Target
+from broker.schedule.runs.blocks import Status
 from broker.schedule.runs.reader import RunReader
-from broker.schedule.upkeep import Frozen, Upkeep
 from broker.settings import BlockLimits, BrokerLimits
 from ledger.position import Position
 from ledger.schedule_runs import Covered
@@ -82,7 +82,7 @@ class Model:
         self.core = core
         self.frozen: Frozen | None = None
         self.reader = RunReader(self.runs)
-        self.upkeep = Upkeep(
+        self.compactor = Compactor(
             core,
             self.runs,
             self.reader,
@@ -107,9 +107,9 @@ class Model:
 
     # -- what is asked for
 
-    def head(self, *times_ms: int) -> Head:
+    def head(self, *times_ms: int) -> Header:
         floor_ms = self.core.floor_for(times_ms, self.now_ms)
-        return Head(1, self.now_ms, self.core.next_sequence, floor_ms)
+        return Header(1, self.now_ms, self.core.next_sequence, floor_ms)
 
     def admit(self) -> None:
         times = [
@@ -135,7 +135,7 @@ class Model:
             return found
         name = self.run(self.reader.find(list(self.core.runs.values()), place))
         if name is not None:
-            cancelled = name.fate is Fate.CANCELLED
+            cancelled = name.status is Status.CANCELLED
             known = Known(State.CANCELLED, name.mark)
             return known if cancelled else self.core.look_up(place, name.mark)
         if place.ledger_id < self.oldest_ledger:
@@ -143,9 +143,11 @@ class Model:
         number = (place.ledger_id - FIRST_LEDGER) * RECORDS_A_LEDGER + place.entry_id
         record = self.records[number]
         assert isinstance(record, BatchScheduled)
-        due_ms = max(EntryView(record.batch).deliver_at_ms(place.batch_index), record.head.floor_ms)
-        mark = ScheduleMark(due_ms, record.head.first_sequence + place.batch_index)
-        return Known(State.HANDED, mark) if mark <= self.core.handed else None
+        due_ms = max(
+            EntryView(record.batch).deliver_at_ms(place.batch_index), record.header.floor_ms
+        )
+        mark = ScheduleMark(due_ms, record.header.first_sequence + place.batch_index)
+        return Known(State.TAKEN, mark) if mark <= self.core.taken_up_to else None
 
     def waiting(self) -> list[tuple[Message, Known]]:
         found = []
@@ -193,8 +195,8 @@ class Model:
         for late in self.core.late.take(self.now_ms, 10):
             message, known = self.messages[late.place], self.known(late.place)
             if known is not None and known.state is State.WAITING and known.mark == late.mark:
-                assert message.due_ms == late.asked_ms
-                self.move_to(message, known, late.asked_ms)
+                assert message.due_ms == late.requested_ms
+                self.move_to(message, known, late.requested_ms)
 
     # -- what the bookies answer
 
@@ -267,13 +269,13 @@ class Model:
     def is_needed(self, place: SchedulePlace) -> bool:
         return self.core.is_needed(place, self.oldest_ledger)
 
-    def thaw(self) -> None:
+    def finish_flush(self) -> None:
         if self.frozen is None:
             return
         run = None
         if self.frozen.changes or not self.frozen.table.is_empty:
-            run = self.run(self.upkeep.write_table(self.frozen))
-        self.core.thaw(run)
+            run = self.run(self.compactor.write_table(self.frozen))
+        self.core.finish_flush(run)
         self.core.history.written(self.frozen.changes)
         self.core.history.forget(self.is_needed)
         self.frozen = None
@@ -283,12 +285,12 @@ class Model:
         if not runs:
             return
         runs = self.chance.sample(runs, self.chance.randint(1, len(runs)))
-        merged = self.run(self.upkeep.write_merged(runs))
+        merged = self.run(self.compactor.write_merged(runs))
         self.core.replace_runs([run.ledger_id for run in runs], merged)
 
-    def tidy(self) -> None:
+    def compact(self) -> None:
         """Drop spent runs, and the ledgers that nobody needs."""
-        self.run(self.upkeep.tidy())
+        self.run(self.compactor.compact())
         if self.chance.random() < 0.7:
             while self.confirmed < len(self.log):
                 self.confirm()
@@ -316,7 +318,7 @@ class Model:
         self.begin(ScheduleCore())
         self.core.resume(self.durable_mark, 0, self.runs.covered.sequence)
         for run in self.runs.finished:
-            self.core.resume_run(self.run(self.reader.open(run, self.core.handed)))
+            self.core.resume_run(self.run(self.reader.open(run, self.core.taken_up_to)))
         for number, record in enumerate(self.records):
             at = place_of(number)
             times = (
@@ -326,11 +328,11 @@ class Model:
             )
             if at > self.runs.covered.record and at.ledger_id >= self.oldest_ledger:
                 self.core.replay(at.ledger_id, at.entry_id, record, times)
-            self.core.resume(NOTHING, record.head.first_sequence + len(times), 0)
+            self.core.resume(NOTHING, record.header.first_sequence + len(times), 0)
 
     # -- what always holds
 
-    def handed(self) -> set[SchedulePlace]:
+    def taken_up_to(self) -> set[SchedulePlace]:
         return {due.name for taken in self.log for due in taken.messages}
 
     def marks_grow_and_nobody_fires_twice(self) -> None:
@@ -339,31 +341,31 @@ class Model:
         assert len(self.fired) == len(set(self.fired))
 
     def the_count_is_exact(self) -> None:
-        handed = self.handed()
+        taken_up_to = self.taken_up_to()
         waiting = {
             one.place
             for one in self.messages.values()
-            if not one.cancelled and one.place not in handed
+            if not one.cancelled and one.place not in taken_up_to
         }
         assert self.core.count == len(waiting)
         listed = [due.name for _, due in self.core.waiting(NOTHING)]
         runs = list(self.core.runs.values())
         in_runs, more = self.run(
-            self.reader.waiting(runs, self.core.handed, 10_000, lambda _mark, due: due)
+            self.reader.waiting(runs, self.core.taken_up_to, 10_000, lambda _mark, due: due)
         )
-        listed += [due.name for mark, due in in_runs if not self.core.is_buried(mark)]
+        listed += [due.name for mark, due in in_runs if not self.core.has_tombstone(mark)]
         assert more is None and sorted(listed) == sorted(waiting)
 
     def every_message_is_known_for_what_it_is(self) -> None:
-        handed = self.handed()
+        taken_up_to = self.taken_up_to()
         for message in self.messages.values():
             known = self.known(message.place)
             if message.cancelled:
                 assert known is not None or message.place.ledger_id < self.oldest_ledger
                 assert known is None or known.state is State.CANCELLED
-            elif message.place in handed:
+            elif message.place in taken_up_to:
                 assert known is not None or message.place.ledger_id < self.oldest_ledger
-                assert known is None or known.state is State.HANDED
+                assert known is None or known.state is State.TAKEN
             else:
                 assert known is not None
                 expected = State.CHANGING if message.maybe else State.WAITING
@@ -405,12 +407,12 @@ class Model:
             if (taken := self.core.take(self.now_ms, 3, 1 << 20)) is None:
                 break
             self.log.append(taken)
-        handed = self.handed()
+        taken_up_to = self.taken_up_to()
         left = [
             one
             for one in self.messages.values()
             if not one.cancelled
-            and one.place not in handed
+            and one.place not in taken_up_to
             and (one.due_ms <= self.now_ms - LATE_MS)
         ]
         assert not left, "due, and not delivered"
@@ -425,9 +427,9 @@ STEPS = {
     Model.take: 4,
     Model.confirm: 3,
     Model.freeze: 2,
-    Model.thaw: 2,
+    Model.finish_flush: 2,
     Model.merge: 1,
-    Model.tidy: 1,
+    Model.compact: 1,
     Model.crash: 1,
     Model.hasten: 2,
 }
@@ -488,7 +490,7 @@ def test_nothing_fires_before_anything_was_stored() -> None:
     )
 
     assert core.take(10, 1, 1) is None
-    assert core.held_back is False and core.handed == ScheduleMark(-1, -1)
+    assert core.held_back is False and core.taken_up_to == ScheduleMark(-1, -1)
 
 
 def test_what_comes_in_overdue_without_a_pause_does_not_hold_back_what_is_due() -> None:

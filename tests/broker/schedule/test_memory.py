@@ -23,7 +23,7 @@ class Schedule:
     def reduce(self) -> None:
         self.is_reducing = True
 
-    def room_again(self) -> None:
+    def resume_producers(self) -> None:
         self.told += 1
 
 

@@ -10,7 +10,7 @@ import pytest
 from broker.schedule.records import (
     BatchScheduled,
     Cancelled,
-    Head,
+    Header,
     Moved,
     ScheduleRecord,
     Target,
@@ -22,7 +22,7 @@ from magnetar.entry import Columns, Origin, ScheduleMark, SchedulePlace, encode_
 from magnetar.errors import CorruptRecord
 
 GOLDEN = Path(__file__).parent / "golden"
-HEAD = Head(3, 1_700_000_000_000, 41, 1_700_000_000_123)
+HEAD = Header(3, 1_700_000_000_000, 41, 1_700_000_000_123)
 TARGET = Target(ScheduleMark(1_800_000_000_000, 7), SchedulePlace(11, 5, 2))
 BATCH = encode_batch(
     "p", 4, [b"a", b"bc"], publish_time_ms=1, columns=Columns(deliver_at_ms=[9, 8])

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.schedule.interface import ScheduleAnswer
+from broker.schedule.interface import ScheduleResult
 from magnetar.entry import SchedulePlace
 from magnetar.errors import InvalidArgument, NotOwner
 from tests.broker.schedule.scheduled import (
@@ -20,8 +20,8 @@ from tests.broker.schedule.scheduled import (
 )
 from tests.broker.world import Node, Publisher, World, settle, until, world
 
-CANCELLED, MOVED = ScheduleAnswer.CANCELLED, ScheduleAnswer.MOVED
-DELIVERED, UNKNOWN = ScheduleAnswer.DELIVERED, ScheduleAnswer.UNKNOWN
+CANCELLED, MOVED = ScheduleResult.CANCELLED, ScheduleResult.MOVED
+DELIVERED, UNKNOWN = ScheduleResult.DELIVERED, ScheduleResult.UNKNOWN
 BOOKIES = ("k1", "k2", "k3")
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from broker.administration.stats import topic_stats
 from broker.schedule import core
-from broker.schedule.interface import ScheduleAnswer
+from broker.schedule.interface import ScheduleResult
 from broker.schedule.pending_batch import PendingBatch
 from broker.schedule.runs.blocks import MarkBlock
 from broker.schedule.runs.reader import RunReader
@@ -183,10 +183,10 @@ async def test_what_is_in_runs_is_cancelled_moved_and_listed() -> None:
         fired = await numbers_stored(node, 298)
 
         expected = [399, *(n for n in range(2, 399) if n % 4)]
-        assert set(answers) == {ScheduleAnswer.CANCELLED}
-        assert (moved, back) == (ScheduleAnswer.MOVED, ScheduleAnswer.MOVED)
+        assert set(answers) == {ScheduleResult.CANCELLED}
+        assert (moved, back) == (ScheduleResult.MOVED, ScheduleResult.MOVED)
         assert [one.place for one in listed] == [*(places[n] for n in expected), places[1]]
-        assert again == [ScheduleAnswer.CANCELLED] * 3
+        assert again == [ScheduleResult.CANCELLED] * 3
         assert fired == [n for n in expected if n != 2]
         assert topic.schedule.count == 0
 
@@ -211,7 +211,7 @@ async def test_answers_stay_exact_when_memory_was_flushed_and_the_owner_changed(
             [*places[:6], places[0]._replace(batch_index=99), places[0]._replace(ledger_id=999)]
         )
 
-        cancelled, delivered = ScheduleAnswer.CANCELLED, ScheduleAnswer.DELIVERED
+        cancelled, delivered = ScheduleResult.CANCELLED, ScheduleResult.DELIVERED
         assert answers == [
             cancelled,
             cancelled,
@@ -219,8 +219,8 @@ async def test_answers_stay_exact_when_memory_was_flushed_and_the_owner_changed(
             cancelled,
             delivered,
             delivered,
-            ScheduleAnswer.UNKNOWN,
-            ScheduleAnswer.UNKNOWN,
+            ScheduleResult.UNKNOWN,
+            ScheduleResult.UNKNOWN,
         ]
         assert topic.schedule.count == 49
 
@@ -238,7 +238,7 @@ async def test_what_a_run_takes_over_while_another_is_looked_for_is_still_found(
             made, topic, topic.schedule.cancel([in_memory, in_run])
         )
 
-        assert cancelled == [ScheduleAnswer.CANCELLED, ScheduleAnswer.CANCELLED]
+        assert cancelled == [ScheduleResult.CANCELLED, ScheduleResult.CANCELLED]
         assert topic.schedule.count == 0
 
 
@@ -316,7 +316,7 @@ async def test_one_far_message_does_not_keep_what_came_with_it(
         assert before > 20_000 and topic.log.managed.schedule.size_bytes < 5_000
         (run,) = topic.log.managed.record.schedule_runs
         assert run.size_bytes < 1_000
-        assert await topic.schedule.cancel([place_of(far)]) == [ScheduleAnswer.CANCELLED]
+        assert await topic.schedule.cancel([place_of(far)]) == [ScheduleResult.CANCELLED]
         assert topic.schedule.count == 0
 
 
@@ -562,7 +562,7 @@ async def test_a_flush_that_cannot_go_on_closes_the_topic_and_is_not_started_aga
         await settle()
         topic.schedule.reduce()
 
-        assert topic.closed and not topic.schedule._upkeep.is_flushing
+        assert topic.closed and not topic.schedule._compactor.is_flushing
         await pass_time(node, 2 * HOUR_MS)
         assert await numbers_stored(node, 100) == list(range(100))
 

@@ -16,7 +16,7 @@ def test_what_fires_before_the_next_tombstone_does_not_wait_for_its_block() -> N
     builder = RunBuilder(BlockLimits(tombstones=2))
     blocks = [builder.add_tombstone(ScheduleMark(due_ms, due_ms)) for due_ms in (1, 2, 9_000)]
     passed = next(block for block in [*blocks, builder.end_tombstones()] if block is not None)
-    run = Run(LedgerId(1), 0, builder.foot()[0], ScheduleMark(5, 5))
+    run = Run(LedgerId(1), 0, builder.footer()[0], ScheduleMark(5, 5))
     stream = TombstoneStream()
     stream.follow([run])
     before = stream.holds((10, 10))

@@ -10,17 +10,24 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from broker.api import AccessMode
-from broker.state.producer_access import OPENINGS, Admission, Answer, Coming, ProducerAccess, Seat
+from broker.state.producer_access import (
+    DECISIONS,
+    AccessState,
+    Decision,
+    ProducerAccess,
+    ProducerGrant,
+    RequestKind,
+)
 from magnetar.errors import ConnectionFailed, InvalidArgument, ProducerBusy, ProducerFenced
 
 SHARED, EXCLUSIVE = AccessMode.SHARED, AccessMode.EXCLUSIVE
 WAIT, FENCING = AccessMode.WAIT_FOR_EXCLUSIVE, AccessMode.EXCLUSIVE_WITH_FENCING
 
 
-def entered(access: ProducerAccess, name: str, mode: AccessMode, epoch: int = 0) -> Admission:
-    admission = Admission(name, mode, epoch)
-    access.enter(admission)
-    return admission
+def entered(access: ProducerAccess, name: str, mode: AccessMode, epoch: int = 0) -> ProducerGrant:
+    grant = ProducerGrant(name, mode, epoch)
+    access.enter(grant)
+    return grant
 
 
 def at_the_next_owner(access: ProducerAccess) -> ProducerAccess:
@@ -30,8 +37,8 @@ def at_the_next_owner(access: ProducerAccess) -> ProducerAccess:
 
 
 def test_the_rule_is_whole() -> None:
-    assert set(OPENINGS) == set(Seat)
-    assert all(set(row) == set(Coming) for row in OPENINGS.values())
+    assert set(DECISIONS) == set(AccessState)
+    assert all(set(row) == set(RequestKind) for row in DECISIONS.values())
 
 
 def test_only_what_fences_puts_anybody_out() -> None:
@@ -39,14 +46,14 @@ def test_only_what_fences_puts_anybody_out() -> None:
     shared = [entered(access, name, SHARED) for name in "ab"]
     waiting = entered(access, "w", WAIT)
     with pytest.raises(ProducerBusy, match="waits to be"):
-        access.enter(Admission("x", EXCLUSIVE))
+        access.enter(ProducerGrant("x", EXCLUSIVE))
     with pytest.raises(ProducerBusy, match="'w' waits"):
-        access.enter(Admission("c", SHARED))
+        access.enter(ProducerGrant("c", SHARED))
 
-    winner = Admission("f", FENCING)
+    winner = ProducerGrant("f", FENCING)
     out = access.enter(winner)
 
-    assert out.answer is Answer.GRANTED and set(out.fenced) == {*shared, waiting}
+    assert out.decision is Decision.GRANTED and set(out.fenced) == {*shared, waiting}
     assert all(isinstance(one.fenced, ProducerFenced) for one in out.fenced)
     assert access.holder is winner and winner.topic_epoch == 1 and not access.waiting
 
@@ -63,7 +70,7 @@ def test_a_link_lost_may_come_back_until_somebody_else_came() -> None:
     access.leave(shared, permanently=True)
 
     with pytest.raises(ProducerFenced, match="others published since"):
-        access.enter(Admission("e", EXCLUSIVE, 1))
+        access.enter(ProducerGrant("e", EXCLUSIVE, 1))
 
 
 def test_who_said_goodbye_does_not_come_back() -> None:
@@ -72,7 +79,7 @@ def test_who_said_goodbye_does_not_come_back() -> None:
     access.leave(first, permanently=True)
 
     with pytest.raises(ProducerFenced):
-        access.enter(Admission("e", EXCLUSIVE, first.topic_epoch))
+        access.enter(ProducerGrant("e", EXCLUSIVE, first.topic_epoch))
     assert entered(access, "e", EXCLUSIVE).topic_epoch == 2
 
 
@@ -92,13 +99,13 @@ def test_a_name_is_not_enough_to_come_back_with() -> None:
     entered(access, "e", EXCLUSIVE)
 
     with pytest.raises(ProducerBusy):
-        access.enter(Admission("e", EXCLUSIVE))
+        access.enter(ProducerGrant("e", EXCLUSIVE))
     with pytest.raises(ProducerFenced):
-        access.enter(Admission("other", EXCLUSIVE, 1))
+        access.enter(ProducerGrant("other", EXCLUSIVE, 1))
     with pytest.raises(ProducerFenced):
-        access.enter(Admission("e", FENCING, 7))
+        access.enter(ProducerGrant("e", FENCING, 7))
     with pytest.raises(InvalidArgument):
-        access.enter(Admission("e", SHARED, 1))
+        access.enter(ProducerGrant("e", SHARED, 1))
 
 
 @pytest.mark.parametrize("mode", [SHARED, EXCLUSIVE])
@@ -108,11 +115,11 @@ def test_after_a_change_of_owner_the_exclusive_one_is_expected(mode: AccessMode)
     access = at_the_next_owner(before)
 
     with pytest.raises(ProducerBusy, match="a moment to come back"):
-        access.enter(Admission("x", mode))
-    waiting = Admission("w", WAIT)
-    assert access.enter(waiting).answer is Answer.QUEUED
-    back = Admission("e", EXCLUSIVE, first.topic_epoch)
-    assert access.enter(back).answer is Answer.REGAINED
+        access.enter(ProducerGrant("x", mode))
+    waiting = ProducerGrant("w", WAIT)
+    assert access.enter(waiting).decision is Decision.QUEUED
+    back = ProducerGrant("e", EXCLUSIVE, first.topic_epoch)
+    assert access.enter(back).decision is Decision.REGAINED
     assert access.leave(back, permanently=True) is waiting and waiting.topic_epoch == 2
 
 
@@ -122,10 +129,10 @@ def test_who_waits_has_the_topic_when_nobody_came_back() -> None:
     access = at_the_next_owner(before)
     waiting = entered(access, "w", WAIT)
 
-    assert access.expect_no_more() is waiting
+    assert access.end_grace_period() is waiting
 
     with pytest.raises(ProducerFenced):
-        access.enter(Admission("e", EXCLUSIVE, first.topic_epoch))
+        access.enter(ProducerGrant("e", EXCLUSIVE, first.topic_epoch))
 
 
 def test_the_queue_is_bounded() -> None:
@@ -135,7 +142,7 @@ def test_the_queue_is_bounded() -> None:
     entered(access, "b", WAIT)
 
     with pytest.raises(ProducerBusy, match="limit of producers waiting"):
-        access.enter(Admission("c", WAIT))
+        access.enter(ProducerGrant("c", WAIT))
 
 
 class Doors(RuleBasedStateMachine):
@@ -144,48 +151,48 @@ class Doors(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.access = ProducerAccess(5)
-        self.inside: set[Admission] = set()
-        self.queue: list[Admission] = []
-        self.granted: list[Admission] = []
+        self.inside: set[ProducerGrant] = set()
+        self.queue: list[ProducerGrant] = []
+        self.granted: list[ProducerGrant] = []
         self.epochs: list[int] = []
         self.told: dict[tuple[str, int], int] = {}
         """When each epoch was last known to be its producer's alone; others came later."""
         self.others_came = 0
 
-    def _changed(self, work: Callable[[], Admission | None]) -> None:
+    def _changed(self, work: Callable[[], ProducerGrant | None]) -> None:
         promoted = work()
         if promoted is not None:
             assert promoted is self.queue.pop(0), "in the order of their coming"
             self._granted(promoted)
 
-    def _granted(self, admission: Admission) -> None:
+    def _granted(self, grant: ProducerGrant) -> None:
         assert not self.inside, "alone"
-        assert admission.topic_epoch > max(self.epochs, default=0), "above all before"
-        self.epochs.append(admission.topic_epoch)
-        self.granted.append(admission)
-        self.inside = {admission}
+        assert grant.topic_epoch > max(self.epochs, default=0), "above all before"
+        self.epochs.append(grant.topic_epoch)
+        self.granted.append(grant)
+        self.inside = {grant}
         self.others_came += 1
-        self.told[admission.name, admission.topic_epoch] = self.others_came
+        self.told[grant.name, grant.topic_epoch] = self.others_came
 
     @rule(name=st.sampled_from("abc"), mode=st.sampled_from(AccessMode))
     def comes(self, name: str, mode: AccessMode) -> None:
-        admission = Admission(name, mode)
+        grant = ProducerGrant(name, mode)
         try:
-            found = self.access.enter(admission)
+            found = self.access.enter(grant)
         except ProducerBusy:
             assert mode is not FENCING
             return
-        match found.answer:
-            case Answer.GRANTED:
+        match found.decision:
+            case Decision.GRANTED:
                 assert set(found.fenced) == self.inside | set(self.queue)
                 assert not found.fenced or mode is FENCING
                 self.inside, self.queue = set(), []
-                self._granted(admission)
-            case Answer.QUEUED:
-                self.queue.append(admission)
-            case Answer.ADMITTED:
+                self._granted(grant)
+            case Decision.QUEUED:
+                self.queue.append(grant)
+            case Decision.ADMITTED:
                 assert all(one.mode is SHARED for one in self.inside)
-                self.inside.add(admission)
+                self.inside.add(grant)
                 self.others_came += 1
             case other:
                 raise AssertionError(other)
@@ -194,12 +201,12 @@ class Doors(RuleBasedStateMachine):
     @rule(which=st.integers(1, 3))
     def comes_back(self, which: int) -> None:
         before = self.granted[-min(which, len(self.granted))]
-        again = Admission(before.name, before.mode, before.topic_epoch)
+        again = ProducerGrant(before.name, before.mode, before.topic_epoch)
         try:
             found = self.access.enter(again)
         except ProducerFenced:
             return
-        assert found.answer is Answer.REGAINED
+        assert found.decision is Decision.REGAINED
         assert again.topic_epoch == self.epochs[-1]
         assert self.told[again.name, again.topic_epoch] == self.others_came, "nobody in between"
         assert self.inside == set(found.fenced)
@@ -209,11 +216,11 @@ class Doors(RuleBasedStateMachine):
     @rule(which=st.integers(0, 9), permanently=st.booleans())
     def leaves(self, which: int, permanently: bool) -> None:
         there = [*sorted(self.inside, key=lambda one: one.name), *self.queue]
-        admission = there[which % len(there)]
-        self.inside.discard(admission)
-        if admission in self.queue:
-            self.queue.remove(admission)
-        self._changed(lambda: self.access.leave(admission, permanently=permanently))
+        grant = there[which % len(there)]
+        self.inside.discard(grant)
+        if grant in self.queue:
+            self.queue.remove(grant)
+        self._changed(lambda: self.access.leave(grant, permanently=permanently))
 
     @rule()
     def the_owner_changes(self) -> None:
@@ -222,7 +229,7 @@ class Doors(RuleBasedStateMachine):
 
     @rule()
     def time_is_up(self) -> None:
-        self._changed(self.access.expect_no_more)
+        self._changed(self.access.end_grace_period)
 
     @invariant()
     def exclusive_is_alone(self) -> None:
@@ -231,7 +238,11 @@ class Doors(RuleBasedStateMachine):
         assert self.access.waiting == len(self.queue)
         assert (self.access.holder in self.inside) == bool(exclusive)
         assert self.access.epoch == max(self.epochs, default=0)
-        assert not self.queue or self.access.seat in (Seat.SHARED, Seat.HELD, Seat.EXPECTED)
+        assert not self.queue or self.access.state in (
+            AccessState.SHARED,
+            AccessState.HELD,
+            AccessState.EXPECTED,
+        )
 
 
 Doors.TestCase.settings = settings(max_examples=200, stateful_step_count=40, deadline=None)

@@ -367,14 +367,14 @@ class Letters:
         self.given: list[tuple[Delivery, int, int, str]] = []
         self.waiting: list[tuple[object, int, object]] = []
 
-    def give(self, subscription, entry, mask, attempts, reason, done):  # type: ignore[no-untyped-def]
+    def forward(self, subscription, entry, mask, attempts, reason, done):  # type: ignore[no-untyped-def]
         self.given.append((entry, mask, attempts, reason))
         self.waiting.append((entry, mask, done))
 
     def deliver_all(self) -> None:
         waiting, self.waiting = self.waiting, []
         for entry, mask, done in waiting:
-            self.subscription.passed_over(entry, mask)  # type: ignore[arg-type]
+            self.subscription.acknowledge_skipped(entry, mask)  # type: ignore[arg-type]
             done(None)  # type: ignore[operator]
 
     @property
@@ -393,7 +393,7 @@ async def with_letters(node: Node, policies: TopicPolicies = LETTERED) -> Letter
     topic = await node.topic()
     topic.follow(policies, topic.log.managed.policy)
     letters = Letters(topic.state.subscriptions["s"])
-    topic.dead_letters.give = letters.give  # type: ignore[method-assign]
+    topic.dead_letters.forward = letters.forward  # type: ignore[method-assign]
     return letters
 
 
@@ -420,7 +420,7 @@ async def test_expired_messages_go_to_the_dead_letter_topic_and_count_once_they_
 
         assert subscription.backlog_messages == 0
         assert subscription.expiry.expired_messages == 3
-        assert subscription.expiry.given_messages == 0
+        assert subscription.expiry.dead_lettering_messages == 0
 
 
 async def test_a_message_on_its_way_to_the_dead_letter_topic_is_not_given_twice() -> None:
@@ -487,7 +487,7 @@ async def test_a_seek_judges_anew_what_was_given_up() -> None:
 
 
 async def test_the_dead_letter_topic_holds_dispatch_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("broker.dispatch.expiry.MAX_GIVEN_ENTRIES", 5)
+    monkeypatch.setattr("broker.dispatch.expiry.MAX_DEAD_LETTERING_ENTRIES", 5)
     async with world() as made:
         node = await made.broker(limits=SMALL_TURNS)
         node.broker.cache._limit_bytes = 0
@@ -515,7 +515,7 @@ async def test_the_dead_letter_topic_holds_dispatch_back(monkeypatch: pytest.Mon
 async def test_a_backlog_that_is_cleared_holds_dispatch_back_no_more(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("broker.dispatch.expiry.MAX_GIVEN_ENTRIES", 5)
+    monkeypatch.setattr("broker.dispatch.expiry.MAX_DEAD_LETTERING_ENTRIES", 5)
     async with world() as made:
         node = await made.broker()
         subscriber = await Subscriber.open(node, permits=0)

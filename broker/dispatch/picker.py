@@ -12,10 +12,10 @@ from broker.dispatch.failover import Failover
 from broker.dispatch.mode import Mode
 from broker.dispatch.ring import Ring
 
-Able = Callable[[ConsumerSession], bool]
+HasCapacity = Callable[[ConsumerSession], bool]
 
 
-class Choice(Protocol):
+class ConsumerPicker(Protocol):
     """Chooses among the consumers of one subscription."""
 
     def join(self, consumer: ConsumerSession) -> None: ...
@@ -25,10 +25,10 @@ class Choice(Protocol):
     def offer(self, consumer: ConsumerSession) -> None:
         """Reconsider a consumer that may have room for more messages."""
 
-    def first(self, able: Able) -> ConsumerSession | None:
-        """The next consumer to serve among those that are `able`, if any."""
+    def first(self, has_capacity: HasCapacity) -> ConsumerSession | None:
+        """The next consumer to serve among those that are `has_capacity`, if any."""
 
-    def returned(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
+    def replace(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
         """Replace a consumer with its new session after a reconnect."""
 
     def served(self, consumer: ConsumerSession) -> None:
@@ -44,7 +44,7 @@ class Choice(Protocol):
     def close(self) -> None: ...
 
 
-class Sole:
+class SinglePicker:
     """For subscriptions with at most one consumer."""
 
     switching = False
@@ -59,15 +59,15 @@ class Sole:
         if self._consumer is consumer:
             self._consumer = None
 
-    def returned(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
+    def replace(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
         self._consumer = successor
 
     def offer(self, consumer: ConsumerSession) -> None:
         pass
 
-    def first(self, able: Able) -> ConsumerSession | None:
+    def first(self, has_capacity: HasCapacity) -> ConsumerSession | None:
         consumer = self._consumer
-        return consumer if consumer is not None and able(consumer) else None
+        return consumer if consumer is not None and has_capacity(consumer) else None
 
     def served(self, consumer: ConsumerSession) -> None:
         pass
@@ -79,7 +79,7 @@ class Sole:
         pass
 
 
-class InTurn:
+class RoundRobinPicker:
     """Round-robin; see `Ring`."""
 
     switching = False
@@ -94,7 +94,7 @@ class InTurn:
         self._ring.leave(consumer)
         consumer.parked = False
 
-    def returned(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
+    def replace(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
         self.leave(consumer)
         self.join(successor)
 
@@ -103,9 +103,9 @@ class InTurn:
             consumer.parked = False
             self._ring.offer(consumer)
 
-    def first(self, able: Able) -> ConsumerSession | None:
+    def first(self, has_capacity: HasCapacity) -> ConsumerSession | None:
         def checked(consumer: ConsumerSession) -> bool:
-            consumer.parked = not able(consumer)
+            consumer.parked = not has_capacity(consumer)
             return not consumer.parked
 
         return self._ring.first(checked)
@@ -120,7 +120,7 @@ class InTurn:
         pass
 
 
-class ActiveOne:
+class FailoverPicker:
     """Serves the active member of a `Failover` group, and notifies members when that changes. A
     switch waits up to `drain_s` for unacknowledged messages, then calls `take_back` and `wake`."""
 
@@ -135,7 +135,7 @@ class ActiveOne:
         self._drain_s = drain_s
         self._take_back = take_back
         self._wake = wake
-        self._told: ConsumerSession | None = None
+        self._announced: ConsumerSession | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     @property
@@ -145,31 +145,31 @@ class ActiveOne:
     def join(self, consumer: ConsumerSession) -> None:
         self._group.join(consumer, consumer.name)
         if self._group.active is not consumer:
-            consumer.tell(ConsumerEvent.STANDS_BY)
+            consumer.notify(ConsumerEvent.STANDS_BY)
         self._changed()
 
     def leave(self, consumer: ConsumerSession) -> None:
         self._group.leave(consumer)
-        if self._told is consumer:
-            self._told = None
+        if self._announced is consumer:
+            self._announced = None
         self._changed()
 
-    def returned(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
+    def replace(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
         self._group.replace(consumer, successor)
-        if self._told is consumer:
-            self._told = None
+        if self._announced is consumer:
+            self._announced = None
         if self._group.active is not successor:
-            successor.tell(ConsumerEvent.STANDS_BY)
+            successor.notify(ConsumerEvent.STANDS_BY)
         self._changed()
 
     def offer(self, consumer: ConsumerSession) -> None:
         pass
 
-    def first(self, able: Able) -> ConsumerSession | None:
+    def first(self, has_capacity: HasCapacity) -> ConsumerSession | None:
         if self.switching:
             self._changed()
         served = self._group.served
-        return served if served is not None and able(served) else None
+        return served if served is not None and has_capacity(served) else None
 
     def served(self, consumer: ConsumerSession) -> None:
         pass
@@ -189,15 +189,15 @@ class ActiveOne:
         if not self.switching:
             self.close()
         elif self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(self._drain_s, self._give_up)
-        if self._told is not group.active:
-            was, self._told = self._told, group.active
-            if was is not None:
-                was.tell(ConsumerEvent.STANDS_BY)
-            if self._told is not None:
-                self._told.tell(ConsumerEvent.BECAME_ACTIVE)
+            self._timer = asyncio.get_running_loop().call_later(self._drain_s, self._force_switch)
+        if self._announced is not group.active:
+            previous, self._announced = self._announced, group.active
+            if previous is not None:
+                previous.notify(ConsumerEvent.STANDS_BY)
+            if self._announced is not None:
+                self._announced.notify(ConsumerEvent.BECAME_ACTIVE)
 
-    def _give_up(self) -> None:
+    def _force_switch(self) -> None:
         """Force the switch after `drain_s`."""
         self._timer = None
         if self.switching and self._group.active is not None:
@@ -206,16 +206,16 @@ class ActiveOne:
             self._wake()
 
 
-def choice_of(
+def picker_for(
     mode: Mode,
     drain_s: float,
     take_back: Callable[[ConsumerSession], None],
     wake: Callable[[], None],
-) -> Choice:
+) -> ConsumerPicker:
     match mode.kind:
         case SubscriptionKind.EXCLUSIVE | SubscriptionKind.BROADCAST:
-            return Sole()
+            return SinglePicker()
         case SubscriptionKind.SHARED | SubscriptionKind.KEY_SHARED:
-            return InTurn()
+            return RoundRobinPicker()
         case SubscriptionKind.FAILOVER:
-            return ActiveOne(mode.partition, drain_s, take_back, wake)
+            return FailoverPicker(mode.partition, drain_s, take_back, wake)

@@ -8,9 +8,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from broker.dispatch.bodies import Bodies
 from broker.dispatch.consumer_session import ConsumerSession
 from broker.dispatch.dead_letter_port import DeadLetters
+from broker.dispatch.entry_cache import EntryCache
 from broker.dispatch.in_flight import InFlightEntries, Key
 from broker.dispatch.key_order import KeyOrder
 from broker.dispatch.waiting import Wait, Waiting, WaitingEntry, WaitingPart
@@ -48,8 +48,8 @@ UNUSED = Failure(counted=False, holds=False)
 """The messages were only prefetched."""
 
 
-class ReturnsHost(Protocol):
-    """What `Returns` needs of its subscription."""
+class OutcomeHost(Protocol):
+    """What `OutcomeHandler` needs of its subscription."""
 
     name: str
     epoch: int
@@ -62,29 +62,29 @@ class ReturnsHost(Protocol):
     def dead_letters(self) -> DeadLetters: ...
 
 
-class Returns:
+class OutcomeHandler:
     """Calls `wake` when messages become ready for redelivery."""
 
     def __init__(
         self,
-        host: ReturnsHost,
+        host: OutcomeHost,
         in_flight: InFlightEntries,
         waiting: Waiting,
-        bodies: Bodies,
+        cache: EntryCache,
         clock: Clock,
         wake: Callable[[], None],
     ) -> None:
         self._host = host
         self._in_flight = in_flight
         self._waiting = waiting
-        self._bodies = bodies
+        self._cache = cache
         self._clock = clock
         self._wake = wake
         self.order: Order | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due_s = 0.0
         self._exhausted: deque[Key] = deque()
-        self._given: dict[Key, int] = {}
+        self._dead_lettering: dict[Key, int] = {}
         """Messages being dead-lettered; this survives a restart of the dispatcher."""
         self._closed = False
 
@@ -98,7 +98,7 @@ class Returns:
         if key in consumer.begun:
             consumer.begun[key] &= ~mask
         for hit, redelivered, reason in self._in_flight.take(key, consumer, mask):
-            self._again(
+            self._requeue(
                 key,
                 sent.first_ordinal,
                 sent.count,
@@ -107,7 +107,7 @@ class Returns:
                 redelivered,
                 reason,
                 failure,
-                was_out=True,
+                was_in_flight=True,
             )
         return True
 
@@ -118,7 +118,7 @@ class Returns:
 
     def take_back_late(self, consumer: ConsumerSession) -> None:
         """Take back messages after a failover's drain timeout; most may only be prefetched."""
-        if consumer.tells_beginnings:
+        if consumer.reports_begun:
             self.take_back_lost(consumer)
         else:
             self.take_all_back(consumer)
@@ -136,22 +136,24 @@ class Returns:
                 self.take_back(consumer, key, known, LEFT)
             self.take_back(consumer, key, -1, LOST)
 
-    def take_back_unused(self, consumer: ConsumerSession, in_hand: Mapping[Key, int]) -> None:
+    def take_back_unused(self, consumer: ConsumerSession, in_progress: Mapping[Key, int]) -> None:
         """Take back the messages that were only prefetched."""
         for key in list(consumer.held):
-            self.take_back(consumer, key, ~in_hand.get(key, 0), UNUSED)
+            self.take_back(consumer, key, ~in_progress.get(key, 0), UNUSED)
 
-    def hand_over(
-        self, giver: ConsumerSession, taker: ConsumerSession, in_hand: Mapping[Key, int]
+    def transfer(
+        self, source: ConsumerSession, target: ConsumerSession, in_progress: Mapping[Key, int]
     ) -> None:
-        """After a reconnect, transfer the messages `in_hand` and redeliver the rest."""
-        for key in list(giver.held):
-            self._in_flight.hand_over(key, in_hand.get(key, 0), giver, taker)
-            self.take_back(giver, key, -1, UNUSED)
+        """After a reconnect, transfer the messages `in_progress` and redeliver the rest."""
+        for key in list(source.held):
+            self._in_flight.transfer(key, in_progress.get(key, 0), source, target)
+            self.take_back(source, key, -1, UNUSED)
 
-    def lost(self, entry: StoredEntry, mask: int, before: History, failure: Failure) -> None:
+    def take_back_untracked(
+        self, entry: StoredEntry, mask: int, before: History, failure: Failure
+    ) -> None:
         """Like `take_back`, for delivered messages that are no longer tracked."""
-        self._again(
+        self._requeue(
             (entry.ledger_id, entry.entry_id),
             entry.first_ordinal,
             entry.count,
@@ -160,10 +162,10 @@ class Returns:
             before.count,
             before.reason,
             failure,
-            was_out=False,
+            was_in_flight=False,
         )
 
-    def kept_back(
+    def defer_if_needed(
         self, entry: StoredEntry, mask: int, keys: Sequence[str | None] | None, history: History
     ) -> bool:
         """Check messages read from the log that had failed before. If they are still delayed or
@@ -181,11 +183,11 @@ class Returns:
             history.reason,
             delay_s,
             holds=history.holds,
-            was_out=False,
+            was_in_flight=False,
         )
         return True
 
-    def _again(
+    def _requeue(
         self,
         key: Key,
         first: int,
@@ -196,7 +198,7 @@ class Returns:
         reason: str,
         failure: Failure,
         *,
-        was_out: bool,
+        was_in_flight: bool,
     ) -> None:
         reason = first_bytes(failure.reason, MAX_REASON_BYTES) or reason
         holds = failure.holds and (failure.counted or failure.delay_s > 0)
@@ -219,7 +221,7 @@ class Returns:
             reason,
             failure.delay_s,
             holds=holds,
-            was_out=was_out,
+            was_in_flight=was_in_flight,
         )
 
     def _wait(
@@ -234,7 +236,7 @@ class Returns:
         delay_s: float,
         *,
         holds: bool,
-        was_out: bool,
+        was_in_flight: bool,
     ) -> None:
         due_s = 0.0
         if 0 < self._host.max_deliveries <= redelivered:
@@ -250,7 +252,7 @@ class Returns:
         if mask & ~keyed:
             self._waiting.add(entry, mask & ~keyed, redelivered, reason, wait, due_s)
         if keyed and self.order is not None and keys is not None:
-            put_back = self.order.returned if was_out else self.order.kept
+            put_back = self.order.returned if was_in_flight else self.order.kept
             put_back(
                 first,
                 keys,
@@ -267,7 +269,7 @@ class Returns:
 
     # --- delays
 
-    def look_at_clock(self) -> None:
+    def release_due(self) -> None:
         """Make the messages whose delay has ended ready for redelivery."""
         now_s = self._clock.monotonic_s() + EARLY_S
         for entry, mask, ordered in self._waiting.due(now_s):
@@ -284,12 +286,12 @@ class Returns:
         if due_s is not None and not self._closed:
             self._timer_due_s = due_s
             self._timer = asyncio.get_running_loop().call_later(
-                max(due_s - self._clock.monotonic_s(), 0.0), self._time_came
+                max(due_s - self._clock.monotonic_s(), 0.0), self._on_timer
             )
 
-    def _time_came(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
-        self.look_at_clock()
+        self.release_due()
         self._arm()
         self._wake()
 
@@ -300,37 +302,39 @@ class Returns:
         while self._exhausted and not self._closed:
             key = self._exhausted[0]
             entry = self._waiting.get(key)
-            given_up = (
+            exhausted = (
                 []
                 if entry is None
                 else [
-                    part for part in entry.parts if part.wait is Wait.DEAD_LETTER and not part.given
+                    part
+                    for part in entry.parts
+                    if part.wait is Wait.DEAD_LETTER and not part.dead_lettering
                 ]
             )
-            if given_up:
-                body = self._bodies.get(key)
+            if exhausted:
+                body = self._cache.get(key)
                 if body is None:
                     return  # called again once it could be read
-                for part in given_up:
-                    part.given = True
-                    self.give_up(body, part.mask, part.redelivered, part.reason)
+                for part in exhausted:
+                    part.dead_lettering = True
+                    self.dead_letter(body, part.mask, part.redelivered, part.reason)
             self._exhausted.popleft()
 
-    def give_up(self, entry: StoredEntry, mask: int, redelivered: int, reason: str) -> None:
+    def dead_letter(self, entry: StoredEntry, mask: int, redelivered: int, reason: str) -> None:
         """Dead-letter these messages, unless that has already begun."""
         key, epoch = (entry.ledger_id, entry.entry_id), self._host.epoch
-        mask &= ~self._given.get(key, 0)
+        mask &= ~self._dead_lettering.get(key, 0)
         if not mask:
             return
-        self._given[key] = self._given.get(key, 0) | mask
+        self._dead_lettering[key] = self._dead_lettering.get(key, 0) | mask
 
         def forwarded(error: MagnetarError | None) -> None:
             if epoch == self._host.epoch:
-                self._given[key] &= ~mask
-                if not self._given[key]:
-                    del self._given[key]
+                self._dead_lettering[key] &= ~mask
+                if not self._dead_lettering[key]:
+                    del self._dead_lettering[key]
 
-        self._host.dead_letters.give(
+        self._host.dead_letters.forward(
             self._host.name,
             entry,
             mask,
@@ -339,9 +343,9 @@ class Returns:
             forwarded,
         )
 
-    def take_all_up_again(self) -> None:
+    def forget_dead_lettering(self) -> None:
         """After a seek, forget which messages were being dead-lettered."""
-        self._given.clear()
+        self._dead_lettering.clear()
 
     # --- settling
 
@@ -350,7 +354,7 @@ class Returns:
         known = self._in_flight.entries.get(key) or self._waiting.entries.get(key)
         return None if known is None else (known.first_ordinal, known.count)
 
-    def known_of(self, key: Key) -> int:
+    def tracked_mask(self, key: Key) -> int:
         """The mask of an entry's messages that are in flight or waiting."""
         known = 0
         for holder in (self._in_flight.entries.get(key), self._waiting.entries.get(key)):
@@ -388,7 +392,7 @@ class Returns:
             if (span := self.span_of(key)) and (mask := cursor.mask(*span)):
                 self.settle(key, mask)
 
-    def gone(self, key: Key) -> None:
+    def drop_trimmed(self, key: Key) -> None:
         """Drop the waiting messages of an entry that was trimmed from the log."""
         self._withdraw(self._waiting.settle(key, -1))
 
@@ -400,10 +404,10 @@ class Returns:
         for entry, part, hit in settled:
             if part.ordered and self.order is not None and entry.keys is not None:
                 self.order.withdrawn(
-                    entry.first_ordinal, entry.keys, hit, waits=part.wait in (Wait.TURN, Wait.PATH)
+                    entry.first_ordinal, entry.keys, hit, waits=part.wait in (Wait.TURN, Wait.KEY)
                 )
             if entry.key not in self._waiting:
-                self._bodies.drop(entry.key)
+                self._cache.drop(entry.key)
 
     def clear(self) -> None:
         """Forget all in-flight and waiting messages."""

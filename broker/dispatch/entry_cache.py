@@ -19,8 +19,9 @@ RUN_ENTRIES = 100
 """Maximum number of consecutive waiting entries to read at once."""
 
 
-class Bodies:
-    """Holds at most `read_ahead_bytes`, or one entry. Calls `wake` after a read, and `gone` for an
+class EntryCache:
+    """Holds at most `read_ahead_bytes`, or one entry. Calls `wake` after a read, and
+    `on_trimmed` for an
     entry that no longer exists."""
 
     def __init__(
@@ -30,16 +31,16 @@ class Bodies:
         clock: Clock,
         waiting: Container[Key],
         wake: Callable[[], None],
-        gone: Callable[[Key], None],
+        on_trimmed: Callable[[Key], None],
     ) -> None:
         self._log = log
         self._limits = limits
         self._clock = clock
         self._waiting = waiting
         self._wake = wake
-        self._gone = gone
-        self._kept: OrderedDict[Key, StoredEntry] = OrderedDict()
-        self._kept_bytes = 0
+        self._on_trimmed = on_trimmed
+        self._entries: OrderedDict[Key, StoredEntry] = OrderedDict()
+        self._size_bytes = 0
         self._task: asyncio.Task[None] | None = None
         self.problem: str | None = None
         """Why reading is stuck, or None."""
@@ -47,34 +48,34 @@ class Bodies:
     def get(self, key: Key) -> StoredEntry | None:
         """Return the entry if it is cached. Otherwise start reading it, unless a read is
         running."""
-        entry = self._kept.get(key) or self._log.cached(*key)
+        entry = self._entries.get(key) or self._log.cached(*key)
         if entry is None and self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._read(key))
         return entry
 
-    def keep(self, entry: StoredEntry) -> None:
+    def put(self, entry: StoredEntry) -> None:
         """Cache an entry that will be needed."""
         key = (entry.ledger_id, entry.entry_id)
-        if key in self._kept:
+        if key in self._entries:
             return
-        self._kept[key] = entry
-        self._kept_bytes += len(entry.body)
-        while self._kept_bytes > self._limits.read_ahead_bytes and len(self._kept) > 1:
-            _, oldest = self._kept.popitem(last=False)
-            self._kept_bytes -= len(oldest.body)
+        self._entries[key] = entry
+        self._size_bytes += len(entry.body)
+        while self._size_bytes > self._limits.read_ahead_bytes and len(self._entries) > 1:
+            _, oldest = self._entries.popitem(last=False)
+            self._size_bytes -= len(oldest.body)
 
     def drop(self, key: Key) -> None:
-        entry = self._kept.pop(key, None)
+        entry = self._entries.pop(key, None)
         if entry is not None:
-            self._kept_bytes -= len(entry.body)
+            self._size_bytes -= len(entry.body)
 
     def close(self) -> None:
         """Stop reading, and empty the cache."""
         if self._task is not None:
             self._task.cancel()
             self._task = None
-        self._kept.clear()
-        self._kept_bytes = 0
+        self._entries.clear()
+        self._size_bytes = 0
         self.problem = None
 
     async def _read(self, key: Key) -> None:
@@ -97,8 +98,8 @@ class Bodies:
         self.problem = None
         for entry in reversed(found):  # so that the requested entry is evicted last
             if (entry.ledger_id, entry.entry_id) in self._waiting:
-                self.keep(entry)
+                self.put(entry)
         if found and (found[0].ledger_id, found[0].entry_id) != key and key in self._waiting:
             # Trimmed meanwhile, which happens to acknowledged or non-durable entries only.
-            self._gone(key)
+            self._on_trimmed(key)
         self._wake()

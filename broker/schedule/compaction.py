@@ -22,7 +22,7 @@ from broker.log.run_store import RunSink, RunStore
 from broker.schedule.core import NOTHING, ScheduleCore
 from broker.schedule.memtable import Memtable
 from broker.schedule.runs import scan
-from broker.schedule.runs.blocks import Fate, Name
+from broker.schedule.runs.blocks import Name, Status
 from broker.schedule.runs.builder import RunBuilder
 from broker.schedule.runs.reader import RunReader
 from broker.schedule.runs.run import Run
@@ -47,7 +47,7 @@ class Frozen:
     covered: Covered
 
 
-class Upkeep:
+class Compactor:
     """Compacts one topic's schedule. `freeze` freezes the memtable and returns the last record it
     covers, `fired` returns the last mark that is durable in the log, and `oldest_ledger` the
     schedule's oldest ledger."""
@@ -96,45 +96,45 @@ class Upkeep:
     def is_flushing(self) -> bool:
         return self._flushing is not None
 
-    async def tidy(self) -> None:
+    async def compact(self) -> None:
         """Delete spent runs, and start a merge if it is worthwhile. Raises LedgerFenced."""
-        while spent := self._spent():
-            self._core.replace_runs(spent, None)
-            await self._store.drop(spent)
-        self._core.pass_tombstones(self._fired())
+        while deletable := self._deletable():
+            self._core.replace_runs(deletable, None)
+            await self._store.drop(deletable)
+        self._core.drop_tombstones(self._fired())
         if self._merging is None and not self._stopped:
             chosen = self._worth_merging()
             if chosen:
                 self.merge(chosen)
 
-    def _spent(self) -> list[LedgerId]:
+    def _deletable(self) -> list[LedgerId]:
         """Runs that nobody needs any more."""
         core, fired = self._core, self._fired()
         if fired == core.logged:
-            every = self._needless(core.handed)
-            if len(every) == len(core.runs) and not core.buries_behind(fired):
+            every = self._obsolete(core.taken_up_to)
+            if len(every) == len(core.runs) and not core.has_tombstone_after(fired):
                 return every  # all their messages after `fired` have tombstones
-        return self._needless(fired)
+        return self._obsolete(fired)
 
-    def _needless(self, passed: ScheduleMark) -> list[LedgerId]:
+    def _obsolete(self, passed: ScheduleMark) -> list[LedgerId]:
         """Runs that firing has passed, except those with cancellations or moves that override
         another run or one of the schedule's ledgers."""
         oldest_ledger = self._oldest_ledger()
-        needless: list[Run] = []
+        obsolete: list[Run] = []
         kept: list[Run] = []
         for run in self._core.runs.values():
-            changed = run.foot.names.changed
+            changed = run.footer.names.changed
             is_named = not changed.is_empty and changed.last.ledger_id >= oldest_ledger
-            is_needed = run.foot.last > passed or is_named or run.ledger_id in self._merged
-            (kept if is_needed else needless).append(run)
-        while misleading := [
+            is_needed = run.footer.last > passed or is_named or run.ledger_id in self._merged
+            (kept if is_needed else obsolete).append(run)
+        while overriding := [
             run
-            for run in needless
-            if any(run.foot.names.changed.meets(other.foot.names.every) for other in kept)
+            for run in obsolete
+            if any(run.footer.names.changed.overlaps(other.footer.names.every) for other in kept)
         ]:
-            kept += misleading
-            needless = [run for run in needless if run not in misleading]
-        return [run.ledger_id for run in needless]
+            kept += overriding
+            obsolete = [run for run in obsolete if run not in overriding]
+        return [run.ledger_id for run in obsolete]
 
     def merge(self, runs: Sequence[Run]) -> asyncio.Task[None]:
         """Start merging these runs into one."""
@@ -151,21 +151,21 @@ class Upkeep:
         if len(runs) > limits.schedule_runs:
             runs.sort(key=lambda run: live[run.ledger_id])
             return runs[: limits.schedule_runs_merged]
-        buried = sum(run.tombstones.left for run in runs)
+        tombstones = sum(run.tombstones.left for run in runs)
         messages = sum(run.messages.left for run in runs)
         all_live = sum(live.values())
-        if buried * 2 > messages and all_live > limits.schedule_garbage_bytes:
+        if tombstones * 2 > messages and all_live > limits.schedule_garbage_bytes:
             return runs  # only a full merge matches every tombstone with its message
         if sum(run.size_bytes for run in runs) < 2 * all_live + limits.schedule_garbage_bytes:
             return []
-        runs.sort(key=lambda run: live[run.ledger_id] / max(run.foot.message_bytes, 1))
+        runs.sort(key=lambda run: live[run.ledger_id] / max(run.footer.message_bytes, 1))
         chosen: list[Run] = []
         size_bytes = 0
         for run in runs:
             size_bytes += live[run.ledger_id]
             if chosen and size_bytes > limits.schedule_merge_bytes:
                 break
-            if live[run.ledger_id] * 2 < run.foot.message_bytes:
+            if live[run.ledger_id] * 2 < run.footer.message_bytes:
                 chosen.append(run)
         return chosen
 
@@ -187,11 +187,11 @@ class Upkeep:
             run = None
             if frozen.changes or not table.is_empty:
                 run = await self._until_written(lambda: self.write_table(frozen))
-            self._core.thaw(run)
+            self._core.finish_flush(run)
             self._core.history.written(frozen.changes)
             self._core.history.forget(self._is_needed)
         except Exception as error:
-            self._ended("flush", error)
+            self._fail_topic("flush", error)
         finally:
             self._flushing = None
             self._changed()
@@ -201,7 +201,7 @@ class Upkeep:
         builder = RunBuilder(self._limits.schedule_blocks)
         writer = await self._store.begin()
         try:
-            for mark, due in frozen.table.kept():
+            for mark, due in frozen.table.snapshot():
                 await _put(writer, builder.add(mark, due))
             await _put(writer, builder.end_messages())
             for mark in sorted(frozen.table.tombstones):
@@ -219,20 +219,20 @@ class Upkeep:
         """Index entries for the pending messages, and those cancelled or moved since the last
         flush."""
         changed = {
-            place: Name(place, batch.least, Fate.MOVED)
+            place: Name(place, batch.lowest, Status.MOVED)
             for place, batch in frozen.table.moved.items()
             if not batch.was_withdrawn(0)
         }
         for place, mark in frozen.changes:
             changed[place] = (
-                Name(place, NOTHING, Fate.CANCELLED)
+                Name(place, NOTHING, Status.CANCELLED)
                 if mark is None
-                else Name(place, mark, Fate.MOVED)
+                else Name(place, mark, Status.MOVED)
             )
         waited = (
-            Name(batch.place_of(index), batch.mark_of(index), Fate.SCHEDULED)
+            Name(batch.place_of(index), batch.mark_of(index), Status.SCHEDULED)
             for batch in frozen.table.batches.values()
-            if batch.named is None
+            if batch.original_place is None
             for index in range(batch.count)
             if not batch.was_withdrawn(index) and batch.place_of(index) not in changed
         )
@@ -267,18 +267,18 @@ class Upkeep:
     async def _completed(
         self, writer: RunSink, builder: RunBuilder, replaced: Sequence[Run], covered: Covered | None
     ) -> Run:
-        foot, body = builder.foot()
+        footer, body = builder.footer()
         await writer.write(body)
         written = await writer.complete([run.ledger_id for run in replaced], covered)
-        return Run(written.ledger_id, written.size_bytes, foot, self._core.handed)
+        return Run(written.ledger_id, written.size_bytes, footer, self._core.taken_up_to)
 
-    def _ended(self, what: str, error: Exception) -> None:
+    def _fail_topic(self, task_name: str, error: Exception) -> None:
         """Close the topic: a memtable may be frozen, and only loading it again recovers that."""
         if isinstance(error, SessionExpired | NotOwner):
-            _log.info("a schedule's %s ends with its topic: %s", what, error)
+            _log.info("a schedule's %s ends with its topic: %s", task_name, error)
         else:
-            _log.error("a schedule's %s failed", what, exc_info=error)
-        self._failed(MagnetarError(f"the schedule's {what} failed: {error!r}"))
+            _log.error("a schedule's %s failed", task_name, exc_info=error)
+        self._failed(MagnetarError(f"the schedule's {task_name} failed: {error!r}"))
 
     # --- merging
 
@@ -287,7 +287,7 @@ class Upkeep:
             run = await self._until_written(lambda: self.write_merged(runs))
             self._core.replace_runs([one.ledger_id for one in runs], run)
         except Exception as error:
-            self._ended("merge", error)
+            self._fail_topic("merge", error)
         finally:
             self._merging = None
             self._merged.clear()
@@ -322,18 +322,20 @@ class Upkeep:
         """Index entries of pending messages, and of changes that override other runs or ledgers."""
         merged = {run.ledger_id for run in runs}
         others = [
-            run.foot.names.every for run in self._core.runs.values() if run.ledger_id not in merged
+            run.footer.names.every
+            for run in self._core.runs.values()
+            if run.ledger_id not in merged
         ]
         oldest_ledger = self._oldest_ledger()
 
-        def misleads(name: Name) -> bool:
+        def overrides(name: Name) -> bool:
             return name.place.ledger_id >= oldest_ledger or any(
                 other.holds(name.place) for other in others
             )
 
         async for name in scan.names(self._reader, runs):
-            waits = name.fate is not Fate.CANCELLED and name.mark > fired
-            if waits or (name.fate is not Fate.SCHEDULED and misleads(name)):
+            waits = name.status is not Status.CANCELLED and name.mark > fired
+            if waits or (name.status is not Status.SCHEDULED and overrides(name)):
                 yield name
 
 
@@ -346,5 +348,5 @@ async def _put(writer: RunSink, block: bytes | None) -> None:
 
 def _live_bytes(run: Run) -> int:
     """Estimated size of the run's pending messages."""
-    count = run.foot.messages.count
-    return run.foot.message_bytes * run.messages.left // count if count else 0
+    count = run.footer.messages.count
+    return run.footer.message_bytes * run.messages.left // count if count else 0
