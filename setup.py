@@ -23,13 +23,13 @@ class BuildWithServerPackages(build_py):
         if self.editable_mode:
             return
         inside = f"magnetar.{INSTALLED}"
-        rooms = find_packages(
-            include=[*SERVER_PACKAGES, *(f"{room}.*" for room in SERVER_PACKAGES)]
+        packages = find_packages(
+            include=[*SERVER_PACKAGES, *(f"{package}.*" for package in SERVER_PACKAGES)]
         )
-        self.packages = [*(self.packages or ()), *(f"{inside}.{room}" for room in rooms)]
+        self.packages = [*(self.packages or ()), *(f"{inside}.{package}" for package in packages)]
         self.package_dir = {
             **self.package_dir,
-            **{f"{inside}.{room}": room for room in SERVER_PACKAGES},
+            **{f"{inside}.{package}": package for package in SERVER_PACKAGES},
         }
 
     def run(self) -> None:

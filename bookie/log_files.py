@@ -13,7 +13,7 @@ from bookie.record import RECORD_HEADER_BYTES, FileId, Location, RecordHeader, p
 from bookie.usage import Usage
 from magnetar.errors import CorruptRecord, InvalidFrame, StorageError
 from magnetar.ids import LedgerId
-from magnetar.runtime.disk import AppendFile, Disk, HostShort
+from magnetar.runtime.disk import AppendFile, Disk, OutOfResources
 
 _LOG: Final = "log-"
 _RUN: Final = "run-"
@@ -132,7 +132,7 @@ class LogFiles:
                 raise DamagedRecord(f"{file_name(first.file_id)} is lost")
             try:
                 data = file.read_at(first.offset, end - first.offset)
-            except HostShort as error:
+            except OutOfResources as error:
                 raise CorruptRecord(f"{error}; try again") from error  # no damage
             except StorageError as error:
                 raise DamagedRecord(str(error)) from error

@@ -20,7 +20,7 @@ from bookie.record import (
     parse_record_header,
 )
 from magnetar.errors import InvalidFrame, StorageError
-from magnetar.runtime.disk import AppendFile, HostShort
+from magnetar.runtime.disk import AppendFile, OutOfResources
 
 _SEARCH_BYTES: Final = 1 << 20
 
@@ -66,7 +66,7 @@ class Damage:
 
 def scan_file(file: AppendFile, file_id: FileId, start: int = 0) -> Iterator[FoundCommit | Damage]:
     """Commits from `start`, which is 0 or the end of a commit; damaged regions as `Damage`. Raises
-    HostShort."""
+    OutOfResources."""
     size = file.size_bytes
     nonce = _nonce(file, file_id)
     offset = max(start, FILE_HEADER_BYTES)
@@ -85,11 +85,11 @@ def scan_file(file: AppendFile, file_id: FileId, start: int = 0) -> Iterator[Fou
 
 
 def _read(file: AppendFile, offset: int, length: int) -> bytes:
-    """No bytes where the disk cannot be read. Raises HostShort, which is not an error of the
+    """No bytes where the disk cannot be read. Raises OutOfResources, which is not an error of the
     disk."""
     try:
         return file.read_at(offset, length)
-    except HostShort:
+    except OutOfResources:
         raise
     except StorageError:
         return b""

@@ -166,7 +166,7 @@ class BrokerNode:
         if self._grpc.tls_address is not None:
             self._listening[GRPC_TLS] = self._grpc.tls_address
         self._forwarder = SdkForwarder(
-            (self._grpc.tls_address or self._listening[GRPC]).from_here,
+            (self._grpc.tls_address or self._listening[GRPC]).for_local_clients,
             self._clock,
             self._random,
             self.settings.forwarding,

@@ -19,7 +19,7 @@ from weakref import WeakSet
 from rocksdict import AccessType, Options, Rdict, RdictIter, ReadOptions, WriteBatch, WriteOptions
 
 from magnetar.errors import CorruptRecord, DiskFailure, StorageError
-from magnetar.runtime.disk import DiskFull, HostShort
+from magnetar.runtime.disk import DiskFull, OutOfResources
 from magnetar.runtime.file_sync import flush_drive_cache
 
 MAX_OPEN_FILES: Final = 256
@@ -45,12 +45,12 @@ class _Cursor:
 
     def __call__(self) -> RdictIter:
         if self.iterator is None:
-            raise HostShort("the database was closed during a read")
+            raise OutOfResources("the database was closed during a read")
         return self.iterator
 
 
 class RocksFolder:
-    """Errors: DiskFull and HostShort may be temporary, CorruptRecord is damage."""
+    """Errors: DiskFull and OutOfResources may be temporary, CorruptRecord is damage."""
 
     def __init__(
         self,
@@ -188,7 +188,7 @@ class RocksFolder:
 
     def _opened(self) -> Rdict:
         if self._db is None:
-            raise HostShort(f"{self._folder} is not open")
+            raise OutOfResources(f"{self._folder} is not open")
         return self._db
 
     def _told(self, what: str, error: Exception) -> StorageError:
@@ -201,7 +201,7 @@ class RocksFolder:
             return DiskFull(f"{self._folder} {what}: its disk is full")
         for sign, advice in _SHORT.items():
             if sign in text:
-                return HostShort(f"{self._folder} {what}: {sign.lower()}; {advice}")
+                return OutOfResources(f"{self._folder} {what}: {sign.lower()}; {advice}")
         self._on_damage()
         return CorruptRecord(f"{self._folder} {what}: {error}")
 

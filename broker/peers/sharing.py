@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from broker.peers.directory import PeerDirectory
-from magnetar.admin.transport import Transport, ask
+from magnetar.admin.transport import Transport, invoke
 from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotFound, Unauthorized
 from magnetar.runtime.clock import Clock
@@ -166,7 +166,7 @@ class Sharing:
                 from_cluster=own_name, to_cluster=peer, name=name, settings=_written(ours)
             )
             try:
-                reply = await ask(
+                reply = await invoke(
                     self._transport(peer), "ShareSettings", request, pb.ShareSettingsReply
                 )
                 if news := set(_read(reply.settings)).difference(ours):

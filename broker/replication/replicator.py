@@ -51,7 +51,7 @@ class Replicator:
         self.changes = CursorChanges(replica)
         self.traffic = TrafficCounter(replica.clock.monotonic_s())
         self.sender: Sender | None = None
-        self._backoff = Backoff(replica.site.random, most_s=replica.limits.retry_max_s)
+        self._backoff = Backoff(replica.site.random, max_s=replica.limits.retry_max_s)
         self._problem = ""
         self._is_healthy = False
         self._oldest_ms = 0

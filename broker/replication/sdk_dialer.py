@@ -7,7 +7,7 @@ from typing import Final
 
 from broker.peers.links import PeerLinks
 from broker.replication.link import OutboundLink, TopicShape
-from magnetar.admin.transport import ask
+from magnetar.admin.transport import invoke
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound, TopicNotFound
 from magnetar.links.connection import SERVICE
 from magnetar.wire import admin_pb2
@@ -51,7 +51,7 @@ class SdkDialer:
         request = admin_pb2.ShareSettingsRequest(
             from_cluster=self._links.own_name, to_cluster=peer, name=topic
         )
-        reply = await ask(
+        reply = await invoke(
             self._links.transport(peer), "ShareSettings", request, admin_pb2.ShareSettingsReply
         )
         return not reply.HasField("deleted_created_ms") or reply.deleted_created_ms >= created_ms

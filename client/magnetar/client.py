@@ -20,7 +20,7 @@ from magnetar.authentication import (
     from_environment,
 )
 from magnetar.batch_receive_policy import BatchReceivePolicy
-from magnetar.concurrency.closable import Closable, where_it_lives
+from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.concurrency.opening import opening
 from magnetar.concurrency.together import all_done
 from magnetar.dead_letter import REDRIVE
@@ -45,7 +45,7 @@ from magnetar.interceptors import (
     check_interceptors,
     select_interceptors,
 )
-from magnetar.links.backoff import LONGEST_MS
+from magnetar.links.backoff import MAX_BACKOFF_MS
 from magnetar.links.connection import Connections, ConnectionSettings
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.topic_watch import TopicWatches
@@ -149,8 +149,8 @@ class Client(Handling, Closable):
             raise InvalidArgument("site_switch_seconds is 0 or more")
         if keep_alive_interval_seconds < 0.05:
             raise InvalidArgument("keep_alive_interval_seconds is 0.05 or more")
-        check_range("initial_backoff_interval_ms", initial_backoff_interval_ms, 1, LONGEST_MS)
-        check_range("max_backoff_interval_ms", max_backoff_interval_ms, 1, LONGEST_MS)
+        check_range("initial_backoff_interval_ms", initial_backoff_interval_ms, 1, MAX_BACKOFF_MS)
+        check_range("max_backoff_interval_ms", max_backoff_interval_ms, 1, MAX_BACKOFF_MS)
         if isinstance(authentication, AuthenticationTLS) and not url.tls:
             raise InvalidArgument("AuthenticationTLS needs a URL that begins with magnetar+tls://")
         certificate, key = certificate_files(
@@ -168,7 +168,7 @@ class Client(Handling, Closable):
             site_switch_s=site_switch_seconds,
             site_provider=site_provider,
             first_backoff_s=min(initial_backoff_interval_ms, max_backoff_interval_ms) / 1000,
-            most_backoff_s=max_backoff_interval_ms / 1000,
+            max_backoff_s=max_backoff_interval_ms / 1000,
             listener_name=listener_name and parse_listener_name(listener_name),
         )
         self._clock = clock or SystemClock()
@@ -510,7 +510,7 @@ class Client(Handling, Closable):
         """The topic's number of partitions; 0 if it is not partitioned."""
         return await self._partitions(self._topic(topic))
 
-    @where_it_lives
+    @in_own_loop
     async def close(self) -> None:
         """Stop all handlers, then close all producers, consumers, readers and connections. Raises
         what a producer's `close` raises, also of one that has ended. Closing twice is fine.

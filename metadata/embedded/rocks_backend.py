@@ -15,7 +15,7 @@ from typing import Final
 from rocksdict import WriteBatch
 
 from magnetar.errors import CorruptRecord, NotSupported
-from magnetar.runtime.disk import DiskFull, HostShort
+from magnetar.runtime.disk import DiskFull, OutOfResources
 from metadata.embedded.store import Batch, StoredState
 from metadata.rocks import RocksFolder
 from metadata.tree import Node
@@ -71,7 +71,7 @@ class RocksBackend:
         writes.put(b"f", bytes([FORMAT]))
         try:
             self._files.write_durably(writes)
-        except (DiskFull, HostShort):
+        except (DiskFull, OutOfResources):
             # The library refuses writes after an error. All earlier batches were synced, and one
             # that was written in part or completely may be written again.
             self._files.reopen()

@@ -27,7 +27,7 @@ from magnetar.errors import (
     SessionExpired,
 )
 from magnetar.runtime.clock import Clock, SystemClock
-from magnetar.runtime.disk import DiskFull, HostShort
+from magnetar.runtime.disk import DiskFull, OutOfResources
 from metadata.callbacks import Callbacks, Watches
 from metadata.store import Cancel, Guard, Record, SessionState, check_path
 from metadata.tree import NO_SESSION, Changes, Node, Tree
@@ -66,7 +66,7 @@ class Backend(Protocol):
     def load(self) -> StoredState: ...
 
     async def write(self, batch: Batch) -> None:
-        """Make the writes durable together. Raises DiskFull or HostShort when it may be tried
+        """Make the writes durable together. Raises DiskFull or OutOfResources when it may be tried
         again, and other errors when the contents of the disk are unknown."""
 
     async def close(self) -> None: ...
@@ -272,7 +272,7 @@ class EmbeddedStore:
             try:
                 await backend.write(batch)
                 break
-            except (DiskFull, HostShort) as error:
+            except (DiskFull, OutOfResources) as error:
                 if self._closing:
                     raise
                 if not self.problem:

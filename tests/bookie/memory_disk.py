@@ -7,7 +7,7 @@ import random
 from collections.abc import Sequence
 
 from magnetar.errors import CorruptRecord, DiskFailure
-from magnetar.runtime.disk import DiskFull, HostShort
+from magnetar.runtime.disk import DiskFull, OutOfResources
 from magnetar.runtime.network import Buffer
 
 SECTOR_BYTES = 512
@@ -48,7 +48,7 @@ class MemoryFile:
 
     def read_at(self, offset: int, length: int) -> bytes:
         if self._disk.short:
-            raise HostShort("too many open files")
+            raise OutOfResources("too many open files")
         if self._disk.unreadable:
             raise CorruptRecord("the device does not answer")
         return bytes(self.content[offset : offset + length])

@@ -16,7 +16,7 @@ from bookie.replay import Replay, ReplayOutcome
 from ledger.wire import Status
 from magnetar.errors import StorageError
 from magnetar.ids import EntryId, LedgerId
-from magnetar.runtime.disk import HostShort
+from magnetar.runtime.disk import OutOfResources
 from tests.bookie.harness import LEDGER, LIMITS, Harness, harness, request
 from tests.bookie.memory_disk import MemoryDisk
 from tests.sim.memory_index import MemoryIndex
@@ -417,7 +417,7 @@ async def test_a_start_that_lacks_descriptors_cuts_nothing_off() -> None:
         def run_short(disk: MemoryDisk) -> None:
             disk.short = True
 
-        with pytest.raises(HostShort):
+        with pytest.raises(OutOfResources):
             await it.crash(kept_batches=0, damage=run_short)
         await it.crash()
 

@@ -19,7 +19,7 @@ from bookie.rocks_index import RocksIndex
 from ledger.wire import Status
 from magnetar.errors import CorruptRecord, DiskFailure
 from magnetar.ids import EntryId, LedgerId
-from magnetar.runtime.disk import HostShort
+from magnetar.runtime.disk import OutOfResources
 from magnetar.runtime.file_disk import FileDisk
 from tests.bookie.harness import LIMITS, Harness, request
 from tests.sim.memory_index import MemoryIndex
@@ -180,7 +180,7 @@ def test_damage_is_told_from_what_passes(tmp_path: Path) -> None:
     with pytest.raises(DiskFailure, match="in use by another process"):
         RocksIndex(folder)
     index.close()
-    with _descriptors_left(6), pytest.raises(HostShort, match="ulimit"):
+    with _descriptors_left(6), pytest.raises(OutOfResources, match="ulimit"):
         RocksIndex(folder)
     index = RocksIndex(folder)
     assert index.position() == LogPosition(FileId(2), 9), "it was not taken for damaged"
@@ -196,8 +196,8 @@ async def test_a_file_that_cannot_be_opened_again_is_not_damaged(tmp_path: Path)
     disk = FileDisk(tmp_path)
     file = await disk.create("log-1")
     await file.append_and_sync([b"content"])
-    file.rest()
-    with _descriptors_left(0), pytest.raises(HostShort):
+    file.release_descriptor()
+    with _descriptors_left(0), pytest.raises(OutOfResources):
         file.read_at(0, 7)
     assert file.read_at(0, 7) == b"content"
     file.close()
@@ -232,7 +232,7 @@ async def test_an_index_that_could_not_be_flushed_takes_writes_again(tmp_path: P
     await it.storage.start()
     await it.fill(50)
     await it.indexed()
-    with _descriptors_left(0), pytest.raises(HostShort):
+    with _descriptors_left(0), pytest.raises(OutOfResources):
         it.index.flush()
     await it.add(request(50))
     await it.indexed()

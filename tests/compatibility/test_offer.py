@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from magnetar.cli.parsing.words import spelt_here
+from magnetar.cli.parsing.words import canonical_spelling
 from tests.compatibility.offer import commands, python_names
 
 MADE_BY_THE_SDK = (
@@ -176,7 +176,7 @@ def test_modules_of_the_sdk(name: str):
 def as_parsed(flag: str) -> str:
     """As the command line takes it, which knows earlier names."""
     dashes = "--" if flag.startswith("--") else "-"
-    return dashes + spelt_here(flag.removeprefix(dashes))
+    return dashes + canonical_spelling(flag.removeprefix(dashes))
 
 
 def test_commands_and_options(release: Path):

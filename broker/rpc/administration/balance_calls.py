@@ -11,7 +11,7 @@ from broker.balance.peer import Peer
 from broker.rpc.administration.peers import Peers
 from broker.settings import BrokerLimits
 from magnetar.admin.codec import fill, read
-from magnetar.admin.transport import Reply, ask
+from magnetar.admin.transport import Reply, invoke
 from magnetar.admin.values import BrokerLoad
 from magnetar.errors import NotOwner, OperationTimeout
 from magnetar.wire import admin_pb2 as pb
@@ -76,7 +76,7 @@ class GrpcPeer:
         timeout_s = self._limits.call_timeout_s + extra_s
         try:
             async with asyncio.timeout(timeout_s):
-                return await ask(self._transport, method, request, kind)
+                return await invoke(self._transport, method, request, kind)
         except TimeoutError:
             raise OperationTimeout(
                 f"{self._id} did not answer {method} within {timeout_s:g} s (setting"

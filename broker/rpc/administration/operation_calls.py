@@ -9,7 +9,7 @@ from broker.administration.operation_values import (
 )
 from broker.administration.requests import AdministrationApi
 from broker.api import InitialPosition, Joining, SubscriptionKind
-from magnetar.admin.transport import Transport, ask
+from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import NotSupported
 from magnetar.wire import admin_pb2 as pb
 from metadata.operations import OperationKind
@@ -73,7 +73,7 @@ class RemoteOperations:
             joining=proposal.joining,
             settings=None if proposal.settings is None else _settings_message(proposal.settings),
         )
-        reply = await ask(self._transport, "PrepareOperation", request, pb.PrepareOperationReply)
+        reply = await invoke(self._transport, "PrepareOperation", request, pb.PrepareOperationReply)
         subscriptions = tuple(
             PartitionSubscription(
                 one.name,
@@ -91,7 +91,7 @@ class RemoteOperations:
 
     async def apply(self, topic: str, key: str, operation_id: str) -> int:
         request = pb.ApplyOperationRequest(topic=topic, key=key, operation_id=operation_id)
-        return (await ask(self._transport, "ApplyOperation", request, pb.CountReply)).count
+        return (await invoke(self._transport, "ApplyOperation", request, pb.CountReply)).count
 
 
 def _settings_message(settings: SubscriptionSettings) -> pb.SubscriptionSettings:

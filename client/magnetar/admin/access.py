@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from magnetar.admin.codec import read
-from magnetar.admin.transport import Transport, ask
+from magnetar.admin.transport import Transport, invoke
 from magnetar.admin.values import Refusal, RevokedToken
 from magnetar.wire import admin_pb2 as pb
 
@@ -18,15 +18,15 @@ class Access:
         """Refuse the token with this `magnetar.identity.token_id`, and end its streams within 2 s.
         The cluster may forget it after `expires_ms`, the token's own end; 0 is never."""
         request = pb.RevokeTokenRequest(token_id=token_id, expires_ms=expires_ms)
-        await ask(self._transport, "RevokeToken", request, pb.DoneReply)
+        await invoke(self._transport, "RevokeToken", request, pb.DoneReply)
 
     async def restore_token(self, token_id: str) -> None:
         """Undo `revoke_token`."""
         request = pb.RestoreTokenRequest(token_id=token_id)
-        await ask(self._transport, "RestoreToken", request, pb.DoneReply)
+        await invoke(self._transport, "RestoreToken", request, pb.DoneReply)
 
     async def revoked_tokens(self) -> tuple[RevokedToken, ...]:
-        reply = await ask(
+        reply = await invoke(
             self._transport,
             "ListRevokedTokens",
             pb.ListRevokedTokensRequest(),
@@ -37,7 +37,7 @@ class Access:
     async def refusals(self) -> tuple[Refusal, ...]:
         """What the running brokers refused, or with `--access-control log` would have refused:
         the latest 1,000 cases, newest first."""
-        reply = await ask(
+        reply = await invoke(
             self._transport, "ListRefusals", pb.ListRefusalsRequest(), pb.RefusalsReply
         )
         return tuple(read(Refusal, one) for one in reply.refusals)

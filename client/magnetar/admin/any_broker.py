@@ -29,12 +29,14 @@ class AnyBroker:
         """See `Transport.call`; gives up at the client's operation timeout."""
         attempts = self._connections.attempts_for()
         while True:
-            answer = await self._round(method, request.SerializeToString(), attempts)
-            if isinstance(answer, bytes):
-                return answer
-            await attempts.failed(answer)
+            response = await self._try_each_broker(method, request.SerializeToString(), attempts)
+            if isinstance(response, bytes):
+                return response
+            await attempts.failed(response)
 
-    async def _round(self, method: str, frame: bytes, attempts: Attempts) -> bytes | MagnetarError:
+    async def _try_each_broker(
+        self, method: str, frame: bytes, attempts: Attempts
+    ) -> bytes | MagnetarError:
         """Ask every broker once: the answer, or why another round may have one."""
         failure: MagnetarError = ConnectionFailed("no broker in the service URL")
         addresses = (
@@ -44,14 +46,14 @@ class AnyBroker:
         )
         for offset in range(len(addresses)):
             seed = (self._next_seed + offset) % len(addresses)
-            answer = await self._ask(addresses[seed], method, frame, attempts)
-            if isinstance(answer, bytes):
+            response = await self._try_broker(addresses[seed], method, frame, attempts)
+            if isinstance(response, bytes):
                 self._next_seed = seed
-                return answer
-            failure = answer
+                return response
+            failure = response
         return failure
 
-    async def _ask(
+    async def _try_broker(
         self, address: str, method: str, frame: bytes, attempts: Attempts
     ) -> bytes | MagnetarError:
         connections = self._connections
@@ -60,7 +62,7 @@ class AnyBroker:
         except (LinkLost, OperationTimeout) as error:
             return error
         try:
-            answer = await connections.call_on(
+            response = await connections.call_on(
                 channel,
                 address,
                 f"/{SERVICE}/{method}",
@@ -76,8 +78,8 @@ class AnyBroker:
                 f"whether {method} was done is unknown, look before trying again: {error}"
             ) from error
         # Every reply has its error in the first field.
-        told = pb.DoneReply.FromString(answer).error
-        again = told.code == broker_pb2.NOT_OWNER or (
-            told.code == broker_pb2.UNAVAILABLE and method in REPEATABLE
+        reported = pb.DoneReply.FromString(response).error
+        again = reported.code == broker_pb2.NOT_OWNER or (
+            reported.code == broker_pb2.UNAVAILABLE and method in REPEATABLE
         )
-        return to_exception(told) if again else answer
+        return to_exception(reported) if again else response

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from magnetar.admin.codec import read
-from magnetar.admin.transport import Transport, ask
+from magnetar.admin.transport import Transport, invoke
 from magnetar.admin.values import UnclaimedLedger
 from magnetar.wire import admin_pb2 as pb
 
@@ -19,16 +19,16 @@ class Ledgers:
     async def unclaimed(self) -> tuple[UnclaimedLedger, ...]:
         """Those that bookies found and keep, by id."""
         request = pb.ListUnclaimedRequest()
-        reply = await ask(self._transport, "ListUnclaimed", request, pb.ListUnclaimedReply)
+        reply = await invoke(self._transport, "ListUnclaimed", request, pb.ListUnclaimedReply)
         return tuple(read(UnclaimedLedger, one) for one in reply.ledgers)
 
     async def adopt(self, ledger_ids: Iterable[int], topic: str) -> int:
         """Make a topic of them; answers how many messages it has. Raises ResourceExists when there
         is such a topic, ResourceNotFound, InvalidArgument when they are not of one topic."""
         request = pb.AdoptLedgersRequest(ledger_ids=ledger_ids, topic=topic)
-        return (await ask(self._transport, "AdoptLedgers", request, pb.CountReply)).count
+        return (await invoke(self._transport, "AdoptLedgers", request, pb.CountReply)).count
 
     async def drop(self, ledger_ids: Iterable[int]) -> int:
         """Give them up: bookies delete them. Answers how many. Raises ResourceNotFound."""
         request = pb.DropLedgersRequest(ledger_ids=ledger_ids)
-        return (await ask(self._transport, "DropLedgers", request, pb.CountReply)).count
+        return (await invoke(self._transport, "DropLedgers", request, pb.CountReply)).count

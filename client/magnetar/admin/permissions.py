@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from magnetar.admin.codec import read
 from magnetar.admin.topics import full
-from magnetar.admin.transport import Transport, ask
+from magnetar.admin.transport import Transport, invoke
 from magnetar.admin.values import Permission
 from magnetar.wire import admin_pb2 as pb
 
@@ -30,7 +30,7 @@ class Permissions:
         """Let a role do this there, in the place of what it might before: `admin` with a tenant,
         `produce` and `consume` with the others. Answers all permissions of the tenant or namespace.
         Raises ResourceNotFound."""
-        return await self._ask(
+        return await self._call(
             "GrantPermission",
             pb.GrantPermissionRequest(
                 tenant=tenant,
@@ -47,7 +47,7 @@ class Permissions:
     ) -> tuple[Permission, ...]:
         """Take back what the role was granted there; clients that use it are cut off within 2 s.
         Raises ResourceNotFound."""
-        return await self._ask(
+        return await self._call(
             "RevokePermission",
             pb.RevokePermissionRequest(
                 tenant=tenant, namespace=namespace, topic=topic and full(topic), role=role
@@ -57,14 +57,14 @@ class Permissions:
     async def list(self, *, tenant: str = "", namespace: str = "") -> tuple[Permission, ...]:
         """Those of a namespace, with its topics, or the administrators of a tenant. Raises
         ResourceNotFound."""
-        return await self._ask(
+        return await self._call(
             "ListPermissions", pb.ListPermissionsRequest(tenant=tenant, namespace=namespace)
         )
 
-    async def _ask(
+    async def _call(
         self,
         method: str,
         request: pb.GrantPermissionRequest | pb.RevokePermissionRequest | pb.ListPermissionsRequest,
     ) -> tuple[Permission, ...]:
-        reply = await ask(self._transport, method, request, pb.PermissionsReply)
+        reply = await invoke(self._transport, method, request, pb.PermissionsReply)
         return tuple(read(Permission, one) for one in reply.permissions)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from magnetar.admin.codec import id_message, read
 from magnetar.admin.schedule_values import ScheduleOutcome, SchedulePage
 from magnetar.admin.topics import MAX_INT64, count, full
-from magnetar.admin.transport import Transport, ask
+from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import InvalidArgument
 from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
@@ -36,13 +36,13 @@ class Schedule:
         )
         return read(
             SchedulePage,
-            await ask(self._transport, "ListScheduled", request, pb.ListScheduledReply),
+            await invoke(self._transport, "ListScheduled", request, pb.ListScheduledReply),
         )
 
     async def count(self, topic: str) -> int:
         """How many messages wait."""
         request = pb.TopicRequest(topic=full(topic))
-        return (await ask(self._transport, "CountScheduled", request, pb.CountReply)).count
+        return (await invoke(self._transport, "CountScheduled", request, pb.CountReply)).count
 
     async def cancel(self, topic: str, scheduled_id: ScheduledId) -> ScheduleOutcome:
         """Do not deliver it. CANCELLED, DELIVERED (too late) or UNKNOWN."""
@@ -50,7 +50,7 @@ class Schedule:
             topic=full(topic), scheduled_id=id_message(_checked(scheduled_id))
         )
         return _outcome(
-            await ask(self._transport, "CancelScheduled", request, pb.ScheduleOutcomeReply)
+            await invoke(self._transport, "CancelScheduled", request, pb.ScheduleOutcomeReply)
         )
 
     async def move(
@@ -71,7 +71,7 @@ class Schedule:
             deliver_after_ms=count(deliver_after_ms, "deliver_after_ms", MAX_INT64),
         )
         return _outcome(
-            await ask(self._transport, "MoveScheduled", request, pb.ScheduleOutcomeReply)
+            await invoke(self._transport, "MoveScheduled", request, pb.ScheduleOutcomeReply)
         )
 
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from magnetar.admin.codec import id_message, id_of, read, where_message
 from magnetar.admin.topic_values import PeekedMessages, StoredMessage, SubscriptionStats, Where
 from magnetar.admin.topics import MAX_UINT64, count, full
-from magnetar.admin.transport import Transport, ask
+from magnetar.admin.transport import Transport, invoke
 from magnetar.enums import InitialPosition
 from magnetar.errors import NotSupported
 from magnetar.message_id import MessageId
@@ -31,12 +31,12 @@ class Subscriptions:
         request = pb.CreateSubscriptionRequest(
             topic=full(topic), subscription=subscription, start=where_message(start)
         )
-        await ask(self._transport, "CreateSubscription", request, pb.DoneReply)
+        await invoke(self._transport, "CreateSubscription", request, pb.DoneReply)
 
     async def list(self, topic: str) -> tuple[str, ...]:
         """Names of the durable ones and of those in use, sorted."""
         request = pb.TopicRequest(topic=full(topic))
-        reply = await ask(self._transport, "ListSubscriptions", request, pb.NamesReply)
+        reply = await invoke(self._transport, "ListSubscriptions", request, pb.NamesReply)
         return tuple(reply.names)
 
     async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
@@ -44,7 +44,9 @@ class Subscriptions:
         request = pb.SubscriptionRequest(
             topic=full(topic), subscription=subscription, member=member
         )
-        reply = await ask(self._transport, "SubscriptionStats", request, pb.SubscriptionStatsReply)
+        reply = await invoke(
+            self._transport, "SubscriptionStats", request, pb.SubscriptionStatsReply
+        )
         return read(SubscriptionStats, reply.stats)
 
     async def delete(
@@ -55,7 +57,7 @@ class Subscriptions:
         request = pb.DeleteSubscriptionRequest(
             topic=full(topic), subscription=subscription, force=force, member=member
         )
-        await ask(self._transport, "DeleteSubscription", request, pb.DoneReply)
+        await invoke(self._transport, "DeleteSubscription", request, pb.DoneReply)
 
     async def seek(self, topic: str, subscription: str, where: Where, *, member: str = "") -> None:
         """Go on from a message (which comes again), an end, or a time; connected consumers stay
@@ -63,7 +65,7 @@ class Subscriptions:
         request = pb.SeekSubscriptionRequest(
             topic=full(topic), subscription=subscription, where=where_message(where), member=member
         )
-        await ask(self._transport, "SeekSubscription", request, pb.DoneReply)
+        await invoke(self._transport, "SeekSubscription", request, pb.DoneReply)
 
     async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
         """Acknowledge the next so many messages without consuming them, of each partition;
@@ -74,19 +76,19 @@ class Subscriptions:
             messages=count(messages, "messages", MAX_UINT64),
             member=member,
         )
-        return (await ask(self._transport, "SkipMessages", request, pb.CountReply)).count
+        return (await invoke(self._transport, "SkipMessages", request, pb.CountReply)).count
 
     async def replicate(self, topic: str, subscription: str) -> None:
         """Share its acknowledgements with the topic's other clusters from now on."""
         request = pb.SubscriptionRequest(topic=full(topic), subscription=subscription)
-        await ask(self._transport, "ReplicateSubscription", request, pb.DoneReply)
+        await invoke(self._transport, "ReplicateSubscription", request, pb.DoneReply)
 
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
         """Acknowledge everything there is now without consuming it; answers how many."""
         request = pb.SubscriptionRequest(
             topic=full(topic), subscription=subscription, member=member
         )
-        return (await ask(self._transport, "ClearBacklog", request, pb.CountReply)).count
+        return (await invoke(self._transport, "ClearBacklog", request, pb.CountReply)).count
 
     async def expire(
         self, topic: str, subscription: str, older_than_ms: int, *, member: str = ""
@@ -99,7 +101,7 @@ class Subscriptions:
             older_than_ms=count(older_than_ms, "older_than_ms", MAX_UINT64),
             member=member,
         )
-        return (await ask(self._transport, "ExpireMessages", request, pb.CountReply)).count
+        return (await invoke(self._transport, "ExpireMessages", request, pb.CountReply)).count
 
     async def peek(
         self,
@@ -125,7 +127,7 @@ class Subscriptions:
             member=member,
             after=map(id_message, after),
         )
-        reply = await ask(self._transport, "PeekMessages", request, pb.PeekMessagesReply)
+        reply = await invoke(self._transport, "PeekMessages", request, pb.PeekMessagesReply)
         found = PeekedMessages(
             (read(StoredMessage, one) for one in reply.messages), map(id_of, reply.stopped_at)
         )

@@ -21,7 +21,7 @@ from magnetar.admin.tenants import Tenants as AsyncTenants
 from magnetar.admin.topics import Topics as AsyncTopics
 
 Group = TypeVar("Group")
-Given = ParamSpec("Given")
+Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 """Runs in the loop's thread and waits."""
@@ -34,10 +34,12 @@ class _Blocking(Generic[Group]):
 
 
 def _blocking(
-    method: Callable[Concatenate[Any, Given], Coroutine[Any, Any, Result]],
-) -> Callable[Concatenate[_Blocking[Any], Given], Result]:
-    def call(self: _Blocking[Any], /, *given: Given.args, **named: Given.kwargs) -> Result:
-        result: Result = self._run(method(self._group, *given, **named))
+    method: Callable[Concatenate[Any, Parameters], Coroutine[Any, Any, Result]],
+) -> Callable[Concatenate[_Blocking[Any], Parameters], Result]:
+    def call(
+        self: _Blocking[Any], /, *args: Parameters.args, **kwargs: Parameters.kwargs
+    ) -> Result:
+        result: Result = self._run(method(self._group, *args, **kwargs))
         return result
 
     call.__name__, call.__doc__ = method.__name__, method.__doc__

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from magnetar.admin.codec import policy_message, policy_of, read
 from magnetar.admin.topics import full
-from magnetar.admin.transport import Transport, ask
+from magnetar.admin.transport import Transport, invoke
 from magnetar.admin.values import EffectivePolicy, NamespaceInfo, PolicyValue, TenantInfo
 from magnetar.wire import admin_pb2 as pb
 
@@ -33,25 +33,25 @@ class Tenants:
             allowed_clusters=allowed_clusters,
             properties=properties or {},
         )
-        reply = await ask(self._transport, "CreateTenant", request, pb.TenantReply)
+        reply = await invoke(self._transport, "CreateTenant", request, pb.TenantReply)
         return read(TenantInfo, reply.tenant)
 
     async def list(self) -> tuple[str, ...]:
         """All names, sorted."""
         request = pb.ListTenantsRequest()
-        return tuple((await ask(self._transport, "ListTenants", request, pb.NamesReply)).names)
+        return tuple((await invoke(self._transport, "ListTenants", request, pb.NamesReply)).names)
 
     async def get(self, tenant: str) -> TenantInfo:
         """One tenant. Raises ResourceNotFound."""
         request = pb.GetTenantRequest(tenant=tenant)
-        reply = await ask(self._transport, "GetTenant", request, pb.TenantReply)
+        reply = await invoke(self._transport, "GetTenant", request, pb.TenantReply)
         return read(TenantInfo, reply.tenant)
 
     async def delete(self, tenant: str) -> None:
         """Delete an empty tenant. Raises ResourceInUse while it has namespaces,
         ResourceNotFound."""
         request = pb.DeleteTenantRequest(tenant=tenant)
-        await ask(self._transport, "DeleteTenant", request, pb.DoneReply)
+        await invoke(self._transport, "DeleteTenant", request, pb.DoneReply)
 
 
 class Namespaces:
@@ -68,25 +68,27 @@ class Namespaces:
         request = pb.CreateNamespaceRequest(namespace=namespace)
         for name, value in (policies or {}).items():
             request.policies[name].CopyFrom(policy_message(value))
-        reply = await ask(self._transport, "CreateNamespace", request, pb.NamespaceReply)
+        reply = await invoke(self._transport, "CreateNamespace", request, pb.NamespaceReply)
         return read(NamespaceInfo, reply.namespace)
 
     async def list(self, tenant: str) -> tuple[str, ...]:
         """All of a tenant as tenant/namespace, sorted. Raises ResourceNotFound."""
         request = pb.ListNamespacesRequest(tenant=tenant)
-        return tuple((await ask(self._transport, "ListNamespaces", request, pb.NamesReply)).names)
+        return tuple(
+            (await invoke(self._transport, "ListNamespaces", request, pb.NamesReply)).names
+        )
 
     async def get(self, namespace: str) -> NamespaceInfo:
         """One namespace. Raises ResourceNotFound."""
         request = pb.GetNamespaceRequest(namespace=namespace)
-        reply = await ask(self._transport, "GetNamespace", request, pb.NamespaceReply)
+        reply = await invoke(self._transport, "GetNamespace", request, pb.NamespaceReply)
         return read(NamespaceInfo, reply.namespace)
 
     async def delete(self, namespace: str) -> None:
         """Delete an empty namespace, with the policies of its topics. Raises ResourceInUse while
         it has topics, ResourceNotFound."""
         request = pb.DeleteNamespaceRequest(namespace=namespace)
-        await ask(self._transport, "DeleteNamespace", request, pb.DoneReply)
+        await invoke(self._transport, "DeleteNamespace", request, pb.DoneReply)
 
 
 class Policies:
@@ -106,13 +108,13 @@ class Policies:
             change = request.changes.add(name=name)
             if value is not None:
                 change.value.CopyFrom(policy_message(value))
-        reply = await ask(self._transport, "SetPolicies", request, pb.PoliciesReply)
+        reply = await invoke(self._transport, "SetPolicies", request, pb.PoliciesReply)
         return {name: policy_of(value) for name, value in reply.policies.items()}
 
     async def get(self, *, namespace: str = "", topic: str = "") -> dict[str, PolicyValue]:
         """What is set at that level, nothing inherited. Raises ResourceNotFound."""
         request = pb.GetPoliciesRequest(namespace=namespace, topic=topic and full(topic))
-        reply = await ask(self._transport, "GetPolicies", request, pb.PoliciesReply)
+        reply = await invoke(self._transport, "GetPolicies", request, pb.PoliciesReply)
         return {name: policy_of(value) for name, value in reply.policies.items()}
 
     async def effective(
@@ -120,5 +122,7 @@ class Policies:
     ) -> tuple[EffectivePolicy, ...]:
         """Every policy as it holds there, with the level it comes from."""
         request = pb.GetPoliciesRequest(namespace=namespace, topic=topic and full(topic))
-        reply = await ask(self._transport, "EffectivePolicies", request, pb.EffectivePoliciesReply)
+        reply = await invoke(
+            self._transport, "EffectivePolicies", request, pb.EffectivePoliciesReply
+        )
         return tuple(read(EffectivePolicy, one) for one in reply.policies)

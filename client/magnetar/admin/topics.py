@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from magnetar.admin.codec import id_of, read
 from magnetar.admin.topic_values import SpaceReport, TopicInfo, TopicPage, TopicStats
-from magnetar.admin.transport import Transport, ask
+from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import InvalidArgument
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
@@ -45,14 +45,14 @@ class Topics:
             partitions=count(partitions, "partitions"),
             properties=properties or {},
         )
-        reply = await ask(self._transport, "CreateTopic", request, pb.TopicInfoReply)
+        reply = await invoke(self._transport, "CreateTopic", request, pb.TopicInfoReply)
         return read(TopicInfo, reply.topic)
 
     async def grow(self, topic: str, partitions: int) -> TopicInfo:
         """Give a partitioned topic more partitions. Raises InvalidArgument for fewer than it has,
         and for a topic without any; TopicNotFound."""
         request = pb.GrowTopicRequest(topic=full(topic), partitions=count(partitions, "partitions"))
-        reply = await ask(self._transport, "GrowTopic", request, pb.TopicInfoReply)
+        reply = await invoke(self._transport, "GrowTopic", request, pb.TopicInfoReply)
         return read(TopicInfo, reply.topic)
 
     async def list(
@@ -68,40 +68,42 @@ class Topics:
             namespace=namespace, pattern=pattern, page_size=count(page_size, "page_size"), page=page
         )
         return read(
-            TopicPage, await ask(self._transport, "ListTopics", request, pb.ListTopicsReply)
+            TopicPage, await invoke(self._transport, "ListTopics", request, pb.ListTopicsReply)
         )
 
     async def get(self, topic: str) -> TopicInfo:
         """As the metadata has it, without loading it. Raises TopicNotFound."""
         request = pb.TopicRequest(topic=full(topic))
-        reply = await ask(self._transport, "GetTopic", request, pb.TopicInfoReply)
+        reply = await invoke(self._transport, "GetTopic", request, pb.TopicInfoReply)
         return read(TopicInfo, reply.topic)
 
     async def stats(self, topic: str) -> TopicStats:
         """What goes on in a topic; of a partitioned one the sums and each partition. Raises
         TopicNotFound."""
         request = pb.TopicRequest(topic=full(topic))
-        reply = await ask(self._transport, "TopicStats", request, pb.TopicStatsReply)
+        reply = await invoke(self._transport, "TopicStats", request, pb.TopicStatsReply)
         return read(TopicStats, reply.stats)
 
     async def terminate(self, topic: str) -> tuple[MessageId, ...]:
         """Take no more messages, for ever; consumers read on to the end. Answers with the last
         message of the topic, or of each partition; none of empty ones. Raises TopicNotFound."""
         request = pb.TopicRequest(topic=full(topic))
-        reply = await ask(self._transport, "TerminateTopic", request, pb.MessageIdsReply)
+        reply = await invoke(self._transport, "TerminateTopic", request, pb.MessageIdsReply)
         return tuple(id_of(one) for one in reply.message_ids)
 
     async def truncate(self, topic: str) -> int:
         """Delete all messages there are now, consumed or not; answers how many. Subscriptions
         stay. Raises TopicNotFound."""
         request = pb.TopicRequest(topic=full(topic))
-        return (await ask(self._transport, "TruncateTopic", request, pb.CountReply)).count
+        return (await invoke(self._transport, "TruncateTopic", request, pb.CountReply)).count
 
     async def unload(self, topic: str) -> None:
         """Have the owner close the topic, all partitions. Clients connect again by themselves, and
         the topic is loaded anew. Raises TopicNotFound, NotSupported for one that is only in memory.
         """
-        await ask(self._transport, "UnloadTopic", pb.TopicRequest(topic=full(topic)), pb.DoneReply)
+        await invoke(
+            self._transport, "UnloadTopic", pb.TopicRequest(topic=full(topic)), pb.DoneReply
+        )
 
     async def delete(self, topic: str, force: bool = False) -> None:
         """Delete a topic with its messages, policies and grants, all partitions together.
@@ -111,11 +113,11 @@ class Topics:
         deletion that failed on its way goes on when it is asked for again.
         """
         request = pb.DeleteTopicRequest(topic=full(topic), force=force)
-        await ask(self._transport, "DeleteTopic", request, pb.DoneReply)
+        await invoke(self._transport, "DeleteTopic", request, pb.DoneReply)
 
     async def why_space(self, topic: str) -> SpaceReport:
         """Which ledgers the topic has, and what keeps each from being deleted. Raises
         TopicNotFound."""
         request = pb.TopicRequest(topic=full(topic))
-        reply = await ask(self._transport, "WhySpace", request, pb.WhySpaceReply)
+        reply = await invoke(self._transport, "WhySpace", request, pb.WhySpaceReply)
         return read(SpaceReport, reply.report)

@@ -71,14 +71,14 @@ class Transport(Protocol):
         and OperationTimeout when that is unknown."""
 
 
-async def ask(transport: Transport, method: str, request: Message, kind: type[Reply]) -> Reply:
+async def invoke(transport: Transport, method: str, request: Message, kind: type[Reply]) -> Reply:
     """The reply; raises the error it holds."""
     frame = await transport.call(method, request)
     try:
         reply = kind.FromString(frame)
     except DecodeError as error:
         raise InvalidFrame(f"not an answer to {method}: {error}") from error
-    told = getattr(reply, "error", None)
-    if isinstance(told, broker_pb2.Error) and reply.HasField("error"):
-        raise to_exception(told)
+    reported = getattr(reply, "error", None)
+    if isinstance(reported, broker_pb2.Error) and reply.HasField("error"):
+        raise to_exception(reported)
     return reply

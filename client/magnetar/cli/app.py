@@ -23,17 +23,19 @@ from magnetar.cli.operating.offline_tools import add_offline_tools
 from magnetar.cli.operating.servers import add_servers
 from magnetar.cli.parsing.bash_words import whole_words
 from magnetar.cli.parsing.settings_file import use_file
-from magnetar.cli.parsing.words import spelt_here
+from magnetar.cli.parsing.words import canonical_spelling
 from magnetar.cli.plugins import add_plugins
 from magnetar.cli.terminal import guarded_output
 from magnetar.errors import ConnectionFailed, MagnetarError, NotSupported
 from magnetar.links.trust import TRUST_VARIABLE
 
-HINT_NOBODY_THERE: Final = (
+UNREACHABLE_HINT: Final = (
     "; is it running there, and is the address right? `magnetar standalone --data DIR` "
     "starts a server; --url, MAGNETAR_SERVICE_URL or --metadata name another"
 )
-_OF_KUBERNETES: Final = re.compile(r"MAGNETAR_(\w+_)?(SERVICE_(HOST|PORT)|PORT_\d+_(TCP|UDP|SCTP))")
+_KUBERNETES_VARIABLE: Final = re.compile(
+    r"MAGNETAR_(\w+_)?(SERVICE_(HOST|PORT)|PORT_\d+_(TCP|UDP|SCTP))"
+)
 
 
 class Commands(TyperGroup):
@@ -53,9 +55,9 @@ class Commands(TyperGroup):
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """As any group does, also for a name of two words."""
-        if (joined := " ".join(map(spelt_here, args[:2]))) in self.commands:
+        if (joined := " ".join(map(canonical_spelling, args[:2]))) in self.commands:
             args = [joined, *args[2:]]
-        name = spelt_here(args[0])
+        name = canonical_spelling(args[0])
         if ctx.resilient_parsing:  # completion, which does not run `settings` by itself
             try:
                 ctx.invoke(self.callback, **ctx.params)
@@ -74,7 +76,7 @@ app = typer.Typer(
     context_settings={
         "auto_envvar_prefix": "MAGNETAR",
         "help_option_names": ["-h", "--help"],
-        "token_normalize_func": spelt_here,
+        "token_normalize_func": canonical_spelling,
     },
     pretty_exceptions_enable=False,
     rich_markup_mode=None,  # a third of the time that --help would take
@@ -157,7 +159,7 @@ app.add_typer(ledger_tools.app, name="ledger")
 add_plugins(app)
 
 
-def _tell_of_attempts() -> None:
+def _log_retries() -> None:
     """On stderr, so that nobody waits without knowing for what. Servers configure their own log,
     which takes the place of this."""
     logging.getLogger("magnetar.links.attempts").setLevel(logging.INFO)
@@ -170,13 +172,13 @@ def _forget_service_links() -> None:
     """For a service called magnetar-broker, Kubernetes sets variables such as
     MAGNETAR_BROKER_PORT=tcp://…, an address of that service and not a port to listen on."""
     for name, value in list(os.environ.items()):
-        if _OF_KUBERNETES.match(name) or (
+        if _KUBERNETES_VARIABLE.match(name) or (
             name.startswith("MAGNETAR_") and name.endswith("_PORT") and value.startswith("tcp://")
         ):
             del os.environ[name]
 
 
-def _told(error: MagnetarError) -> str:
+def _error_text(error: MagnetarError) -> str:
     """By the name of its class in `magnetar.errors`, with a hint when no server was reached."""
     name = next(one.__name__ for one in type(error).__mro__ if one.__module__ == errors.__name__)
     reached = (
@@ -184,7 +186,7 @@ def _told(error: MagnetarError) -> str:
         or not isinstance(error, ConnectionFailed)
         or isinstance(error, NotSupported)
     )
-    return f"{name}: {error}{'' if reached else HINT_NOBODY_THERE}"
+    return f"{name}: {error}{'' if reached else UNREACHABLE_HINT}"
 
 
 def _run() -> None:
@@ -192,13 +194,13 @@ def _run() -> None:
         with whole_words():
             app()
     except MagnetarError as error:
-        typer.echo(f"magnetar: {_told(error)}", err=True)
+        typer.echo(f"magnetar: {_error_text(error)}", err=True)
         sys.exit(1)
 
 
 def main() -> None:
     """Run the command; an error is one line on stderr and exit status 1."""
-    _tell_of_attempts()
+    _log_retries()
     _forget_service_links()
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")  # else a line for each handshake that fails
     try:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 TOPICS_COMPARED: Final = 1_000
 """With a name that is not there."""
-ALIKE: Final = 0.8
+MIN_SIMILARITY: Final = 0.8
 """From 0, nothing in common, to 1; one letter left out of five gives 0.89."""
 
 _TOPIC: Final = re.compile(r"(?:non-)?persistent://[^\s/]+/[^\s/]+/[^\s/]+")
@@ -38,11 +38,11 @@ def connected(url: str) -> Iterator[Client]:
             yield client
         except TopicNotFound as error:
             named = _TOPIC.search(str(error))
-            hint = alike(client.admin, TopicName.parse(named[0])) if named else ""
+            hint = similar_topic_hint(client.admin, TopicName.parse(named[0])) if named else ""
             raise TopicNotFound(f"{error}{hint}") from error
 
 
-def tell_of_new(
+def warn_of_new_topics(
     client: Client, topics: Iterable[str], since_ms: int, *, may_be_patterns: bool = False
 ) -> None:
     """Tell a person, not a script, of a topic that this command has just made, if there is one of
@@ -54,7 +54,7 @@ def tell_of_new(
         with suppress(MagnetarError):  # what was asked for goes on
             if client.admin.topics.get(name.full).created_ms >= since_ms:
                 is_pattern = may_be_patterns and "*" in name.local
-                hint = _as_pattern(name) if is_pattern else alike(client.admin, name)
+                hint = _as_pattern(name) if is_pattern else similar_topic_hint(client.admin, name)
                 if hint:
                     typer.echo(f"{name.local} is a new topic{hint}", err=True)
 
@@ -72,18 +72,18 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def alike(admin: Admin, name: TopicName) -> str:
+def similar_topic_hint(admin: Admin, name: TopicName) -> str:
     """`; there is orders` for `ordres`; nothing when no topic of the namespace is called nearly so.
     Names that differ in case alone count, those that differ in numbers alone do not."""
     from difflib import get_close_matches
 
-    there: dict[str, str] = {}
+    existing: dict[str, str] = {}
     with suppress(MagnetarError):
         page = admin.topics.list(f"{name.tenant}/{name.namespace}", page_size=TOPICS_COMPARED)
-        there = {
+        existing = {
             local.lower(): local
             for local in (TopicName.parse(one.name).local for one in page.topics)
             if local != name.local and _DIGITS.sub("", local) != _DIGITS.sub("", name.local)
         }
-    found = get_close_matches(name.local.lower(), there, 1, ALIKE)
-    return "".join(f"; there is {there[one]}" for one in found)
+    found = get_close_matches(name.local.lower(), existing, 1, MIN_SIMILARITY)
+    return "".join(f"; there is {existing[one]}" for one in found)

@@ -159,7 +159,7 @@ def names(found: Sequence[str], output: Format, none: str) -> None:
         typer.echo("\n".join(map(cell, found)))
 
 
-def tell_where_stopped(found: PeekedMessages) -> None:
+def warn_if_stopped_early(found: PeekedMessages) -> None:
     """On stderr: looking for messages ended early."""
     if found.stopped_at:
         places = ", ".join(map(str, found.stopped_at))

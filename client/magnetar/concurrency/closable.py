@@ -11,7 +11,7 @@ from typing import Any, Protocol, Self, TypeVar
 
 class _Connections(Protocol):
     @property
-    def left_behind(self) -> bool: ...
+    def loop_is_gone(self) -> bool: ...
 
     def enter(self) -> None: ...
 
@@ -24,7 +24,7 @@ class _Connected(Protocol):
 One = TypeVar("One", bound=_Connected)
 
 
-def where_it_lives(
+def in_own_loop(
     close: Callable[[One], Coroutine[Any, Any, None]],
 ) -> Callable[[One], Coroutine[Any, Any, None]]:
     """Make `close` do nothing if the object's event loop is closed or belongs to a parent process:
@@ -33,7 +33,7 @@ def where_it_lives(
 
     @wraps(close)
     async def closing(self: One) -> None:
-        if not self._connections.left_behind:
+        if not self._connections.loop_is_gone:
             self._connections.enter()
             await close(self)
 

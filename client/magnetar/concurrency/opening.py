@@ -11,28 +11,28 @@ from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar
 from magnetar.concurrency.closable import Closable
 from magnetar.errors import InvalidArgument
 
-Part = TypeVar("Part", bound=Closable)
+Opened = TypeVar("Opened", bound=Closable)
 Owner = TypeVar("Owner")
-Given = ParamSpec("Given")
+Parameters = ParamSpec("Parameters")
 
 
-class Opening(Coroutine[Any, Any, Part], Generic[Part]):
+class Opening(Coroutine[Any, Any, Opened], Generic[Opened]):
     """`await` it to open the object; `async with` also closes it.
 
     A producer has a `send`, as every coroutine has: what Python says of that one helps nobody.
     """
 
-    def __init__(self, coroutine: Coroutine[Any, Any, Part], made_by: str) -> None:
+    def __init__(self, coroutine: Coroutine[Any, Any, Opened], method_name: str) -> None:
         self._coroutine = coroutine
-        self._made_by = made_by
-        self._part: Part | None = None
+        self._method_name = method_name
+        self._opened: Opened | None = None
 
-    def __await__(self) -> Generator[Any, Any, Part]:
+    def __await__(self) -> Generator[Any, Any, Opened]:
         return self._coroutine.__await__()
 
-    async def __aenter__(self) -> Part:
-        self._part = await self._coroutine
-        return await self._part.__aenter__()
+    async def __aenter__(self) -> Opened:
+        self._opened = await self._coroutine
+        return await self._opened.__aenter__()
 
     async def __aexit__(
         self,
@@ -40,8 +40,8 @@ class Opening(Coroutine[Any, Any, Part], Generic[Part]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        assert self._part is not None
-        await self._part.__aexit__(kind, error, trace)
+        assert self._opened is not None
+        await self._opened.__aexit__(kind, error, trace)
 
     def send(self, value: Any, *more: Any, **options: Any) -> Any:
         """Called by event loops, with None."""
@@ -67,16 +67,18 @@ class Opening(Coroutine[Any, Any, Part], Generic[Part]):
         raise InvalidArgument(self._forgotten())
 
     def _forgotten(self) -> str:
-        return f"an `await` was forgotten, write `await client.{self._made_by}(...)`"
+        return f"an `await` was forgotten, write `await client.{self._method_name}(...)`"
 
 
 def opening(
-    method: Callable[Concatenate[Owner, Given], Coroutine[Any, Any, Part]],
-) -> Callable[Concatenate[Owner, Given], Opening[Part]]:
+    method: Callable[Concatenate[Owner, Parameters], Coroutine[Any, Any, Opened]],
+) -> Callable[Concatenate[Owner, Parameters], Opening[Opened]]:
     """Decorates a client's method that opens something."""
 
     @wraps(method)
-    def call(self: Owner, /, *given: Given.args, **named: Given.kwargs) -> Opening[Part]:
-        return Opening(method(self, *given, **named), method.__name__)
+    def call(
+        self: Owner, /, *args: Parameters.args, **kwargs: Parameters.kwargs
+    ) -> Opening[Opened]:
+        return Opening(method(self, *args, **kwargs), method.__name__)
 
     return call

@@ -12,7 +12,7 @@ from magnetar.runtime.clock import Clock
 
 _log = logging.getLogger(__name__)
 
-NO_TIME_S: Final = 0.01
+MIN_ATTEMPT_S: Final = 0.01
 """If an attempt begins with less time than this, a timeout says nothing about the server."""
 
 
@@ -32,10 +32,10 @@ class Attempts:
         """Seconds until the deadline; None if there is none."""
         return None if self.deadline_s is None else self.deadline_s - self._clock.monotonic_s()
 
-    def limit_s(self, most_s: float) -> float:
+    def limit_s(self, max_s: float) -> float:
         """The timeout of the next attempt, at most `most_s`."""
         left_s = self.left_s
-        return most_s if left_s is None else max(min(most_s, left_s), 0.001)
+        return max_s if left_s is None else max(min(max_s, left_s), 0.001)
 
     async def failed(self, failure: MagnetarError, *, again_at_once: bool = False) -> None:
         """Wait before the next attempt.
@@ -48,7 +48,7 @@ class Attempts:
         left_s = self.left_s
         if (
             left_s is not None
-            and left_s < NO_TIME_S
+            and left_s < MIN_ATTEMPT_S
             and isinstance(failure, OperationTimeout)
             and self._failure is not None
         ):

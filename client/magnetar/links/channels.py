@@ -24,7 +24,7 @@ from magnetar.wire.options import CLIENT_OPTIONS, through_proxy
 
 PROXY_VARIABLE: Final = "MAGNETAR_HTTP_PROXY"
 """Names the HTTP proxy to use. Other proxy variables are ignored."""
-CALLS_A_CONNECTION: Final = 90
+MAX_CALLS_PER_CONNECTION: Final = 90
 CALLS_END_S: Final = 0.1
 """How long closing waits at most for gRPC to finish its calls."""
 
@@ -77,7 +77,7 @@ class Channels:
                 self._close_if_retired(channel)
             return None
         for channel in channels:
-            if self._calls[channel] < CALLS_A_CONNECTION:
+            if self._calls[channel] < MAX_CALLS_PER_CONNECTION:
                 return channel
         channels.append(self.open(address))
         return channels[-1]

@@ -36,7 +36,7 @@ from magnetar.links.attempts import Attempts
 from magnetar.links.backoff import Backoff
 from magnetar.links.channels import Channels
 from magnetar.links.credential_retries import CredentialRetries, header_of
-from magnetar.links.detours import Detours
+from magnetar.links.relayed_owners import RelayedOwners
 from magnetar.links.renewals import Presented, Renewals
 from magnetar.links.service_url import DEFAULT_PORT, ServiceUrl
 from magnetar.links.sites import SiteProvider, Sites
@@ -49,7 +49,7 @@ from magnetar.wire.options import MAX_FRAME_BYTES
 from magnetar.wire.renewal import RENEW_CREDENTIALS
 
 PROTOCOL_VERSION = 1
-SEED_S = 2.0
+MIN_LOOKUP_TIMEOUT_S = 2.0
 """Minimum timeout of a lookup: the broker may have to take over the topic first."""
 SERVICE = "/magnetar.v1.Broker/"
 PRODUCE = SERVICE + "Produce"
@@ -84,7 +84,7 @@ class ConnectionSettings:
     """Longest time without a frame, in either direction of a stream."""
     authentication: Authentication | None = field(default=None, repr=False)
     first_backoff_s: float = 0.05
-    most_backoff_s: float = 1.0
+    max_backoff_s: float = 1.0
     only_listed: bool = False
     """Whether only the addresses of the service URL are contacted; they relay to other brokers."""
     listener_name: str = ""
@@ -169,7 +169,7 @@ class Stream:
         self.relayed = False
         self.frames_read = 0
 
-    async def broker_answers(self, within_s: float) -> bool:
+    async def broker_responds(self, within_s: float) -> bool:
         """Whether the broker responds to a separate call on the same connection."""
         hello: Any = self._channel.unary_unary(SERVICE + "Hello")
         try:
@@ -233,18 +233,18 @@ def _owner(via: str, reply: pb.LookupReply) -> Owner:
     return Owner(reply.owner_address, via, relay=False)
 
 
-class _Here(local):
+class _ThreadState(local):
     """The event loop last seen running in this thread."""
 
     loop: asyncio.AbstractEventLoop | None = None
 
 
-_here = _Here()
+_thread_state = _ThreadState()
 
 
 def _forget_loops() -> None:
-    global _here
-    _here = _Here()
+    global _thread_state
+    _thread_state = _ThreadState()
 
 
 if hasattr(os, "register_at_fork"):
@@ -263,9 +263,9 @@ class Connections:
         self.random = random
         self._channels = Channels(url, settings.tls)
         self.sites = Sites(url, settings.site_switch_s, settings.site_provider, clock)
-        self._detours = Detours(clock)
+        self._relayed_owners = RelayedOwners(clock)
         self._renewals = Renewals(clock, self._credentials, self._renew)
-        self._met_broker = self._was_accepted = False
+        self._reached_broker = self._was_accepted = False
         self._wrong_ports: set[str] = set()
         self._next_seed = 0
         self._next_watched = 0
@@ -279,7 +279,7 @@ class Connections:
         return self._loop is not None
 
     @property
-    def left_behind(self) -> bool:
+    def loop_is_gone(self) -> bool:
         """Whether its event loop is closed, or belongs to a parent process."""
         return self._loop is not None and (self._loop.is_closed() or self._process != os.getpid())
 
@@ -290,7 +290,7 @@ class Connections:
         call: a thread runs one loop at a time.
         """
         known = self._loop
-        if known is not None and _here.loop is known and known.is_running():
+        if known is not None and _thread_state.loop is known and known.is_running():
             return
         loop = _get_running_loop()
         if self._loop is None:
@@ -302,7 +302,7 @@ class Connections:
                 else "this belongs to another event loop, where it was first used: make a client in"
                 " each, or one of magnetar.sync for all threads"
             )
-        _here.loop = loop
+        _thread_state.loop = loop
 
     async def open_stream(
         self,
@@ -371,9 +371,9 @@ class Connections:
         attempts, attempt_s = self._attempts(deadline_s), self.settings.attempt_timeout_s
         while True:
             owner = via = ""
-            asked_for_patience = False
+            waiting = False
             try:
-                if moved_to and moved_to not in self._detours:
+                if moved_to and moved_to not in self._relayed_owners:
                     found, moved_to = Owner(moved_to, via, relay=False), ""
                 else:
                     async with asyncio.timeout(attempts.limit_s(attempt_s)):
@@ -385,17 +385,17 @@ class Connections:
                     stream = await self._open_at(owner, method, first_frame(found.relay))
                     self.sites.track(topic, cluster, stream)
                     stream.relayed = found.relay
-                    while not await self._told(stream, opened):
-                        if asked_for_patience:  # told again, to keep the stream busy both ways
+                    while not await self._read_opening(stream, opened):
+                        if waiting:  # told again, to keep the stream busy both ways
                             await stream.write(b"")
-                        asked_for_patience, attempts.deadline_s = True, None
+                        waiting, attempts.deadline_s = True, None
                         attempt.reschedule(None)
                     return stream
             except TimeoutError:
-                failure: MagnetarError = self._no_answer(owner)
+                failure: MagnetarError = self._timeout_error(owner)
             except retry as error:
                 failure = error
-            told_before, unreachable = unreachable, ""
+            reported_before, unreachable = unreachable, ""
             if isinstance(failure, LinkLost | OperationTimeout) and owner != via:
                 unreachable = owner
             if owner and isinstance(failure, LinkLost):
@@ -404,7 +404,7 @@ class Connections:
                 raise failure
             # Told of an owner that cannot be reached, another broker may already serve.
             await attempts.failed(
-                failure, again_at_once=bool(unreachable) and unreachable != told_before
+                failure, again_at_once=bool(unreachable) and unreachable != reported_before
             )
 
     async def owner_of(self, topic: str, unreachable: str = "") -> Owner:
@@ -413,7 +413,7 @@ class Connections:
             async with asyncio.timeout(self.settings.attempt_timeout_s):
                 via, reply = await self._find_owner(topic, unreachable)
         except TimeoutError as error:
-            raise self._no_answer() from error
+            raise self._timeout_error() from error
         if reply.partitions:
             raise InvalidArgument(f"{reply.topic} is partitioned; name one of its partitions")
         return _owner(via, reply)
@@ -434,7 +434,7 @@ class Connections:
                 async with asyncio.timeout(attempts.limit_s(self.settings.attempt_timeout_s)):
                     return (await self._look_up(topic, "", must_exist))[1].partitions
             except TimeoutError:
-                failure: MagnetarError = self._no_answer()
+                failure: MagnetarError = self._timeout_error()
             except RETRYABLE as error:
                 failure = error
             if self._closed:
@@ -450,9 +450,9 @@ class Connections:
         try:
             async with asyncio.timeout(self.settings.attempt_timeout_s):
                 channel = await self.reach(address)
-            return await self.answers_to(channel, address, WATCH_TOPICS, frame)
+            return await self.open_response_stream(channel, address, WATCH_TOPICS, frame)
         except TimeoutError as error:
-            raise self._no_answer(address) from error
+            raise self._timeout_error(address) from error
         except LinkLost:
             self.forget(address)
             raise
@@ -474,7 +474,7 @@ class Connections:
 
     def backoff(self) -> Backoff:
         """A new series of pauses between attempts to reach a broker."""
-        return Backoff(self.random, self.settings.first_backoff_s, self.settings.most_backoff_s)
+        return Backoff(self.random, self.settings.first_backoff_s, self.settings.max_backoff_s)
 
     def credential_retries(self) -> CredentialRetries:
         """For one operation or watch."""
@@ -491,7 +491,7 @@ class Connections:
             seconds = self.settings.operation_timeout_s
         return self._attempts(self.clock.monotonic_s() + seconds)
 
-    def _no_answer(self, address: str = "") -> OperationTimeout:
+    def _timeout_error(self, address: str = "") -> OperationTimeout:
         return OperationTimeout(f"no answer from {address or ', '.join(self._url.all_addresses)}")
 
     async def _find_owner(
@@ -501,10 +501,10 @@ class Connections:
         via, reply = await self._look_up(topic, unreachable, must_exist)
         if self._is_unlisted(reply.owner_address):
             reply.relay = True
-        if not reply.here and not reply.relay and reply.owner_address in self._detours:
+        if not reply.here and not reply.relay and reply.owner_address in self._relayed_owners:
             via, reply = await self._look_up(topic, reply.owner_address, must_exist)
         if reply.relay and not reply.here:
-            self._detours.add(reply.owner_address)
+            self._relayed_owners.add(reply.owner_address)
         return via, reply
 
     def _is_unlisted(self, address: str) -> bool:
@@ -516,9 +516,9 @@ class Connections:
         request = pb.LookupRequest(
             topic=topic, unreachable_address=unreachable, must_exist=must_exist
         )
-        return await self.sites.look_up(topic, partial(self._ask_in_turn, request))
+        return await self.sites.look_up(topic, partial(self._look_up_at, request))
 
-    async def _ask_in_turn(
+    async def _look_up_at(
         self, request: pb.LookupRequest, addresses: tuple[str, ...]
     ) -> tuple[str, pb.LookupReply]:
         """Start with the last broker that answered."""
@@ -554,12 +554,14 @@ class Connections:
 
     async def _call(self, address: str, name: str, request: bytes) -> bytes:
         channel = await self.reach(address)
-        return await self.call_on(channel, address, SERVICE + name, request, self._seed_s())
+        return await self.call_on(
+            channel, address, SERVICE + name, request, self._lookup_timeout_s()
+        )
 
-    def _seed_s(self) -> float:
+    def _lookup_timeout_s(self) -> float:
         """Timeout of one lookup: short enough to ask another broker if this one does not answer."""
         attempt_s = self.settings.attempt_timeout_s
-        return 0.9 * max(attempt_s / len(self._url.addresses), min(attempt_s, SEED_S))
+        return 0.9 * max(attempt_s / len(self._url.addresses), min(attempt_s, MIN_LOOKUP_TIMEOUT_S))
 
     async def _credentials(self) -> Presented:
         return await header_of(self.settings.authentication), self._channels.certificate()
@@ -612,7 +614,7 @@ class Connections:
         except asyncio.CancelledError as error:
             raise _cancelled(error, address) from None
 
-    async def answers_to(
+    async def open_response_stream(
         self, channel: grpc.aio.Channel, address: str, method: str, frame: bytes
     ) -> Stream:
         """Send this frame and return the stream of answers; raises LinkLost."""
@@ -651,7 +653,7 @@ class Connections:
             raise
         return stream
 
-    async def _told(self, stream: Stream, opened: Opened) -> bool:
+    async def _read_opening(self, stream: Stream, opened: Opened) -> bool:
         try:
             return opened(await stream.read())
         except BaseException:
@@ -671,21 +673,23 @@ class Connections:
             return known
         channel = self._channels.open(address)
         try:
-            frame = await self.call_on(channel, address, SERVICE + "Hello", _HELLO, self._seed_s())
+            frame = await self.call_on(
+                channel, address, SERVICE + "Hello", _HELLO, self._lookup_timeout_s()
+            )
             version = pb.HelloReply.FromString(frame).protocol_version
             if version < 1:
                 raise NotSupported(f"{address} does not support this client's protocol version")
-            self._met_broker = True
+            self._reached_broker = True
         except WrongPort as error:
             self._channels.close_soon(channel)
             self._wrong_ports.add(address)
             # Later it may be a balancer that has no broker at the moment.
-            if self._met_broker or not self._wrong_ports.issuperset(self._url.all_addresses):
+            if self._reached_broker or not self._wrong_ports.issuperset(self._url.all_addresses):
                 raise
             raise NoBroker(str(error)) from error
         except LinkLost as error:
             self._channels.close_soon(channel)
-            if self._met_broker or not _HUNG_UP.search(str(error)):
+            if self._reached_broker or not _HUNG_UP.search(str(error)):
                 raise
             raise LinkLost(f"{error}; {_NO_CERTIFICATE if self._url.tls else _NO_TLS}") from error
         except BaseException:

@@ -15,15 +15,15 @@ from magnetar.runtime.clock import Clock
 
 SILENT_INTERVALS: Final = 3
 """Intervals without a frame after which the broker is asked whether it still responds."""
-ANSWER_INTERVALS: Final = 1.5
+RESPONSE_INTERVALS: Final = 1.5
 """Time to answer. It is generous, because reconnecting would slow a busy broker down further."""
-MOST_SILENT_INTERVALS: Final = 8
+MAX_SILENT_INTERVALS: Final = 8
 """Intervals without a frame after which the stream is replaced, even if the broker responds."""
 LATE_SHARE: Final = 0.25
 LATE_S: Final = 0.1
 """An interval that ends later than both together is ignored: this program was busy."""
 
-Silence = Coroutine[Any, Any, NoReturn]
+Watchdog = Coroutine[Any, Any, NoReturn]
 
 
 class KeepAlive:
@@ -35,17 +35,17 @@ class KeepAlive:
         self._interval_ms = 0
         self.due = False
 
-    def agreed(self, interval_ms: int) -> None:
+    def set_interval(self, interval_ms: int) -> None:
         """Set the interval that the broker confirmed for a new stream; 0: it sends no frames."""
         self._interval_ms = interval_ms
         self.due = False
 
-    def taken(self) -> bool:
+    def take_due(self) -> bool:
         """Whether the caller must send an empty frame now; resets `due`."""
         due, self.due = self.due, False
         return due
 
-    def watch(self, stream: Stream) -> Iterator[Silence]:
+    def watch(self, stream: Stream) -> Iterator[Watchdog]:
         """See `watching`."""
         return watching(stream, self._clock, self._interval_ms, self._tick)
 
@@ -56,7 +56,7 @@ class KeepAlive:
 
 def watching(
     stream: Stream, clock: Clock, interval_ms: int, tick: Callable[[], None] = lambda: None
-) -> Iterator[Silence]:
+) -> Iterator[Watchdog]:
     """A coroutine that raises LinkLost when the broker hangs; none if it sends no keep-alives."""
     if interval_ms:
         yield _until_silent(stream, clock, interval_ms, tick)
@@ -71,21 +71,21 @@ async def _until_silent(
     do than it can, reads late what came in time; to leave a broker for that would make it worse.
     """
     interval_s = interval_ms / 1000
-    heard, silent = stream.frames_read, 0
+    frames_read, silent = stream.frames_read, 0
     while True:
         began_s = clock.monotonic_s()
         await clock.sleep(interval_s)
         tick()
         late_s = clock.monotonic_s() - began_s - interval_s
         late = late_s > LATE_SHARE * interval_s + LATE_S
-        if late or stream.frames_read != heard:
-            heard, silent = stream.frames_read, 0
+        if late or stream.frames_read != frames_read:
+            frames_read, silent = stream.frames_read, 0
             continue
         silent += 1
-        if silent >= MOST_SILENT_INTERVALS or (
+        if silent >= MAX_SILENT_INTERVALS or (
             silent >= SILENT_INTERVALS
-            and not await stream.broker_answers(ANSWER_INTERVALS * interval_s)
-            and stream.frames_read == heard
+            and not await stream.broker_responds(RESPONSE_INTERVALS * interval_s)
+            and stream.frames_read == frames_read
         ):
             raise LinkLost(
                 f"{stream.address}: no data for {silent * interval_s:g} s, although the broker"

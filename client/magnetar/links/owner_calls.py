@@ -30,8 +30,8 @@ class OwnerCalls:
         request: Open,
         read: Callable[[bytes], Reply],
         *,
-        answer_s: float,
-        patience_s: float,
+        call_timeout_s: float,
+        retry_timeout_s: float,
     ) -> Reply:
         """Ask, again until there is an answer, which `read` takes or raises.
 
@@ -39,23 +39,23 @@ class OwnerCalls:
         cannot cure, and after `patience_s` the last of the others: then the outcome is unknown.
         """
 
-        async def until_answered() -> Reply:
-            attempts = self._connections.attempts_for(patience_s)
+        async def with_retries() -> Reply:
+            attempts = self._connections.attempts_for(retry_timeout_s)
             while True:
                 try:
-                    return read(await self._ask(method, request, answer_s))
+                    return read(await self._call_once(method, request, call_timeout_s))
                 except RETRYABLE as error:
                     if says_out_of_date(error):  # while the call waited at the broker
-                        attempts = self._connections.attempts_for(patience_s)
+                        attempts = self._connections.attempts_for(retry_timeout_s)
                     await attempts.failed(error, again_at_once=self._failed(error))
 
-        return await self._connections.with_valid_credentials(until_answered)
+        return await self._connections.with_valid_credentials(with_retries)
 
     async def stream(self, method: str, request: Open) -> AsyncGenerator[bytes, None]:
         """Send a request once and yield the answers."""
         owner = await self._find()
         channel = await self._connections.reach(owner.address)
-        stream = await self._connections.answers_to(
+        stream = await self._connections.open_response_stream(
             channel, owner.address, SERVICE + method, request(owner.relay)
         )
         try:
@@ -67,7 +67,7 @@ class OwnerCalls:
         finally:
             stream.close()
 
-    async def _ask(self, method: str, request: Open, answer_s: float) -> bytes:
+    async def _call_once(self, method: str, request: Open, call_timeout_s: float) -> bytes:
         connections = self._connections
         owner, cluster = await self._find(), self._cluster
         try:
@@ -78,7 +78,7 @@ class OwnerCalls:
         if cluster != connections.sites.cluster_of(self.topic):
             raise NotOwner(f"{self.topic} has moved to another site")
         return await connections.call_on(
-            channel, owner.address, SERVICE + method, request(owner.relay), answer_s
+            channel, owner.address, SERVICE + method, request(owner.relay), call_timeout_s
         )
 
     async def _find(self) -> Owner:
@@ -95,6 +95,6 @@ class OwnerCalls:
         if isinstance(error, LinkLost):
             self._connections.forget(owner.address)
         if isinstance(error, LinkLost | OperationTimeout) and owner.address != owner.via:
-            told_before, self._unreachable = self._unreachable, owner.address
-            return told_before != owner.address
+            reported_before, self._unreachable = self._unreachable, owner.address
+            return reported_before != owner.address
         return False

@@ -18,9 +18,9 @@ class SiteChoice:
         self.next = 0
         """The site to ask."""
 
-    def failed(self, site: int, asked_s: float, now_s: float) -> None:
+    def failed(self, site: int, sent_s: float, now_s: float) -> None:
         if site == self.serving:
-            self._failing_since_s = min(self._failing_since_s, asked_s)
+            self._failing_since_s = min(self._failing_since_s, sent_s)
         if site != self.serving or now_s - self._failing_since_s >= self._switch_s:
             self.declined(site, now_s)
 
@@ -32,7 +32,7 @@ class SiteChoice:
         if now_s - self._switched_s >= self._switch_s:
             self.next = site
 
-    def answered(self, site: int, now_s: float) -> bool:
+    def responded(self, site: int, now_s: float) -> bool:
         """Whether to use the answer: a late one from a site that was left must not lead back."""
         if site not in (self.next, self.serving):
             return False

@@ -26,7 +26,7 @@ PROVIDER_INTERVAL_S: Final = 1.0
 
 SiteProvider = Callable[[str], int]
 """Returns the site for a tenant/namespace, as its position in the service URL, from 0."""
-Answer = tuple[str, pb.LookupReply]
+LookupResult = tuple[str, pb.LookupReply]
 
 _log = logging.getLogger(__name__)
 
@@ -84,19 +84,19 @@ class Sites:
             stream.close()
 
     async def look_up(
-        self, topic: str, ask: Callable[[tuple[str, ...]], Awaitable[Answer]]
-    ) -> Answer:
+        self, topic: str, look_up_at: Callable[[tuple[str, ...]], Awaitable[LookupResult]]
+    ) -> LookupResult:
         """Ask the brokers of one site. Raises what `ask` raises, and NotOwner."""
         namespace, now_s = self._of_topic(topic), self._clock.monotonic_s
         choice = namespace.choice
         if self._provider is not None:
             self._follow(self._provider, namespace)
             self._polling = self._polling or asyncio.create_task(self._poll(self._provider))
-        site, asked_s = choice.next, now_s()
+        site, sent_s = choice.next, now_s()
         try:
-            via, reply = await ask(self._sites[site])
+            via, reply = await look_up_at(self._sites[site])
         except (*RETRYABLE, asyncio.CancelledError):  # cancelled: the attempt has timed out
-            choice.failed(site, asked_s, now_s())
+            choice.failed(site, sent_s, now_s())
             raise
         except (TopicNotFound, Unauthorized) as error:
             # A site that is only being tried may lack the namespace; the usual one may return.
@@ -108,7 +108,7 @@ class Sites:
         if reply.standby and self.several:
             choice.declined(site, now_s())
             raise NotOwner(reply.standby)
-        if not choice.answered(site, now_s()):
+        if not choice.responded(site, now_s()):
             raise NotOwner(f"{namespace.name} has moved to another site")
         if reply.cluster_id:
             before, namespace.cluster_id = namespace.cluster_id, reply.cluster_id

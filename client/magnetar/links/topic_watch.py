@@ -39,24 +39,24 @@ class WatchStream:
         self,
         connections: Connections,
         request: Request,
-        told: Callable[[Topics], None],
+        on_topics: Callable[[Topics], None],
         failed: Callable[[MagnetarError], None],
     ) -> None:
         self._connections = connections
         self._request = request
-        self._told = told
+        self._on_topics = on_topics
         self._failed = failed
         self._stream: Stream | None = None
-        self._anew = self._answered = False
+        self._reopening = self._responded = False
         self._credential_retries = connections.credential_retries()
         self._task = asyncio.get_running_loop().create_task(
             self._run(), name="magnetar watch of topics"
         )
 
-    def ask_anew(self) -> None:
+    def reopen_stream(self) -> None:
         """Open a new stream, because the request has changed."""
-        if not self._anew:
-            self._anew = True
+        if not self._reopening:
+            self._reopening = True
             if self._stream is not None:
                 self._stream.close()
 
@@ -72,7 +72,7 @@ class WatchStream:
             try:
                 await self._follow(backoff)
             except Exception as error:
-                if not self._anew and not self._may_retry(error):
+                if not self._reopening and not self._may_retry(error):
                     self._failed(
                         error
                         if isinstance(error, MagnetarError)
@@ -80,32 +80,32 @@ class WatchStream:
                     )
                     return
                 _log.debug("a stream of watched topics ended: %s", error)
-            await clock.sleep(COLLECT_S if self._anew else backoff.next_s())
+            await clock.sleep(COLLECT_S if self._reopening else backoff.next_s())
 
     def _may_retry(self, error: Exception) -> bool:
         if isinstance(error, RETRYABLE):
             return True
-        subscribing = not self._answered and bool(self._request().pattern)
+        subscribing = not self._responded and bool(self._request().pattern)
         return not subscribing and self._credential_retries.allow(error)
 
     async def _follow(self, backoff: Backoff) -> None:
         """Serve one stream; raises the error that ended it."""
-        self._anew = answered = False
+        self._reopening = responded = False
         request = self._request()
         request.keep_alive_ms = self._connections.settings.keep_alive_ms
         stream = await self._connections.open_watch(request.namespace, request.SerializeToString())
         try:
             self._stream = stream
             first = _parsed(await stream.read())
-            self._answered = answered = True
+            self._responded = responded = True
             self._credential_retries.succeeded()
             backoff.reset()
-            self._take(first)
+            self._handle(first)
             raise await until_one_fails(
                 self._read(stream), *watching(stream, self._connections.clock, first.keep_alive_ms)
             )
         except LinkLost:
-            if not answered and not self._anew:
+            if not responded and not self._reopening:
                 self._connections.forget(stream.address)
             raise
         finally:
@@ -114,11 +114,11 @@ class WatchStream:
 
     async def _read(self, stream: Stream) -> NoReturn:
         while True:
-            self._take(_parsed(await stream.read()))
+            self._handle(_parsed(await stream.read()))
 
-    def _take(self, reply: pb.WatchTopicsReply) -> None:
-        if not reply.unchanged and not self._anew:
-            self._told({topic.name: topic.partitions for topic in reply.topics})
+    def _handle(self, reply: pb.WatchTopicsReply) -> None:
+        if not reply.unchanged and not self._reopening:
+            self._on_topics({topic.name: topic.partitions for topic in reply.topics})
 
 
 class TopicWatches:
@@ -129,7 +129,9 @@ class TopicWatches:
         self._named: dict[tuple[str, str], _NamedTopics] = {}
         self._patterns: list[WatchStream] = []
 
-    def by_name(self, topic: TopicName, seen: Callable[[int | None], None]) -> Callable[[], None]:
+    def by_name(
+        self, topic: TopicName, on_change: Callable[[int | None], None]
+    ) -> Callable[[], None]:
         """Report the topic's number of partitions, or None while it does not exist. Call the
         returned function to stop."""
         key = topic.tenant, topic.namespace
@@ -138,10 +140,10 @@ class TopicWatches:
             named = self._named[key] = _NamedTopics(
                 self._connections, key, lambda: self._forget(key)
             )
-        named.add(topic.full, seen)
+        named.add(topic.full, on_change)
 
         def cancel() -> None:
-            if named.remove(topic.full, seen) and self._named.get(key) is named:
+            if named.remove(topic.full, on_change) and self._named.get(key) is named:
                 del self._named[key]
 
         return cancel
@@ -150,13 +152,13 @@ class TopicWatches:
         self,
         namespace: str,
         pattern: str,
-        told: Callable[[Topics], None],
+        on_topics: Callable[[Topics], None],
         failed: Callable[[MagnetarError], None],
     ) -> Callable[[], None]:
         """Report all matching topics of the namespace, now and after each change. `failed` is
         called once, with an error that another attempt cannot fix."""
         request = pb.WatchTopicsRequest(namespace=namespace, pattern=pattern)
-        stream = WatchStream(self._connections, lambda: request, told, failed)
+        stream = WatchStream(self._connections, lambda: request, on_topics, failed)
         self._patterns.append(stream)
 
         def cancel() -> None:
@@ -185,22 +187,22 @@ class _NamedTopics:
         self, connections: Connections, key: tuple[str, str], failed: Callable[[], None]
     ) -> None:
         self._namespace = "/".join(key)
-        self._given_up = failed
+        self._on_failure = failed
         self._callbacks: dict[str, list[Callable[[int | None], None]]] = {}
-        self._asked: frozenset[str] = frozenset()
-        self.stream = WatchStream(connections, self._request, self._told, self._failed)
+        self._requested: frozenset[str] = frozenset()
+        self.stream = WatchStream(connections, self._request, self._on_topics, self._failed)
 
-    def add(self, name: str, seen: Callable[[int | None], None]) -> None:
+    def add(self, name: str, on_change: Callable[[int | None], None]) -> None:
         known = name in self._callbacks
-        self._callbacks.setdefault(name, []).append(seen)
+        self._callbacks.setdefault(name, []).append(on_change)
         if not known:
-            self.stream.ask_anew()
+            self.stream.reopen_stream()
 
-    def remove(self, name: str, seen: Callable[[int | None], None]) -> bool:
+    def remove(self, name: str, on_change: Callable[[int | None], None]) -> bool:
         """Whether no topic is watched any more and the stream was stopped."""
         callbacks = self._callbacks.get(name, [])
         with suppress(ValueError):
-            callbacks.remove(seen)
+            callbacks.remove(on_change)
         if not callbacks:
             # Its stream goes on to tell of the name until the next change.
             self._callbacks.pop(name, None)
@@ -209,13 +211,13 @@ class _NamedTopics:
         return not self._callbacks
 
     def _request(self) -> pb.WatchTopicsRequest:
-        self._asked = frozenset(self._callbacks)
-        return pb.WatchTopicsRequest(namespace=self._namespace, topics=sorted(self._asked))
+        self._requested = frozenset(self._callbacks)
+        return pb.WatchTopicsRequest(namespace=self._namespace, topics=sorted(self._requested))
 
-    def _told(self, topics: Topics) -> None:
-        for name in self._asked:  # of others this stream knows nothing
-            for seen in list(self._callbacks.get(name, ())):
-                seen(topics.get(name))
+    def _on_topics(self, topics: Topics) -> None:
+        for name in self._requested:  # of others this stream knows nothing
+            for on_change in list(self._callbacks.get(name, ())):
+                on_change(topics.get(name))
 
     def _failed(self, error: MagnetarError) -> None:
         _log.warning(
@@ -223,7 +225,7 @@ class _NamedTopics:
             self._namespace,
             error,
         )
-        self._given_up()
+        self._on_failure()
 
 
 def _parsed(frame: bytes) -> pb.WatchTopicsReply:

@@ -54,11 +54,11 @@ def trusted_roots(path: str | None) -> bytes | None:
     if os.environ.get(_GRPC_VARIABLE):
         return None
     paths = ssl.get_default_verify_paths()  # by SSL_CERT_FILE and SSL_CERT_DIR too
-    return _of_the_system(paths.cafile, paths.capath)
+    return _system_roots(paths.cafile, paths.capath)
 
 
 @lru_cache(maxsize=1)
-def _of_the_system(file: str | None, folder: str | None) -> bytes | None:
+def _system_roots(file: str | None, folder: str | None) -> bytes | None:
     """gRPC by itself looks only into the list that its package brings, which is taken too."""
     contents = [pkgutil.get_data("grpc._cython", "_credentials/roots.pem") or b""]
     files = [Path(file)] if file else []

@@ -9,7 +9,7 @@ from itertools import chain, groupby
 from typing import Final
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
-from magnetar.concurrency.closable import where_it_lives
+from magnetar.concurrency.closable import in_own_loop
 from magnetar.concurrency.together import all_done
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument, OperationTimeout, TopicNotFound
@@ -302,7 +302,7 @@ class MultiTopicConsumer(Consumer):
             await self._stored.end(self._choice)
         await self.close()
 
-    @where_it_lives
+    @in_own_loop
     async def close(self) -> None:
         """See Consumer."""
         await self._members.close()

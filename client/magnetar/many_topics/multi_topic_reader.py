@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from magnetar.concurrency.closable import Closable, where_it_lives
+from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.enums import InitialPosition
 from magnetar.errors import EndOfTopic, InvalidArgument
 from magnetar.links.connection import Connections
@@ -128,7 +128,7 @@ class MultiTopicReader(Closable):
         await self._members.refresh()
         await self._members.for_all(lambda one: one.seek(where))
 
-    @where_it_lives
+    @in_own_loop
     async def close(self) -> None:
         """Stop reading; closing twice is fine."""
         await self._members.close()

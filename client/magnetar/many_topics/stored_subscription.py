@@ -9,7 +9,7 @@ import asyncio
 from contextlib import suppress
 
 from magnetar.admin.any_broker import AnyBroker
-from magnetar.admin.transport import ask
+from magnetar.admin.transport import invoke
 from magnetar.enums import ConsumerType
 from magnetar.errors import (
     ConsumerBusy,
@@ -41,7 +41,7 @@ class StoredSubscription:
     async def begin(self, pattern: TopicPattern) -> int:
         """Return when the pattern subscription began; 0 if that is not recorded."""
         with suppress(*NOT_STORED):
-            reply = await ask(
+            reply = await invoke(
                 AnyBroker(self._connections, pattern.namespace),
                 "SubscribePattern",
                 self._request(pattern),
@@ -52,7 +52,7 @@ class StoredSubscription:
 
     async def end(self, pattern: TopicPattern) -> None:
         with suppress(*NOT_STORED):
-            await ask(
+            await invoke(
                 AnyBroker(self._connections, pattern.namespace),
                 "Unsubscribe",
                 self._request(pattern),
@@ -66,7 +66,7 @@ class StoredSubscription:
         )
         with suppress(NotSupported, SubscriptionNotFound, TopicNotFound, Unauthorized):
             async with self._checks:
-                reply = await ask(
+                reply = await invoke(
                     self._broker_of(topic), "SubscriptionStats", request, pb.SubscriptionStatsReply
                 )
             if len(reply.stats.consumers) > 1:
@@ -78,7 +78,7 @@ class StoredSubscription:
             topic=topic.full, subscription=self._name, member=self._member
         )
         with suppress(NotSupported, SubscriptionNotFound):
-            await ask(self._broker_of(topic), "Unsubscribe", request, pb.DoneReply)
+            await invoke(self._broker_of(topic), "Unsubscribe", request, pb.DoneReply)
 
     def _broker_of(self, topic: TopicName) -> AnyBroker:
         return AnyBroker(self._connections, f"{topic.tenant}/{topic.namespace}")

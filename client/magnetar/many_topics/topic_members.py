@@ -230,7 +230,7 @@ class TopicMembers(Generic[Link]):
     # Coming and going.
 
     async def _follow(self) -> None:
-        backoff = Backoff(self._connections.random, most_s=MAX_REOPEN_BACKOFF_S)
+        backoff = Backoff(self._connections.random, max_s=MAX_REOPEN_BACKOFF_S)
         wait_s: float | None = None
         while True:
             try:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
-from magnetar.concurrency.closable import where_it_lives
+from magnetar.concurrency.closable import in_own_loop
 from magnetar.dead_letter import short_reason
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import (
@@ -351,7 +351,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             await self._connections.clock.sleep(0.05)
         await self._stop()
 
-    @where_it_lives
+    @in_own_loop
     async def close(self) -> None:
         """See Consumer."""
         try:
@@ -376,7 +376,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         request.close = True
         request.in_hand.extend(position_of(*one) for one in self._queue.unacknowledged().items())
 
-    async def _leave(self) -> None:
+    async def _finish_pending(self) -> None:
         await self._acknowledged()
         await self._send_close()
 

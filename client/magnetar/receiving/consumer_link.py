@@ -22,7 +22,7 @@ from magnetar.errors import (
     SiteChanged,
 )
 from magnetar.links.connection import CONSUME, Connections, Stream
-from magnetar.links.kept_link import KeptLink
+from magnetar.links.reconnecting_link import ReconnectingLink
 from magnetar.message import Message, cluster_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
@@ -44,11 +44,11 @@ Fill = Callable[[pb.ConsumeRequest], None]
 _log = logging.getLogger(__name__)
 
 
-class ConsumerLink(KeptLink):
+class ConsumerLink(ReconnectingLink):
     """The connection that delivers the messages of one topic. Used in the client's event loop."""
 
     _kind = "consumer"
-    _curable = RETRYABLE_LATER
+    _retryable_errors = RETRYABLE_LATER
 
     def __init__(self, connections: Connections, topic: TopicName, queue: ReceiveQueue) -> None:
         super().__init__(connections)
@@ -125,7 +125,7 @@ class ConsumerLink(KeptLink):
         """Called when the broker starts or stops serving this consumer."""
         return
 
-    async def _leave(self) -> None:
+    async def _finish_pending(self) -> None:
         return
 
     def _ended(self, error: MagnetarError) -> None:
@@ -306,7 +306,7 @@ class ConsumerLink(KeptLink):
     async def open(self, deadline_s: float) -> None:
         """Open the first stream; called once by the client."""
         self._stream = await self._connect(deadline_s, RETRYABLE)
-        self._keep(f"magnetar consumer of {self.topic}")
+        self._start_task(f"magnetar consumer of {self.topic}")
 
     async def _connect(
         self, deadline_s: float | None, retry: tuple[type[MagnetarError], ...]
@@ -351,7 +351,7 @@ class ConsumerLink(KeptLink):
             )
         before, self._return_token = self._return_token, reply.opened.return_token
         self._resumed = bool(before) and before == self._return_token
-        self._keep_alive.agreed(reply.opened.keep_alive_ms)
+        self._keep_alive.set_interval(reply.opened.keep_alive_ms)
         self._acknowledgements_may_wait = reply.opened.acknowledgements_may_wait
         return True
 
@@ -381,7 +381,7 @@ class ConsumerLink(KeptLink):
     def _progress(self) -> object:
         return self._queue.last_handed_out
 
-    def _said_goodbye(self, error: MagnetarError) -> bool:
+    def _was_last_stream(self, error: MagnetarError) -> bool:
         self._link_error = error
         if self._closed_by_broker:
             self._finish(AlreadyClosed("the consumer is closed"))
@@ -394,7 +394,7 @@ class ConsumerLink(KeptLink):
         self._stream = None
         self._at_end_of_topic = False
         self._on_disconnected()
-        self._parted.set()
+        self._detached.set()
         if not self._closed_by_broker:
             self._queue.new_link()
 
@@ -408,7 +408,7 @@ class ConsumerLink(KeptLink):
             permits = self._queue.due_permits()
             if permits:
                 request.permits = permits
-            if permits or anything or self._keep_alive.taken():
+            if permits or anything or self._keep_alive.take_due():
                 await stream.write(request.SerializeToString())
                 continue
             await self._until_woken()
@@ -525,13 +525,13 @@ class ConsumerLink(KeptLink):
         """Send a last frame and wait for the broker's `closed`; returns whether it came."""
         if self._stream is None:
             return self._closed_by_broker
-        self._parted.clear()
+        self._detached.clear()
         self._link_error = None
         self._unsent.append(fill)
         self._wake()
         with suppress(TimeoutError):
             async with asyncio.timeout(self._connections.settings.attempt_timeout_s):
-                await self._parted.wait()
+                await self._detached.wait()
         return self._closed_by_broker
 
     def _finish(self, error: MagnetarError) -> None:

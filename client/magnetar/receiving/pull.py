@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
-from magnetar.concurrency.closable import Closable, where_it_lives
+from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.concurrency.together import all_done
 from magnetar.dead_letter import short_reason
 from magnetar.errors import AlreadyClosed, EndOfTopic, InvalidArgument
@@ -193,7 +193,7 @@ class PullConsumer(Closable):
 
         await self._settle(messages, add)
 
-    @where_it_lives
+    @in_own_loop
     async def close(self) -> None:
         """Cancel waiting pulls, and give back unsettled messages without counting a failure.
         Closing twice is fine."""

@@ -92,8 +92,8 @@ class PullLog:
                 "Receive",
                 request,
                 _reply_of,
-                answer_s=SLACK_S,
-                patience_s=self._connections.settings.operation_timeout_s,
+                call_timeout_s=SLACK_S,
+                retry_timeout_s=self._connections.settings.operation_timeout_s,
             )
 
     async def receive(
@@ -139,8 +139,8 @@ class PullLog:
             "Receive",
             request,
             lambda frame: self._received(frame, cluster),
-            answer_s=wait_ms / 1000 + SLACK_S,
-            patience_s=self._connections.settings.operation_timeout_s,
+            call_timeout_s=wait_ms / 1000 + SLACK_S,
+            retry_timeout_s=self._connections.settings.operation_timeout_s,
         )
 
     def _received(self, frame: bytes, cluster: int) -> list[Message]:
@@ -183,8 +183,8 @@ class PullLog:
                 "Settle",
                 partial(self._settle_request, settlement),
                 _settled,
-                answer_s=SLACK_S,
-                patience_s=self._connections.settings.operation_timeout_s,
+                call_timeout_s=SLACK_S,
+                retry_timeout_s=self._connections.settings.operation_timeout_s,
             )
         except SubscriptionNotFound:
             # After a change of site, only the next pull creates it.

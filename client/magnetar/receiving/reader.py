@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from magnetar.concurrency.closable import Closable, where_it_lives
+from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.enums import InitialPosition
 from magnetar.errors import EndOfTopic, MagnetarError, MessageNotFound, NotSupported
 from magnetar.links.connection import Connections
@@ -138,7 +138,7 @@ class Reader(ConsumerLink, Closable):
         if self._start is InitialPosition.Latest:
             self._begin_after(await self.last_message_id())
 
-    @where_it_lives
+    @in_own_loop
     async def close(self) -> None:
         """Stop reading; closing twice is fine."""
         if self._end is None:

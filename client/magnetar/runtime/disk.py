@@ -17,7 +17,7 @@ class DiskFull(StorageError):
     """No room; nothing of the write counts."""
 
 
-class HostShort(StorageError):
+class OutOfResources(StorageError):
     """The process lacks something that its host has to give, such as descriptors; it works again
     once that is there."""
 

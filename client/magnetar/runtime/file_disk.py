@@ -22,17 +22,17 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from magnetar.errors import CorruptRecord, DiskFailure
-from magnetar.runtime.disk import DiskFull, HostShort
+from magnetar.runtime.disk import DiskFull, OutOfResources
 from magnetar.runtime.file_sync import sync_data, sync_file, sync_folder
 from magnetar.runtime.network import Buffer
 
 _MAX_VECTOR: Final = 1024  # IOV_MAX of Linux and macOS
 _LOCK_NAME: Final = ".lock"
-_NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
-_SHORT: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
+_NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
+_EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 OPEN_FILES: Final = 256
 """Files of one disk that are open at once."""
-FREED_AT_ONCE_BYTES: Final = 8 << 20
+FREE_STEP_BYTES: Final = 8 << 20
 _FREEING_PAUSE_S: Final = 0.01
 
 T = TypeVar("T")
@@ -90,17 +90,17 @@ class _DiskThread:
 class _Descriptors:
     """Which files are open, the one used longest ago first. A disk may have thousands of files."""
 
-    def __init__(self, most: int) -> None:
-        self._most = most
+    def __init__(self, max_open: int) -> None:
+        self._max_open = max_open
         self._files: OrderedDict[FileAppendFile, None] = OrderedDict()
 
     def used(self, file: FileAppendFile) -> None:
         """Mark an open file as most recently used; this may close others."""
         self._files[file] = None
         self._files.move_to_end(file)
-        if len(self._files) > self._most:
-            for other in [*self._files][: len(self._files) - self._most]:
-                other.rest()
+        if len(self._files) > self._max_open:
+            for other in [*self._files][: len(self._files) - self._max_open]:
+                other.release_descriptor()
 
     def closed(self, file: FileAppendFile) -> None:
         self._files.pop(file, None)
@@ -135,11 +135,11 @@ class FileAppendFile:
 
     async def append_and_sync(self, parts: Sequence[Buffer]) -> None:
         """Append all parts and make them durable; raises DiskFull or DiskFailure."""
-        with self._written():
+        with self._writing():
             self._size_bytes = await self._thread.run(lambda: self._append(parts))
 
     def read_at(self, offset: int, length: int) -> bytes:
-        """Up to `length` bytes at `offset`, short at the end; raises CorruptRecord, HostShort."""
+        """Read up to `length` bytes at `offset`. Raises CorruptRecord and OutOfResources."""
         try:
             descriptor = self._opened()
             data = os.pread(descriptor, length, offset)
@@ -150,7 +150,7 @@ class FileAppendFile:
                 data += more
             return data
         except OSError as error:
-            kind = HostShort if error.errno in _SHORT else CorruptRecord
+            kind = OutOfResources if error.errno in _EXHAUSTED else CorruptRecord
             raise kind(f"{self._name} cannot be read at {offset}: {error}") from error
 
     async def truncate_and_sync(self, length: int) -> None:
@@ -160,16 +160,16 @@ class FileAppendFile:
             os.ftruncate(self._descriptor, length)
             sync_file(self._descriptor)
 
-        with self._written():
+        with self._writing():
             await self._thread.run(lambda: self._fatally("truncate", cut))
         self._size_bytes = length
 
     def close(self) -> None:
         """Give the descriptor back; no call may be under way."""
         self._writes = 0
-        self.rest()
+        self.release_descriptor()
 
-    def rest(self) -> None:
+    def release_descriptor(self) -> None:
         """Give the descriptor back until it is needed again, unless it is being written to."""
         if self._descriptor >= 0 and not self._writes:
             os.close(self._descriptor)
@@ -183,7 +183,7 @@ class FileAppendFile:
         return self._descriptor
 
     @contextlib.contextmanager
-    def _written(self) -> Iterator[None]:
+    def _writing(self) -> Iterator[None]:
         """The disk's thread uses the descriptor meanwhile."""
         try:
             self._opened()
@@ -204,7 +204,7 @@ class FileAppendFile:
         try:
             end = self._write(parts, start)
         except OSError as error:
-            if error.errno not in _NO_ROOM:
+            if error.errno not in _NO_SPACE:
                 raise self._failure("write", error) from error
             # Cut and sync, so that no half of this write comes back after a crash.
             self._fatally("truncate", lambda: os.ftruncate(self._descriptor, start))
@@ -358,7 +358,7 @@ def _remove(path: Path) -> None:
             return
         size_bytes = file.seek(0, os.SEEK_END)
         with contextlib.suppress(OSError):  # then closing frees the rest
-            while (size_bytes := size_bytes - FREED_AT_ONCE_BYTES) > 0:
+            while (size_bytes := size_bytes - FREE_STEP_BYTES) > 0:
                 file.truncate(size_bytes)
                 time.sleep(_FREEING_PAUSE_S)
 
@@ -380,6 +380,6 @@ def _translated(what: str, call: Callable[[], T]) -> T:
     except FileExistsError:
         raise
     except OSError as error:
-        if error.errno in _NO_ROOM:
+        if error.errno in _NO_SPACE:
             raise DiskFull(f"no room to {what}") from error
         raise DiskFailure(f"cannot {what}: {error}") from error

@@ -26,7 +26,7 @@ class Address:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
-    def from_here(self) -> Address:
+    def for_local_clients(self) -> Address:
         """Where this machine itself connects to what listens here."""
         every_interface = {"0.0.0.0": "127.0.0.1", "::": "::1"}
         return Address(every_interface.get(self.host, self.host), self.port)

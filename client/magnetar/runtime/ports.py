@@ -48,22 +48,22 @@ def open_sockets(address: Address) -> list[socket.socket]:
 def cannot_listen(address: Address, option: str, error: OSError | None = None) -> OSError:
     """The same error in words: why the port cannot be had, which option chose it, who may have it.
     Without an `error`, as from gRPC, which gives none, the port is tried to find out."""
-    found = _tried(address) if error is None else error
+    found = _bind_error(address) if error is None else error
     if found.errno == errno.EADDRINUSE:
-        why = (
+        reason = (
             f"the port is taken; {option} names another, 0 any free one. `ss -ltnp 'sport ="
             f" :{address.port}'` shows who has it, perhaps another magnetar process"
         )
     elif found.errno == errno.EADDRNOTAVAIL or isinstance(found, socket.gaierror):
-        why = "no interface of this machine has that address; --host names one, 0.0.0.0 all"
+        reason = "no interface of this machine has that address; --host names one, 0.0.0.0 all"
     elif found.errno == errno.EACCES:
-        why = f"ports below 1024 are for root; {option} names another"
+        reason = f"ports below 1024 are for root; {option} names another"
     else:
-        why = found.strerror or str(found) or f"{option} names another port"
-    return OSError(f"cannot listen on {address}: {why}")
+        reason = found.strerror or str(found) or f"{option} names another port"
+    return OSError(f"cannot listen on {address}: {reason}")
 
 
-def _tried(address: Address) -> OSError:
+def _bind_error(address: Address) -> OSError:
     try:
         family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
         socket.create_server((address.host, address.port), family=family).close()

@@ -8,16 +8,16 @@ from magnetar.runtime.clock import Clock
 class Recent:
     """What was added in the last `lifetime_s`; beyond `most` the oldest is forgotten."""
 
-    def __init__(self, clock: Clock, lifetime_s: float, most: int) -> None:
+    def __init__(self, clock: Clock, lifetime_s: float, capacity: int) -> None:
         self._clock = clock
         self._lifetime_s = lifetime_s
-        self._most = most
+        self._capacity = capacity
         self._until_s: dict[str, float] = {}
 
     def add(self, name: str) -> None:
         """Remember it from now on."""
         self._until_s.pop(name, None)
-        if len(self._until_s) >= self._most:
+        if len(self._until_s) >= self._capacity:
             del self._until_s[next(iter(self._until_s))]
         self._until_s[name] = self._clock.monotonic_s() + self._lifetime_s
 

@@ -34,7 +34,7 @@ _FLUSH_BYTES: Final = 512 << 10  # what is collected beyond this leaves before t
 _JOIN_BYTES: Final = 64 << 10  # below this one copy is cheaper than a vector of small parts
 _HIGH_WATER_BYTES: Final = 1 << 20
 _LOW_WATER_BYTES: Final = 256 << 10
-_CLOSE_PATIENCE_S: Final = 5.0
+_CLOSE_TIMEOUT_S: Final = 5.0
 _PROBES: Final = {
     "TCP_KEEPIDLE": 20,
     "TCP_KEEPINTVL": 5,
@@ -43,8 +43,8 @@ _PROBES: Final = {
 }
 """Seconds of silence before the first probe, and between probes; how many may be lost."""
 
-_HTTP_BEGINNINGS: Final = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC", b"PRI ")
-_HTTP_ANSWER: Final = b"HTTP"
+_HTTP_PREFIXES: Final = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC", b"PRI ")
+_HTTP_RESPONSE: Final = b"HTTP"
 _TLS_HELLO: Final = b"\x16\x03"
 _NO_HTTP: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
@@ -53,7 +53,7 @@ _NO_HTTP: Final = (
 """What a browser, curl or a gRPC client can show to whoever took the wrong port."""
 
 _log = logging.getLogger(__name__)
-_strangers = LogThrottle()
+_log_throttle = LogThrottle()
 
 
 def _ignore_frame(_: memoryview) -> None:
@@ -133,7 +133,7 @@ class TcpLink(asyncio.Protocol):
         if transport is not None:
             transport.close()
             # A peer that never reads must not keep the socket open for ever.
-            self._loop.call_later(_CLOSE_PATIENCE_S, transport.abort)
+            self._loop.call_later(_CLOSE_TIMEOUT_S, transport.abort)
 
     def abort(self) -> None:
         """Drop the link at once, with what it has not sent."""
@@ -161,9 +161,9 @@ class TcpLink(asyncio.Protocol):
             if len(received) >= self._wanted_bytes:
                 # A new buffer rather than a shrunk one: somebody may hold a view into the old.
                 self._received = bytearray()
-                self._take(memoryview(received))
+                self._deliver_frames(memoryview(received))
         else:
-            self._take(memoryview(data))
+            self._deliver_frames(memoryview(data))
 
     def pause_writing(self) -> None:
         self._paused = True
@@ -184,14 +184,14 @@ class TcpLink(asyncio.Protocol):
 
     # internals
 
-    def _take(self, view: memoryview) -> None:
+    def _deliver_frames(self, view: memoryview) -> None:
         """Deliver the whole frames in `view` and keep the rest."""
         at, end = 0, len(view)
         self._wanted_bytes = _LENGTH_BYTES
         while end - at >= _LENGTH_BYTES:
             length = int.from_bytes(view[at : at + _LENGTH_BYTES], "big")
             if length > self._max_frame_bytes:
-                self._turn_away(length, bytes(view[at : at + _LENGTH_BYTES]))
+                self._reject(length, bytes(view[at : at + _LENGTH_BYTES]))
                 return
             body = at + _LENGTH_BYTES
             if end - body < length:
@@ -209,25 +209,27 @@ class TcpLink(asyncio.Protocol):
         if at < end:
             self._received += view[at:]
 
-    def _turn_away(self, length: int, beginning: bytes) -> None:
-        if beginning in _HTTP_BEGINNINGS and self._transport is not None:
-            self._say_once(
+    def _reject(self, length: int, prefix: bytes) -> None:
+        if prefix in _HTTP_PREFIXES and self._transport is not None:
+            self._warn_throttled(
                 "%s speaks HTTP or gRPC to a port that does not: clients connect to a broker's own"
                 " port, browsers and probes to the --http-port"
             )
             self._transport.write(_NO_HTTP)
             self.close()
             return
-        if beginning == _HTTP_ANSWER:
-            self._say_once("%s speaks HTTP: it is a server's --http-port, or another program's")
-        elif beginning.startswith(_TLS_HELLO):
-            self._say_once("%s asks for TLS, but this process has no --tls-certificate")
+        if prefix == _HTTP_RESPONSE:
+            self._warn_throttled(
+                "%s speaks HTTP: it is a server's --http-port, or another program's"
+            )
+        elif prefix.startswith(_TLS_HELLO):
+            self._warn_throttled("%s asks for TLS, but this process has no --tls-certificate")
         else:
-            self._say_once(f"%s is no peer of ours: a frame of {length} bytes")
+            self._warn_throttled(f"%s is no peer of ours: a frame of {length} bytes")
         self.abort()
 
-    def _say_once(self, what: str) -> None:
-        if _strangers.should_log(self._peer.rpartition(":")[0]):
+    def _warn_throttled(self, what: str) -> None:
+        if _log_throttle.should_log(self._peer.rpartition(":")[0]):
             _log.warning(what, self._peer)
 
     def _flush_tick(self) -> None:
@@ -317,7 +319,7 @@ class TcpNetwork:
             except (ssl.SSLError, ConnectionResetError) as error:
                 if isinstance(error, ssl.SSLError) or not tls.admit_plain(str(address)):
                     problem = f"cannot connect to {address}: {explain(error, host)}"
-                    if _strangers.should_log(str(address)):
+                    if _log_throttle.should_log(str(address)):
                         _log.warning(problem)
                     raise ConnectionFailed(problem) from error
         return (await loop.create_connection(make, host, port))[1]

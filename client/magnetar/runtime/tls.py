@@ -131,13 +131,13 @@ class Tls:
         if self._uses_grpc:
             _check_for_grpc(files.certificate, key_and_chain[1])
             _check_for_grpc(files.client_pair[0], as_client[1])
-        expiry = self._try_out(http_server)
+        expiry = self._test_handshake(http_server)
         _log.info("using the TLS certificate %s, valid until %s", files.certificate, expiry)
         return Loaded(
             client_context(files), server, http_server, key_and_chain, as_client, *authorities
         )
 
-    def _try_out(self, context: ssl.SSLContext) -> str:
+    def _test_handshake(self, context: ssl.SSLContext) -> str:
         """Connect to `context` in memory as another process would, and return the expiry date."""
         files = self.settings
         calling = client_context(

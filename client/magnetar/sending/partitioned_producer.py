@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
-from magnetar.concurrency.closable import Closable, where_it_lives
+from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.concurrency.together import all_done
 from magnetar.concurrency.waiters import Waiters
 from magnetar.entry import EntryView
@@ -369,7 +369,7 @@ class PartitionedProducer(Closable):
         """
         await all_done([one.flush() for one in self._producers])
 
-    @where_it_lives
+    @in_own_loop
     async def close(self) -> None:
         """Flush and close; raises what `flush` raises. Closing twice is fine."""
         if self._end is None:
@@ -454,7 +454,7 @@ class PartitionedProducer(Closable):
             )
 
     async def _grow(self) -> None:
-        backoff = Backoff(self._connections.random, most_s=10.0)
+        backoff = Backoff(self._connections.random, max_s=10.0)
         clock, settings = self._connections.clock, self._connections.settings
         while len(self._producers) < self._wanted:
             try:

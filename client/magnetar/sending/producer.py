@@ -12,7 +12,7 @@ from typing import Any, NoReturn
 from magnetar import request_id
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
-from magnetar.concurrency.closable import Closable, where_it_lives
+from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.concurrency.waiters import Waiters
 from magnetar.enums import ProducerAccessMode
 from magnetar.errors import (
@@ -28,7 +28,7 @@ from magnetar.errors import (
     SequenceOverlap,
 )
 from magnetar.links.connection import PRODUCE, Connections, Stream
-from magnetar.links.kept_link import KeptLink
+from magnetar.links.reconnecting_link import ReconnectingLink
 from magnetar.scheduled_id import ScheduledId
 from magnetar.sending.batch import Batch, Options, StoredPart
 from magnetar.sending.failures import Failures
@@ -44,13 +44,13 @@ from magnetar.wire.frames import encode_batches
 _log = logging.getLogger(__name__)
 
 
-class Producer(KeptLink, Closable):
+class Producer(ReconnectingLink, Closable):
     """Publishes to one topic. Create it with `Client.create_producer`, and use it in the same event
     loop as the client."""
 
     _kind = "producer"
-    _curable = (*RETRYABLE, SequenceOverlap)
-    _left_undone = "; what was not acknowledged by then may or may not be stored"
+    _retryable_errors = (*RETRYABLE, SequenceOverlap)
+    _cancellation_note = "; what was not acknowledged by then may or may not be stored"
 
     def __init__(
         self,
@@ -327,7 +327,7 @@ class Producer(KeptLink, Closable):
         await self._all_settled()
         self._failures.raise_first()
 
-    @where_it_lives
+    @in_own_loop
     async def close(self) -> None:
         """Flush and close; raises what `flush` raises. Closing twice is fine.
 
@@ -366,7 +366,7 @@ class Producer(KeptLink, Closable):
     async def open(self, deadline_s: float) -> None:
         """Open the first connection; called once by the client."""
         self._stream = await self._connect(deadline_s, RETRYABLE)
-        self._keep(f"magnetar producer {self.producer_name}")
+        self._start_task(f"magnetar producer {self.producer_name}")
 
     async def _connect(
         self, deadline_s: float | None, retry: tuple[type[MagnetarError], ...]
@@ -421,7 +421,7 @@ class Producer(KeptLink, Closable):
             opened.max_message_size_bytes,
         )
         self._topic_epoch, self._busy = opened.topic_epoch, None
-        self._keep_alive.agreed(opened.keep_alive_ms)
+        self._keep_alive.set_interval(opened.keep_alive_ms)
         self._receipts(reply)
         return True
 
@@ -432,9 +432,9 @@ class Producer(KeptLink, Closable):
     def _progress(self) -> int:
         return self._core.acknowledged_messages
 
-    def _said_goodbye(self, _error: MagnetarError) -> bool:
+    def _was_last_stream(self, _error: MagnetarError) -> bool:
         if self._close_sent:
-            self._parted.set()
+            self._detached.set()
         return self._close_sent
 
     def _drop_link(self) -> None:
@@ -443,7 +443,7 @@ class Producer(KeptLink, Closable):
             self._stream = None
         self._core.disconnected()
 
-    async def _leave(self) -> None:
+    async def _finish_pending(self) -> None:
         while (last := self._core.last_batch) is not None and last.outcome is None:
             await asyncio.shield(settled(last))
 
@@ -476,7 +476,7 @@ class Producer(KeptLink, Closable):
                 self._close_requested, self._close_sent = False, True
                 await stream.write(pb.ProduceRequest(close=True).SerializeToString())
                 continue
-            if self._keep_alive.taken():
+            if self._keep_alive.take_due():
                 await stream.write(b"")
                 continue
             await self._until_woken()
@@ -535,7 +535,7 @@ class Producer(KeptLink, Closable):
             if batch is not None:
                 self._report_settled([batch])
         if reply.closed:
-            self._parted.set()
+            self._detached.set()
 
     def _report_settled(self, batches: Iterable[Batch]) -> None:
         for batch in batches:
@@ -564,7 +564,7 @@ class Producer(KeptLink, Closable):
             self._waker.set_result(None)
         with suppress(TimeoutError):
             async with asyncio.timeout(self._connections.settings.attempt_timeout_s):
-                await self._parted.wait()
+                await self._detached.wait()
 
     def _finish(self, error: MagnetarError) -> None:
         super()._finish(error)

@@ -13,7 +13,7 @@ import pytest
 from broker.access.opening import access_control
 from broker.api import SYSTEM, NotPermitted, Principal
 from magnetar import InitialPosition
-from magnetar.admin.transport import ask
+from magnetar.admin.transport import invoke
 from magnetar.errors import InvalidArgument, NotOwner, Unauthorized
 from magnetar.wire import admin_pb2 as pb
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, bearer, client, get, prepare
@@ -150,7 +150,7 @@ async def test_a_replication_role_has_no_other_rights(both) -> None:
         for name in ("", "public", "public/default", "persistent://public/default/t"):
             request = pb.ShareSettingsRequest(from_cluster="east", to_cluster="west", name=name)
             with pytest.raises(Unauthorized, match="superusers"):
-                await ask(
+                await invoke(
                     peer.admin.clusters._transport, "ShareSettings", request, pb.ShareSettingsReply
                 )
     with pytest.raises(NotPermitted, match="--replication-role boss=shop"):

@@ -84,7 +84,7 @@ def test_a_broker_that_answered_is_not_said_to_be_missing(
         raise to_exception(pb.Error(code=pb.UNAVAILABLE, message="the broker is stopping"))
 
     monkeypatch.setattr("magnetar.cli.app.app", refused)
-    monkeypatch.setattr("magnetar.cli.app._tell_of_attempts", lambda: None)
+    monkeypatch.setattr("magnetar.cli.app._log_retries", lambda: None)
     monkeypatch.setenv("GRPC_VERBOSITY", "ERROR")
 
     with pytest.raises(SystemExit):

@@ -14,7 +14,7 @@ import typer
 from typer.testing import CliRunner
 
 from magnetar.cli.app import app
-from magnetar.cli.parsing.words import of_same_noun, spelt_here
+from magnetar.cli.parsing.words import canonical_spelling, noun_forms
 from magnetar.sync import Client
 
 LIMIT_S = 60
@@ -152,12 +152,12 @@ def test_who_waits_for_a_server_is_told_at_once_for_which_and_why() -> None:
     ],
 )
 def test_words_are_taken_in_any_spelling(typed: str, meant: str) -> None:
-    assert spelt_here(typed) == meant
+    assert canonical_spelling(typed) == meant
 
 
 def test_a_noun_is_found_by_its_singular() -> None:
     for typed, meant in (("topic", "topics"), ("policy", "policies"), ("brokers", "brokers")):
-        assert meant in of_same_noun(typed)
+        assert meant in noun_forms(typed)
 
 
 @pytest.mark.parametrize(
@@ -218,4 +218,4 @@ def test_every_command_and_option_is_spelt_so_that_it_is_found() -> None:
     found = {*words(typer.main.get_command(app))}
 
     assert "max-deliveries" in found
-    assert {word for word in found if spelt_here(word) != word} == set()
+    assert {word for word in found if canonical_spelling(word) != word} == set()

@@ -232,7 +232,7 @@ def test_messages_that_should_be_there_and_do_not_come_are_an_error(
     shell.lines("admin", "topics", "create", "truncated")
     last = MessageId(-1, 7, 0, 0)
     monkeypatch.setattr(Messages, "last_ids", lambda _messages, _topic: (last,))
-    monkeypatch.setattr("magnetar.cli.messaging.read.PATIENCE_MS", 1)
+    monkeypatch.setattr("magnetar.cli.messaging.read.READ_TIMEOUT_MS", 1)
 
     error = shell.error("read", "truncated")
 

@@ -8,7 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 from magnetar.cli.app import app
-from magnetar.cli.connected import connected, now_ms, tell_of_new
+from magnetar.cli.connected import connected, now_ms, warn_of_new_topics
 from magnetar.errors import TopicNotFound
 from magnetar.sync import Client
 
@@ -67,7 +67,7 @@ def test_a_person_is_told_of_a_topic_made_by_mistake(
     began_ms = now_ms()
 
     with connected(orders) as client, client.create_producer(topic):
-        tell_of_new(client, [topic], began_ms)
+        warn_of_new_topics(client, [topic], began_ms)
 
     assert capsys.readouterr().err == told
 
@@ -79,7 +79,7 @@ def test_a_person_is_told_how_to_write_a_pattern(
     began_ms = now_ms()
 
     with connected(orders) as client, client.subscribe("ord*", "s"):
-        tell_of_new(client, ["ord*"], began_ms, may_be_patterns=True)
+        warn_of_new_topics(client, ["ord*"], began_ms, may_be_patterns=True)
 
     assert capsys.readouterr().err == (
         "ord* is a new topic; for all topics that match, write --pattern 'public/default/ord.*'\n"

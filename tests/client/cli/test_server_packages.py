@@ -1,4 +1,4 @@
-"""The rooms' everyday names: ours for the processes of servers, everybody else's otherwise."""
+"""Generic names such as `broker` refer to our packages only in server processes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from magnetar.cli import server_packages as rooms
+from magnetar.cli import server_packages
 from magnetar.cli.server_packages import FOLDER, SERVER_PACKAGES
 from magnetar.errors import NotSupported
 
@@ -32,8 +32,8 @@ def run(
 
 
 @pytest.fixture
-def strangers(tmp_path: Path) -> Path:
-    """A folder with somebody's own modules of the rooms' names, none of which may be imported."""
+def foreign_modules(tmp_path: Path) -> Path:
+    """A folder with an application's modules that are named like the server packages."""
     for name in SERVER_PACKAGES[::2]:
         (tmp_path / name).mkdir()
         (tmp_path / name / "__init__.py").write_text("raise SystemExit(f'imported {__file__}')")
@@ -42,18 +42,20 @@ def strangers(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_a_command_of_clients_imports_no_room(strangers: Path) -> None:
+def test_a_command_of_clients_imports_no_server_package(foreign_modules: Path) -> None:
     code = f"import sys, magnetar.cli.app; print(*{set(SERVER_PACKAGES)} & sys.modules.keys())"
 
-    done = run(strangers, "-c", code)
+    done = run(foreign_modules, "-c", code)
 
     assert (done.returncode, done.stdout.split()) == (0, []), done.stderr
 
 
-def test_a_server_finds_its_own_parts_before_those_of_the_current_folder(strangers: Path) -> None:
+def test_a_server_finds_its_own_parts_before_those_of_the_current_folder(
+    foreign_modules: Path,
+) -> None:
     command = ("-m", "magnetar", "cluster", "init", "--metadata", "nowhere://x")
 
-    done = run(strangers, *command, path=strangers)
+    done = run(foreign_modules, *command, path=foreign_modules)
 
     assert "not a metadata URL: 'nowhere://x'" in done.stderr
 
@@ -72,14 +74,14 @@ def test_a_server_passes_over_what_a_plug_in_imported_under_such_a_name(tmp_path
     assert done.stdout.strip() == str(FOLDER / "ledger"), done.stderr
 
 
-def test_what_a_server_starts_finds_the_rooms_too(strangers: Path) -> None:
+def test_what_a_server_starts_finds_the_server_packages_too(foreign_modules: Path) -> None:
     code = (
         "import subprocess, sys; from magnetar.cli.server_packages import load_server_packages;"
         " load_server_packages();"
         "subprocess.run([sys.executable, '-P', '-c', 'import bookie; print(bookie.__path__[0])'])"
     )
 
-    done = run(strangers, "-c", code, path=strangers)
+    done = run(foreign_modules, "-c", code, path=foreign_modules)
 
     assert done.stdout.strip() == str(FOLDER / "bookie"), done.stderr
 
@@ -93,10 +95,10 @@ def test_missing_libraries_of_servers_are_named_with_what_installs_them(
         'not.there<2,>=1; extra == "server"',
         'neither-there; extra == "dev"',
     ]
-    monkeypatch.setattr(rooms, "requires", lambda _name: wanted)
+    monkeypatch.setattr(server_packages, "requires", lambda _name: wanted)
 
     with pytest.raises(NotSupported) as refused:
-        rooms.load_server_packages()
+        server_packages.load_server_packages()
 
     assert str(refused.value).endswith(f"{sys.executable} -m pip install 'not.there<2,>=1'")
 
@@ -105,11 +107,11 @@ def test_a_command_asks_only_for_the_libraries_that_it_needs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     wanted = [f'{name}>=1; extra == "server"' for name in ("pyjwt", "not.there", "neither-there")]
-    monkeypatch.setattr(rooms, "requires", lambda _name: wanted)
+    monkeypatch.setattr(server_packages, "requires", lambda _name: wanted)
 
-    rooms.require_libraries("pyjwt")
+    server_packages.require_libraries("pyjwt")
     with pytest.raises(NotSupported, match=r"pip install 'not\.there>=1'$"):
-        rooms.require_libraries("pyjwt", "not.there")
+        server_packages.require_libraries("pyjwt", "not.there")
 
 
 def test_the_package_is_found_above_a_clone(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from magnetar import Client
-from magnetar.links.detours import MAX_REMEMBERED, REMEMBERED_S, Detours
+from magnetar.links.relayed_owners import MAX_REMEMBERED, REMEMBERED_S, RelayedOwners
 from tests.broker.world import TestClock
 from tests.client.memory_broker import MemoryCluster
 
@@ -37,7 +37,7 @@ async def test_only_the_first_stream_tries_an_owner_that_cannot_be_reached() -> 
 
 def test_an_address_is_tried_again_after_a_while() -> None:
     clock = TestClock()
-    detours = Detours(clock)
+    detours = RelayedOwners(clock)
     detours.add("a:1")
     assert "a:1" in detours and "b:1" not in detours
     clock.ahead_s += REMEMBERED_S + 1
@@ -45,7 +45,7 @@ def test_an_address_is_tried_again_after_a_while() -> None:
 
 
 def test_so_many_are_remembered() -> None:
-    detours = Detours(TestClock())
+    detours = RelayedOwners(TestClock())
     for number in range(MAX_REMEMBERED + 1):
         detours.add(f"a:{number}")
     assert "a:0" not in detours and "a:1" in detours

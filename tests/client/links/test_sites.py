@@ -54,9 +54,9 @@ def test_a_site_that_is_empty_or_has_another_scheme_is_refused(text):
 
 def test_a_site_is_left_only_after_it_has_failed_for_the_set_time():
     choice = SiteChoice(2, 10)
-    choice.answered(0, 0)
+    choice.responded(0, 0)
     choice.failed(0, 1, 9)
-    choice.answered(0, 9)
+    choice.responded(0, 9)
     choice.failed(0, 10, 19)
     assert choice.next == 0
     choice.failed(0, 19, 20)
@@ -67,10 +67,10 @@ def test_a_site_is_left_only_after_it_has_failed_for_the_set_time():
 
 def test_a_client_does_not_return_before_the_set_time():
     choice = SiteChoice(2, 10)
-    choice.answered(0, 0)
+    choice.responded(0, 0)
     choice.declined(0, 1)
-    assert choice.answered(1, 2)
-    assert not choice.answered(0, 3)
+    assert choice.responded(1, 2)
+    assert not choice.responded(0, 3)
     choice.declined(1, 11)
     choice.prefer(0, 11)
     assert choice.next == 1

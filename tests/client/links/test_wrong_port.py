@@ -1,4 +1,4 @@
-"""A client at a port that is no broker's: told at once what it is, at the cost of a line."""
+"""A client at the wrong port gets an explanation at once, and the server logs one line."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def test_a_command_at_an_admin_port_does_not_ask_whether_anybody_is_there(
 async def test_a_client_at_a_bookies_port_is_told_and_costs_a_line(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(tcp, "_strangers", LogThrottle())
+    monkeypatch.setattr(tcp, "_log_throttle", LogThrottle())
     listener = await TcpNetwork().listen(Address("127.0.0.1", 0), Peer().accept)
     for _ in range(3):
         async with Client(f"magnetar://{listener.address}") as client:
@@ -97,7 +97,7 @@ async def test_other_errors_of_an_admin_port_keep_their_traceback(
     assert "on purpose" in caplog.text
 
 
-def test_so_many_strangers_are_remembered() -> None:
-    strangers = LogThrottle()
-    assert all(strangers.should_log(f"host-{number}") for number in range(MAX_KNOWN + 1))
-    assert strangers.should_log("host-0") and not strangers.should_log(f"host-{MAX_KNOWN}")
+def test_the_log_throttle_remembers_a_bounded_number_of_hosts() -> None:
+    throttle = LogThrottle()
+    assert all(throttle.should_log(f"host-{number}") for number in range(MAX_KNOWN + 1))
+    assert throttle.should_log("host-0") and not throttle.should_log(f"host-{MAX_KNOWN}")

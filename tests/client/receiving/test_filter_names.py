@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from magnetar.cli.messaging.filters import (
-    OWN,
+    MESSAGE_FIELDS,
     checked_filter,
     checked_tags,
-    doubtful_names,
-    doubtful_texts,
+    misspelt_fields,
+    needlessly_quoted_names,
 )
 
 
@@ -29,7 +29,7 @@ from magnetar.cli.messaging.filters import (
 def test_names_are_doubtful_that_nearly_mean_what_a_message_has(
     text: str, doubtful: list[str]
 ) -> None:
-    assert doubtful_names(text) == doubtful
+    assert misspelt_fields(text) == doubtful
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_names_are_doubtful_that_nearly_mean_what_a_message_has(
 def test_text_in_double_quotes_is_doubtful_where_a_name_needs_none(
     text: str, doubtful: list[str]
 ) -> None:
-    assert doubtful_texts(text) == doubtful
+    assert needlessly_quoted_names(text) == doubtful
 
 
 def test_warnings_say_how_text_and_several_tags_are_written(
@@ -72,4 +72,4 @@ def test_a_warning_says_what_there_is_and_changes_nothing(
 def test_the_names_are_those_of_the_broker() -> None:
     from broker.selector.expression import FieldName
 
-    assert {*OWN} == {field.value for field in FieldName}
+    assert {*MESSAGE_FIELDS} == {field.value for field in FieldName}

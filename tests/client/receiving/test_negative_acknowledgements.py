@@ -144,7 +144,7 @@ async def test_a_failure_without_a_link_keeps_its_delay(
     messages = await receive(consumer, 3)
     assert isinstance(consumer, TopicConsumer)
     cluster.drop_links()
-    await consumer._parted.wait()
+    await consumer._detached.wait()
 
     consumer.negative_acknowledge(messages[1], 60, "no link")
     await told(consumer)

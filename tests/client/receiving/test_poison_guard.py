@@ -30,8 +30,8 @@ class Queue:
         self.waiting = list(messages)
         self.unacknowledged: list[Message] = []
         self.begun: list[list[Message]] = []
-        self.broker_answers = asyncio.Event()
-        self.broker_answers.set()
+        self.broker_responds = asyncio.Event()
+        self.broker_responds.set()
 
     async def wait_for_message(self) -> None:
         while not self.waiting:
@@ -56,7 +56,7 @@ class Queue:
         return found
 
     async def begin(self, messages: Iterable[Message]) -> None:
-        await self.broker_answers.wait()
+        await self.broker_responds.wait()
         self.begun.append(list(messages))
 
     def give_back(self, messages: Iterable[Message]) -> None:
@@ -75,15 +75,15 @@ async def test_the_broker_knows_before_the_application_gets_them() -> None:
 
 async def test_who_asks_without_patience_gets_suspects_all_the_same() -> None:
     queue = Queue(message(1))
-    queue.broker_answers.clear()
-    asyncio.get_running_loop().call_later(0.02, queue.broker_answers.set)
+    queue.broker_responds.clear()
+    asyncio.get_running_loop().call_later(0.02, queue.broker_responds.set)
 
     assert len(await PoisonGuard(SystemClock()).receive(queue, 1, 0)) == 1
 
 
 async def test_what_was_not_begun_when_the_caller_gave_up_is_given_back() -> None:
     queue = Queue(message(1))
-    queue.broker_answers.clear()
+    queue.broker_responds.clear()
     receiving = asyncio.ensure_future(PoisonGuard(SystemClock()).receive(queue, 1, None))
     await asyncio.sleep(0.01)
     receiving.cancel()

@@ -60,9 +60,9 @@ def test_a_host_is_given_to_sockets_without_brackets() -> None:
 
 
 def test_this_machine_reaches_what_listens_on_all_interfaces_by_its_loopback() -> None:
-    assert Address("0.0.0.0", 1).from_here == Address("127.0.0.1", 1)
-    assert Address("::", 1).from_here == Address("::1", 1)
-    assert Address("broker1", 1).from_here == Address("broker1", 1)
+    assert Address("0.0.0.0", 1).for_local_clients == Address("127.0.0.1", 1)
+    assert Address("::", 1).for_local_clients == Address("::1", 1)
+    assert Address("broker1", 1).for_local_clients == Address("broker1", 1)
 
 
 def test_what_is_announced_has_the_port_listened_on_unless_another_is_advertised() -> None:

@@ -13,7 +13,7 @@ import pytest
 from magnetar.errors import DiskFailure
 from magnetar.runtime import file_disk
 from magnetar.runtime.disk import DiskFull
-from magnetar.runtime.file_disk import FREED_AT_ONCE_BYTES, FileDisk
+from magnetar.runtime.file_disk import FREE_STEP_BYTES, FileDisk
 
 
 async def test_appends_are_read_back_across_a_reopen(tmp_path: Path) -> None:
@@ -166,10 +166,10 @@ async def test_appends_go_on_while_a_large_file_is_freed_in_steps(tmp_path, monk
     disk, path = FileDisk(tmp_path), tmp_path / "old"
     log, loop, steps = await disk.create("log"), asyncio.get_running_loop(), []
     with path.open("wb") as old:
-        old.truncate(3 * FREED_AT_ONCE_BYTES)
+        old.truncate(3 * FREE_STEP_BYTES)
 
         def between_steps(_seconds):
-            steps.append((path.exists(), os.fstat(old.fileno()).st_size // FREED_AT_ONCE_BYTES))
+            steps.append((path.exists(), os.fstat(old.fileno()).st_size // FREE_STEP_BYTES))
             asyncio.run_coroutine_threadsafe(log.append_and_sync([b"x"]), loop).result(30)
 
         monkeypatch.setattr(file_disk, "time", SimpleNamespace(sleep=between_steps))
@@ -184,10 +184,10 @@ async def test_appends_go_on_while_a_large_file_is_freed_in_steps(tmp_path, monk
 async def test_removing_a_file_leaves_its_other_name_whole(tmp_path, link):
     disk, backup = FileDisk(tmp_path / "disk"), tmp_path / "backup"
     with backup.open("wb") as file:
-        file.truncate(3 * FREED_AT_ONCE_BYTES)
+        file.truncate(3 * FREE_STEP_BYTES)
     link(backup, disk.root / "log")
 
     await disk.unlink("log")
 
-    assert (disk.names(), backup.stat().st_size) == ([], 3 * FREED_AT_ONCE_BYTES)
+    assert (disk.names(), backup.stat().st_size) == ([], 3 * FREE_STEP_BYTES)
     disk.close()

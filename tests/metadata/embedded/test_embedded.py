@@ -12,7 +12,7 @@ import pytest
 
 from magnetar.errors import ConnectionLoss, DiskFailure, NotFound, SessionExpired
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.disk import DiskFull, HostShort
+from magnetar.runtime.disk import DiskFull, OutOfResources
 from metadata.embedded import store as embedded
 from metadata.embedded.store import Batch, EmbeddedStore, StoredState
 from metadata.store import SessionState
@@ -281,7 +281,7 @@ async def test_files_take_writes_again_once_there_are_descriptors(tmp_path: Path
     def refuse_once(*arguments: object) -> None:
         if not refused:
             refused.append(arguments)
-            raise HostShort("too many open files")
+            raise OutOfResources("too many open files")
         real(*arguments)
 
     files.write = refuse_once

@@ -34,10 +34,10 @@ Namespace = Annotated[
         metavar="NAMESPACE", help="tenant/namespace.", autocompletion=completion.namespaces
     ),
 ]
-OfNamespace = Annotated[
+NamespaceOption = Annotated[
     str, typer.Option("--namespace", help="tenant/namespace.", autocompletion=completion.namespaces)
 ]
-OfTopic = Annotated[
+TopicOption = Annotated[
     str,
     typer.Option(
         "--topic", help="Topic, including all its partitions.", autocompletion=completion.topics

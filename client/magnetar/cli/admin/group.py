@@ -8,10 +8,10 @@ from typing import Any
 import typer
 from typer.core import TyperGroup
 
-from magnetar.cli.parsing.words import of_same_noun
+from magnetar.cli.parsing.words import noun_forms
 
 
-class LoadedWhenUsed(TyperGroup):
+class LazyGroup(TyperGroup):
     """A group whose commands come from `magnetar.cli.admin.commands`, on first use."""
 
     _own: MutableMapping[str, Any] | None = None
@@ -31,10 +31,10 @@ class LoadedWhenUsed(TyperGroup):
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         """Also `topic` for `topics`."""
-        return next(filter(None, map(self.commands.get, of_same_noun(cmd_name))), None)
+        return next(filter(None, map(self.commands.get, noun_forms(cmd_name))), None)
 
 
-app = typer.Typer(cls=LoadedWhenUsed, no_args_is_help=True, rich_markup_mode=None)
+app = typer.Typer(cls=LazyGroup, no_args_is_help=True, rich_markup_mode=None)
 
 
 @app.callback()

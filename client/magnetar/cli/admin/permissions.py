@@ -9,7 +9,7 @@ import typer
 
 from magnetar.admin.values import Permission
 from magnetar.cli import completion
-from magnetar.cli.admin.arguments import OfNamespace, OfTopic, administration
+from magnetar.cli.admin.arguments import NamespaceOption, TopicOption, administration
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, plain, table
@@ -21,7 +21,7 @@ app = typer.Typer(
     rich_markup_mode=None,
 )
 Role = Annotated[str, typer.Argument(metavar="ROLE", help="Whom a token names.")]
-OfTenant = Annotated[
+TenantOption = Annotated[
     str, typer.Option("--tenant", help="Name of a tenant.", autocompletion=completion.tenants)
 ]
 
@@ -36,9 +36,9 @@ def grant(
             metavar="ACTIONS", help="produce, consume or produce,consume; admin for a tenant."
         ),
     ],
-    tenant: OfTenant = "",
-    namespace: OfNamespace = "",
-    topic: OfTopic = "",
+    tenant: TenantOption = "",
+    namespace: NamespaceOption = "",
+    topic: TopicOption = "",
     subscription_prefix: Annotated[
         str, typer.Option(help="Consume by subscriptions whose names begin so.")
     ] = "",
@@ -52,7 +52,7 @@ def grant(
     """
     with administration(url) as admin:
         listed = _listing(tenant, namespace, topic)
-        before = _held(admin.permissions.list(**listed), role, topic) if listed else None
+        before = _grant_of(admin.permissions.list(**listed), role, topic) if listed else None
         found = admin.permissions.grant(
             role,
             actions.split(","),
@@ -62,8 +62,8 @@ def grant(
             subscription_prefix=subscription_prefix,
         )
     _print(found, output)
-    after = _held(found, role, topic)
-    if before and after and (lost := _taken_away(before, after)):
+    after = _grant_of(found, role, topic)
+    if before and after and (lost := _lost_permissions(before, after)):
         typer.echo(f"this replaced the earlier grant: role {role!r} lost {lost} there", err=True)
 
 
@@ -71,29 +71,29 @@ def grant(
 @with_json_switch
 def revoke(
     role: Role,
-    tenant: OfTenant = "",
-    namespace: OfNamespace = "",
-    topic: OfTopic = "",
+    tenant: TenantOption = "",
+    namespace: NamespaceOption = "",
+    topic: TopicOption = "",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Take back what a role was granted right there. Its clients are cut off within 2 s."""
     with administration(url) as admin:
         listed = _listing(tenant, namespace, topic)
-        before = _held(admin.permissions.list(**listed), role, topic) if listed else None
+        before = _grant_of(admin.permissions.list(**listed), role, topic) if listed else None
         found = admin.permissions.revoke(role, tenant=tenant, namespace=namespace, topic=topic)
     _print(found, output)
     if before is None:
         typer.echo(f"role {role!r} had no grant there, so nothing changed", err=True)
-    if topic and _held(found, role, ""):
+    if topic and _grant_of(found, role, ""):
         typer.echo(f"role {role!r} keeps its grant on the whole namespace", err=True)
 
 
 @app.command("list")
 @with_json_switch
 def list_permissions(
-    tenant: OfTenant = "",
-    namespace: OfNamespace = "",
+    tenant: TenantOption = "",
+    namespace: NamespaceOption = "",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -112,12 +112,12 @@ def _listing(tenant: str, namespace: str, topic: str) -> dict[str, str]:
     return {"tenant": tenant, "namespace": namespace}
 
 
-def _held(found: Iterable[Permission], role: str, topic: str) -> Permission | None:
+def _grant_of(found: Iterable[Permission], role: str, topic: str) -> Permission | None:
     topic = topic and TopicName.parse(topic).base.full
     return next((one for one in found if (one.role, one.topic) == (role, topic)), None)
 
 
-def _taken_away(before: Permission, after: Permission) -> str:
+def _lost_permissions(before: Permission, after: Permission) -> str:
     lost = [action for action in before.actions if action not in after.actions]
     if "consume" in {*before.actions} & {*after.actions} and not (
         before.subscription_prefix.startswith(after.subscription_prefix)

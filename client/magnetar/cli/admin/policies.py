@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from magnetar.admin.policy_text import policy_changes
-from magnetar.cli.admin.arguments import OfNamespace, OfTopic, administration
-from magnetar.cli.connected import alike
+from magnetar.cli.admin.arguments import NamespaceOption, TopicOption, administration
+from magnetar.cli.connected import similar_topic_hint
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, table
@@ -34,8 +34,8 @@ def set_policies(
         list[str],
         typer.Argument(metavar="NAME=VALUE...", help="Policy to set; an empty value removes it."),
     ],
-    namespace: OfNamespace = "",
-    topic: OfTopic = "",
+    namespace: NamespaceOption = "",
+    topic: TopicOption = "",
     cluster: Annotated[
         bool, typer.Option("--cluster", help="The whole cluster, which is the default.")
     ] = False,
@@ -54,7 +54,7 @@ def set_policies(
     wanted = policy_changes(changes)
     with administration(url) as admin:
         found = admin.policies.set(wanted, namespace=namespace, topic=topic)
-        _tell_of_missing(admin, topic)
+        _warn_if_missing(admin, topic)
     if not (cluster or namespace or topic):
         typer.echo(
             "changed for the whole cluster; use --topic or --namespace to change less, or --cluster"
@@ -66,7 +66,7 @@ def set_policies(
     _show(found, output)
 
 
-def _tell_of_missing(admin: Admin, topic: str) -> None:
+def _warn_if_missing(admin: Admin, topic: str) -> None:
     """On stderr: policies may be set before their topic is made, and names be mistyped."""
     if not topic:
         return
@@ -75,21 +75,21 @@ def _tell_of_missing(admin: Admin, topic: str) -> None:
         try:
             admin.topics.get(name.full)
         except TopicNotFound:
-            typer.echo(f"there is no topic {name} yet{alike(admin, name)}", err=True)
+            typer.echo(f"there is no topic {name} yet{similar_topic_hint(admin, name)}", err=True)
 
 
 @app.command()
 @with_json_switch
 def get(
-    namespace: OfNamespace = "",
-    topic: OfTopic = "",
+    namespace: NamespaceOption = "",
+    topic: TopicOption = "",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Show the policies set at one level, without inherited ones."""
     with administration(url) as admin:
         found = admin.policies.get(namespace=namespace, topic=topic)
-        _tell_of_missing(admin, topic)
+        _warn_if_missing(admin, topic)
     _show(found, output)
 
 
@@ -107,8 +107,8 @@ def _show(found: Mapping[str, object], output: Format) -> None:
 @app.command()
 @with_json_switch
 def effective(
-    namespace: OfNamespace = "",
-    topic: OfTopic = "",
+    namespace: NamespaceOption = "",
+    topic: TopicOption = "",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -119,7 +119,7 @@ def effective(
     """
     with administration(url) as admin:
         found = admin.policies.effective(namespace=namespace, topic=topic)
-        _tell_of_missing(admin, topic)
+        _warn_if_missing(admin, topic)
     if output.structured:
         dump(output, found)
         return

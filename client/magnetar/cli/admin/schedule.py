@@ -99,7 +99,7 @@ def cancel(
     wanted = scheduled_id(id)
     confirm(yes, f"cancels {id} of {topic}", id)
     with administration(url) as admin:
-        _tell(admin.schedule.cancel(topic, wanted), "cancelled", output)
+        _print_outcome(admin.schedule.cancel(topic, wanted), "cancelled", output)
 
 
 @app.command()
@@ -118,10 +118,10 @@ def move(
     """
     wanted, at_ms = scheduled_id(id), due_ms(to)
     with administration(url) as admin:
-        _tell(admin.schedule.move(topic, wanted, at_ms), "moved", output)
+        _print_outcome(admin.schedule.move(topic, wanted, at_ms), "moved", output)
 
 
-def _tell(outcome: ScheduleOutcome, wanted: str, output: Format) -> None:
+def _print_outcome(outcome: ScheduleOutcome, wanted: str, output: Format) -> None:
     dump(output, {"outcome": plain(outcome)}) if output.structured else typer.echo(outcome.value)
     if outcome.value != wanted:
         raise typer.Exit(1)

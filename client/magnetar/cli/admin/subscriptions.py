@@ -13,7 +13,7 @@ from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
 from magnetar.cli.parsing.places import WHERE, where
 from magnetar.cli.parsing.times import age_ms
-from magnetar.cli.printing import counted, dump, names, tell_where_stopped
+from magnetar.cli.printing import counted, dump, names, warn_if_stopped_early
 from magnetar.quantity import SPAN_EXAMPLES
 
 app = typer.Typer(
@@ -22,9 +22,9 @@ app = typer.Typer(
 Force = Annotated[bool, typer.Option(help="Also if consumers are connected.")]
 
 
-def _given_up(messages: int, output: Format) -> None:
-    told = f"{counted(messages, 'message')} skipped"
-    dump(output, {"messages": messages}) if output.structured else typer.echo(told)
+def _print_skipped(messages: int, output: Format) -> None:
+    text = f"{counted(messages, 'message')} skipped"
+    dump(output, {"messages": messages}) if output.structured else typer.echo(text)
 
 
 def _named(topic: str, subscription: str, member: str) -> str:
@@ -121,7 +121,9 @@ def skip(
     what = f"skips the next {next_ones} of {_named(topic, subscription, member)}"
     confirm(yes, what, subscription)
     with administration(url) as admin:
-        _given_up(admin.subscriptions.skip(topic, subscription, messages, member=member), output)
+        _print_skipped(
+            admin.subscriptions.skip(topic, subscription, messages, member=member), output
+        )
 
 
 @app.command("clear-backlog")
@@ -138,7 +140,9 @@ def clear_backlog(
     what = f"skips the whole backlog of {_named(topic, subscription, member)}"
     confirm(yes, what, subscription)
     with administration(url) as admin:
-        _given_up(admin.subscriptions.clear_backlog(topic, subscription, member=member), output)
+        _print_skipped(
+            admin.subscriptions.clear_backlog(topic, subscription, member=member), output
+        )
 
 
 @app.command()
@@ -162,7 +166,9 @@ def expire(
     what = f"skips messages of {_named(topic, subscription, member)} older than {older_than}{unit}"
     confirm(yes, what, subscription)
     with administration(url) as admin:
-        _given_up(admin.subscriptions.expire(topic, subscription, oldest_ms, member=member), output)
+        _print_skipped(
+            admin.subscriptions.expire(topic, subscription, oldest_ms, member=member), output
+        )
 
 
 @app.command()
@@ -217,4 +223,4 @@ def peek(
             show(message)
         if not found and not found.stopped_at:
             typer.echo("no messages", err=True)
-    tell_where_stopped(found)
+    warn_if_stopped_early(found)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 app = typer.Typer(
     help="Topics: create, inspect and delete them.", no_args_is_help=True, rich_markup_mode=None
 )
-TOPICS_A_CALL = 10_000
+TOPICS_PER_CALL = 10_000
 Partitions = Annotated[
     int, typer.Option(min=0, help="Number of partitions; 0 means not partitioned.")
 ]
@@ -103,7 +103,7 @@ def list_topics(
     with administration(url) as admin:
         page = ""
         while True:
-            some = admin.topics.list(namespace, pattern, page_size=TOPICS_A_CALL, page=page)
+            some = admin.topics.list(namespace, pattern, page_size=TOPICS_PER_CALL, page=page)
             unreachable.update(some.unreachable_brokers)
             found += [{"topic": one.name, "partitions": one.partitions} for one in some.topics]
             page = some.next_page

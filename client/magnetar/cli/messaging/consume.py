@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from magnetar.cli import completion
-from magnetar.cli.connected import connected, now_ms, tell_of_new
+from magnetar.cli.connected import connected, now_ms, warn_of_new_topics
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.messaging.received import Details, Printer, messages_wanted
 from magnetar.cli.messaging.subscribing import (
@@ -86,7 +86,7 @@ def consume(
             tags=tags,
         ) as consumer,
     ):
-        tell_of_new(client, topics or (), began_ms, may_be_patterns=True)
+        warn_of_new_topics(client, topics or (), began_ms, may_be_patterns=True)
         _print(consumer, count, wait_ms, Printer(output, details))
 
 
@@ -94,9 +94,9 @@ def _print(consumer: Consumer, count: int, wait_ms: int, printer: Printer) -> No
     from magnetar.errors import EndOfTopic, OperationTimeout
 
     printed = 0
-    while most := messages_wanted(count, printed):
+    while limit := messages_wanted(count, printed):
         try:
-            messages = printer.wait(partial(consumer.receive_many, most), wait_ms or None)
+            messages = printer.wait(partial(consumer.receive_many, limit), wait_ms or None)
         except EndOfTopic:
             return
         except OperationTimeout:

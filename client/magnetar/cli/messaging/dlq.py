@@ -150,7 +150,7 @@ def redrive(
             filter=filter,
             tags=tags,
             patience_millis=patience_s * 1000,
-            on_progress=_tell,
+            on_progress=_print_progress,
         )
     rows = [{"moved": moved, "topic": target} for target, moved in sorted(report.targets.items())]
     if output.structured:
@@ -169,7 +169,7 @@ def redrive(
         raise typer.Exit(1)
 
 
-def _tell(report: RedriveReport) -> None:
+def _print_progress(report: RedriveReport) -> None:
     show_progress(f"{report.moved} moved {report.problem}")
 
 

@@ -7,31 +7,32 @@ from typing import Final
 
 import typer
 
-OWN: Final = ("tag", "key", "producer", "sequence_id", "publish_time", "event_time")
+MESSAGE_FIELDS: Final = ("tag", "key", "producer", "sequence_id", "publish_time", "event_time")
 """The fields of a message that filters know beside its properties."""
 
 _QUOTED: Final = re.compile(r"'[^']*'|\"[^\"]*\"")
 _NAME: Final = re.compile(r"[A-Za-z_$][\w$.]*")
-_UNDERSTOOD: Final = ("TAGS", "KEYS")
+_FIELD_ALIASES: Final = ("TAGS", "KEYS")
 """These mean a message's own tag and key where it has no such property."""
 
 
-def doubtful_names(text: str) -> list[str]:
+def misspelt_fields(text: str) -> list[str]:
     """Names that a filter takes for properties, though they look like a field of the message in
     another spelling, or like a header of JMS."""
-    own = {_folded(name) for name in OWN}
+    own = {_folded(name) for name in MESSAGE_FIELDS}
     names = dict.fromkeys(_NAME.findall(_QUOTED.sub(" ", text)))
     return [
         name
         for name in names
-        if name not in (*OWN, *_UNDERSTOOD) and (_folded(name) in own or name.startswith("JMS"))
+        if name not in (*MESSAGE_FIELDS, *_FIELD_ALIASES)
+        and (_folded(name) in own or name.startswith("JMS"))
     ]
 
 
-def doubtful_texts(text: str) -> list[str]:
+def needlessly_quoted_names(text: str) -> list[str]:
     """Names in double quotes that need none: whoever wrote `region = "eu"` meant the text."""
     quoted = dict.fromkeys(one[1:-1] for one in _QUOTED.findall(text) if one[0] == '"')
-    return [name for name in quoted if _NAME.fullmatch(name) and name not in OWN]
+    return [name for name in quoted if _NAME.fullmatch(name) and name not in MESSAGE_FIELDS]
 
 
 def checked_tags(text: str) -> str:
@@ -46,14 +47,14 @@ def checked_tags(text: str) -> str:
 
 def checked_filter(text: str) -> str:
     """The filter, after a warning on stderr where it is likely to match nothing."""
-    for name in doubtful_texts(text):
+    for name in needlessly_quoted_names(text):
         typer.echo(
             f"--filter: \"{name}\" is the property {name}; text is written '{name}'", err=True
         )
-    for name in doubtful_names(text):
+    for name in misspelt_fields(text):
         typer.echo(
             f"--filter: {name} is taken for a property; what messages have of their own is called"
-            f" {', '.join(OWN)}",
+            f" {', '.join(MESSAGE_FIELDS)}",
             err=True,
         )
     return text

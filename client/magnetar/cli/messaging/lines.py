@@ -21,7 +21,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.runtime.small_files import MARKS, decoded, mark_of
 
 BLOCK_BYTES: Final = 1 << 16
-LONGEST_MARK_BYTES: Final = 4
+MAX_MARK_BYTES: Final = 4
 MAX_TEXT_FILE_BYTES: Final = 1 << 20
 
 _UNMARKED: Final = (
@@ -125,7 +125,7 @@ def _blocks(source: BufferedReader) -> Iterator[bytes]:
     block = source.read1(BLOCK_BYTES)
     while (
         block
-        and len(block) < LONGEST_MARK_BYTES
+        and len(block) < MAX_MARK_BYTES
         and any(mark.startswith(block) or block.startswith(mark) for mark, _ in MARKS)
     ):
         more = source.read1(BLOCK_BYTES)

@@ -26,7 +26,7 @@ STAMP_BYTES = 8
 CHUNK_MESSAGES = 512
 SAMPLED = 64
 """Without a rate, one latency in so many is recorded."""
-LARGEST_LATENCY_US = 600_000_000
+MAX_LATENCY_US = 600_000_000
 EXACT_BITS = 11
 """The leading bits of a latency that are kept, which bounds the size of the histogram."""
 PERCENTILES = (50, 90, 99, 99.9, 100)
@@ -39,7 +39,7 @@ class _Latencies:
         self._counts: Counter[int] = Counter()
 
     def record(self, due_ns: int, now_ns: int) -> None:
-        value_us = min(max((now_ns - due_ns) // 1000, 1), LARGEST_LATENCY_US)
+        value_us = min(max((now_ns - due_ns) // 1000, 1), MAX_LATENCY_US)
         self._counts[value_us | ((1 << (value_us >> EXACT_BITS).bit_length()) - 1)] += 1
 
     def report(self) -> dict[str, float]:
@@ -114,8 +114,8 @@ class _Publisher:
             self._wait_for(now_ns, tickets)
             await asyncio.sleep(0)
 
-    def _wait_for(self, due_ns: int, claim: Ticket | Tickets) -> None:
-        self._waiting.append((due_ns, claim))
+    def _wait_for(self, due_ns: int, ticket: Ticket | Tickets) -> None:
+        self._waiting.append((due_ns, ticket))
         self._arrived.set()
 
     async def _settle(self) -> None:
@@ -123,9 +123,9 @@ class _Publisher:
             await self._arrived.wait()
             self._arrived.clear()
             while self._waiting:
-                due_ns, claim = self._waiting[0]
-                if not claim.done():
-                    await claim
+                due_ns, ticket = self._waiting[0]
+                if not ticket.done():
+                    await ticket
                 self._latencies.record(due_ns, time.perf_counter_ns())
                 self._waiting.popleft()
 
@@ -197,9 +197,9 @@ async def _end_to_end(
                 messages = await consumer.receive_many()
                 receiver.take(messages)
                 for message in messages:
-                    claim = consumer.acknowledge(message)
+                    ticket = consumer.acknowledge(message)
                 if publishing.done() and receiver.messages >= publisher.sent:
-                    await claim
+                    await ticket
                     return
 
         publishing = asyncio.create_task(publisher.run())

@@ -19,10 +19,10 @@ from typing import Final
 from magnetar.cli.terminal import escaped_text, write_exactly
 
 PAGE_BYTES: Final = 4096
-LINES_ALONE: Final = 10_000
+SINGLY_WRITTEN_LINES: Final = 10_000
 """So many lines are written one by one, which costs two context switches each. Later ones are
 written by the page, of which a reader that exits may leave a part unread."""
-AT_A_TIME_S: Final = 1.0
+MAX_WRITE_S: Final = 1.0
 """`write` returns after this time, so that messages that were read are acknowledged."""
 
 
@@ -58,25 +58,25 @@ class Output:
             write_exactly(text)
             self.lines += len(lines)
             return
-        at, until_s = 0, time.monotonic() + AT_A_TIME_S
+        at, until_s = 0, time.monotonic() + MAX_WRITE_S
         while at < len(lines) and time.monotonic() < until_s:
-            together = self._together(lines, at)
-            read = self._read_by_other(self._pipe, together)
+            chunk = self._next_lines(lines, at)
+            read = self._write_to_pipe(self._pipe, chunk)
             self.lines += read
             at += read
-            if read < len(together):
+            if read < len(chunk):
                 return
 
-    def _together(self, lines: Sequence[bytes], start: int) -> Sequence[bytes]:
+    def _next_lines(self, lines: Sequence[bytes], start: int) -> Sequence[bytes]:
         stop, size = start + 1, len(lines[start]) + 1
-        while self.lines >= LINES_ALONE and stop < len(lines):
+        while self.lines >= SINGLY_WRITTEN_LINES and stop < len(lines):
             size += len(lines[stop]) + 1
             if size > PAGE_BYTES:
                 break
             stop += 1
         return lines[start:stop]
 
-    def _read_by_other(self, pipe: select.poll, lines: Sequence[bytes]) -> int:
+    def _write_to_pipe(self, pipe: select.poll, lines: Sequence[bytes]) -> int:
         """How many of the lines the reader has whole; fewer than all once it has gone."""
         text = b"".join([line + b"\n" for line in lines])
         written = 0

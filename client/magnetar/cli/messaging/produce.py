@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 import typer
 
-from magnetar.cli.connected import connected, now_ms, tell_of_new
+from magnetar.cli.connected import connected, now_ms, warn_of_new_topics
 from magnetar.cli.messaging.line_checks import LineChecks
 from magnetar.cli.messaging.lines import check_encoding, lines_of, shown, whole_of
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic, pairs
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from magnetar.sync import Producer
     from magnetar.sync.ticket import Tickets
 
-LONGEST_LINE_BYTES: Final = 8 << 20
+MAX_LINE_BYTES: Final = 8 << 20
 """No topic takes longer messages; of a longer line no more is read."""
 
 Files = Annotated[
@@ -152,7 +152,7 @@ def produce(
 ) -> None:
     """Publish messages. Prints the number of durable messages on stderr. The exit status is 0 only
     if all messages are durable; the command stops at the first that fails."""
-    _refuse_loose(context, topic)
+    _refuse_extra_arguments(context, topic)
     from magnetar.enums import CompressionType, ProducerAccessMode
 
     options = {
@@ -178,11 +178,11 @@ def produce(
             compression_type=CompressionType[compression.name],
         ) as producer,
     ):
-        tell_of_new(client, [topic], began_ms)
+        warn_of_new_topics(client, [topic], began_ms)
         _send(producer, sources, options)
 
 
-def _refuse_loose(context: typer.Context, topic: str) -> None:
+def _refuse_extra_arguments(context: typer.Context, topic: str) -> None:
     """A message without its option ends the command with the line that was meant."""
     if context.args:
         text = shlex.quote(" ".join(context.args))
@@ -200,10 +200,10 @@ def _sources(
 
     def source(file: str) -> Source:
         if whole:
-            return Source(shown(file), whole_of(file, "" if raw else encoding, LONGEST_LINE_BYTES))
+            return Source(shown(file), whole_of(file, "" if raw else encoding, MAX_LINE_BYTES))
         return Source(
             shown(file),
-            lines_of(file, encoding, raw, LONGEST_LINE_BYTES),
+            lines_of(file, encoding, raw, MAX_LINE_BYTES),
             LineChecks(shown(file), raw=raw, skip_blank=skip_blank),
         )
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from magnetar.cli.connected import connected, now_ms, tell_of_new
+from magnetar.cli.connected import connected, now_ms, warn_of_new_topics
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.messaging.received import Details, Printer, messages_wanted
 from magnetar.cli.messaging.subscribing import (
@@ -78,7 +78,7 @@ def pull(
     ):
         if not _print(puller, count, wait_ms, Printer(output, details)):
             typer.echo("no messages", err=True)
-            tell_of_new(client, [topic], began_ms)
+            warn_of_new_topics(client, [topic], began_ms)
 
 
 def _print(puller: PullConsumer, count: int, wait_ms: int, printer: Printer) -> int:
@@ -86,9 +86,9 @@ def _print(puller: PullConsumer, count: int, wait_ms: int, printer: Printer) -> 
     from magnetar.errors import EndOfTopic
 
     printed = 0
-    while most := messages_wanted(count, printed):
+    while limit := messages_wanted(count, printed):
         try:
-            messages = puller.pull(most, wait_millis=0 if printed else wait_ms)
+            messages = puller.pull(limit, wait_millis=0 if printed else wait_ms)
         except EndOfTopic:
             break
         if not messages:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from magnetar.message_id import MessageId
     from magnetar.sync import Client, Reader
 
-PATIENCE_MS = int(TIMEOUT_S * 1000)
+READ_TIMEOUT_MS = int(TIMEOUT_S * 1000)
 """For messages that should be there."""
 
 Ends = dict[int, "MessageId"]
@@ -108,11 +108,11 @@ def _position(message_id: MessageId) -> tuple[int, int, int]:
 
 def _print(reader: Reader, ends: Ends | None, count: int, wait_ms: int, printer: Printer) -> None:
     """Up to the ends; without any for ever."""
-    patience_ms = wait_ms or (None if ends is None else PATIENCE_MS)
+    timeout_ms = wait_ms or (None if ends is None else READ_TIMEOUT_MS)
     printed = 0
-    while (ends is None or ends) and (most := messages_wanted(count, printed)):
+    while (ends is None or ends) and (limit := messages_wanted(count, printed)):
         try:
-            messages = printer.wait(partial(reader.read_many, most), patience_ms)
+            messages = printer.wait(partial(reader.read_many, limit), timeout_ms)
         except EndOfTopic:
             return
         except OperationTimeout as error:

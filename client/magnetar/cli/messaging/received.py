@@ -18,8 +18,8 @@ from magnetar.errors import OperationTimeout
 if TYPE_CHECKING:
     from magnetar.message import Message
 
-MESSAGES_A_CALL = 1000
-LOOK_MS = 500
+MESSAGES_PER_CALL = 1000
+PIPE_CHECK_MS = 500
 """How often to check that the output is still read while no message comes."""
 
 Details = Annotated[
@@ -88,7 +88,7 @@ class Printer:
             return receive(wait_ms)
         left_ms = wait_ms
         while not self.abandoned:
-            step_ms = LOOK_MS if left_ms is None else min(LOOK_MS, left_ms)
+            step_ms = PIPE_CHECK_MS if left_ms is None else min(PIPE_CHECK_MS, left_ms)
             try:
                 return receive(step_ms)
             except OperationTimeout:
@@ -101,7 +101,7 @@ class Printer:
 
 def messages_wanted(count: int, printed: int) -> int:
     """How many to ask for; `count` 0 is no end. 0: no more."""
-    return min(MESSAGES_A_CALL, count - printed) if count else MESSAGES_A_CALL
+    return min(MESSAGES_PER_CALL, count - printed) if count else MESSAGES_PER_CALL
 
 
 def _content(message: Message) -> bytes:
@@ -109,13 +109,13 @@ def _content(message: Message) -> bytes:
 
 
 def _detailed_line(message: Message) -> bytes:
-    said = [
+    details = [
         ("key", message.partition_key),
         ("ordering key", message.ordering_key),
         ("tag", message.tag),
         *sorted(message.properties.items()),
     ]
-    shown = [f"{escaped(name)}={_word(value)}" for name, value in said if value is not None]
+    shown = [f"{escaped(name)}={_word(value)}" for name, value in details if value is not None]
     return " ".join([*shown, "| "]).encode() + message.data if shown else message.data
 
 

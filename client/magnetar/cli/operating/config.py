@@ -10,7 +10,7 @@ import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.servers import Changes, ConfigFile, settings_of
-from magnetar.cli.parsing.option_sources import place_of, tell_where
+from magnetar.cli.parsing.option_sources import add_value_source, place_of
 from magnetar.cli.printing import dump, table
 from magnetar.cli.server_packages import load_server_packages
 
@@ -74,7 +74,7 @@ def _rows(context: Any, process: str, changes: list[str] | None) -> Iterator[dic
         try:
             value = None if value is None else option.process_value(context, value)
         except typer.BadParameter as error:
-            tell_where(context, error, option)
+            add_value_source(context, error, option)
             raise
         plain = value if isinstance(value, int | float | None) else str(value)
         yield {

@@ -138,7 +138,7 @@ AcceptLoss = Annotated[
 cluster_commands = typer.Typer(help="Prepare, check and change a cluster.", no_args_is_help=True)
 
 
-def _begin(log_level: LogLevel, log_format: LogFormat) -> None:
+def _prepare_process(log_level: LogLevel, log_format: LogFormat) -> None:
     """Open the rooms, log from `log_level` on, and collect no garbage: what loading the rooms makes
     lives as long as the process. `server.process` collects again once it serves."""
     load_server_packages()
@@ -192,7 +192,7 @@ def standalone(
     log_format: LogStyle = LogFormat.TEXT,
 ) -> None:
     """Run a whole cluster in one process. Every message is durable on this disk."""
-    _begin(log_level, log_format)
+    _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import advertised_address, listening_host
     from server.parts import Standalone, serve_standalone
@@ -224,7 +224,7 @@ def serve_metadata_command(
     log_format: LogStyle = LogFormat.TEXT,
 ) -> None:
     """Serve metadata to one machine's processes. It takes the place of ZooKeeper."""
-    _begin(log_level, log_format)
+    _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import listening_host
     from server.parts import serve_metadata
@@ -258,7 +258,7 @@ def bookie(
     log_format: LogStyle = LogFormat.TEXT,
 ) -> None:
     """Run a storage node."""
-    _begin(log_level, log_format)
+    _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import advertised_address, listening_host
     from server.parts import Bookie, serve_bookie
@@ -298,7 +298,7 @@ def broker(
     log_format: LogStyle = LogFormat.TEXT,
 ) -> None:
     """Run a broker. It keeps nothing on disk: start and stop as many as you need."""
-    _begin(log_level, log_format)
+    _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import advertised_address, listening_host, named_listeners
     from server.parts import Broker, serve_broker

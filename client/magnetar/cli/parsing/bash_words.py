@@ -27,10 +27,10 @@ def whole_words() -> Iterator[None]:
     os.environ.update(COMP_WORDS="\n".join(words), COMP_CWORD=str(len(words) - 1))
     value = words[-1].partition("=")[2] if words[-1].startswith("-") else words[-1]
     kept = value if pieces[-1] in _BREAKS else value.removesuffix(pieces[-1])
-    answers = io.StringIO()
+    completions = io.StringIO()
     try:
-        with redirect_stdout(answers):
+        with redirect_stdout(completions):
             yield
     finally:
-        for answer in answers.getvalue().splitlines():
-            print(answer.removeprefix(kept))
+        for completion in completions.getvalue().splitlines():
+            print(completion.removeprefix(kept))

@@ -17,11 +17,11 @@ class ServerCommand(TyperCommand):
         try:
             return super().parse_args(ctx, args)
         except typer.BadParameter as error:
-            tell_where(ctx, error, error.param)
+            add_value_source(ctx, error, error.param)
             raise
 
 
-def tell_where(context: Any, error: typer.BadParameter, option: Any) -> None:
+def add_value_source(context: Any, error: typer.BadParameter, option: Any) -> None:
     """Add to the error where the option's value comes from, unless it was typed."""
     place = option and place_of(context, option, context.get_parameter_source(option.name))
     if place:

@@ -12,13 +12,13 @@ from typing import Any, Final
 import typer
 
 from magnetar.cli.messaging.lines import read_text
-from magnetar.cli.parsing.words import spelt_here
+from magnetar.cli.parsing.words import canonical_spelling
 from magnetar.setting import RawSetting
 
 _HEADER: Final = re.compile(r"\s*\[\s*([^\[\]]+?)\s*\]\s*(?:#.*)?$")
 _PART: Final = re.compile(r"""[\w-]+|"[^"]*"|'[^']*'""")
 _KEY: Final = re.compile(rf"\s*((?:{_PART.pattern})(?:\s*\.\s*(?:{_PART.pattern}))*)\s*=")
-_OF_COMMAND_LINE: Final = (
+_COMMAND_LINE_ONLY: Final = (
     "--config",
     "--context",
     "--set",
@@ -68,11 +68,13 @@ class SettingsFile:
     ) -> dict[str, Any]:
         """The values by the names of the commands and options."""
         parts = getattr(command, "commands", {})
-        options = {one.name: one for one in command.params if not {*one.opts} & {*_OF_COMMAND_LINE}}
+        options = {
+            one.name: one for one in command.params if not {*one.opts} & {*_COMMAND_LINE_ONLY}
+        }
         has_settings = any("--set" in one.opts for one in command.params)
         found: dict[str, Any] = {}
         for key, value in table.items():
-            part, option = spelt_here(key), spelt_here(key).replace("-", "_")
+            part, option = canonical_spelling(key), canonical_spelling(key).replace("-", "_")
             if part in parts and isinstance(value, dict):
                 found[part] = self._known(parts[part], value, (*path, _plain(key)))
             elif option in options:
@@ -95,7 +97,7 @@ class SettingsFile:
             yield RawSetting(".".join(path[1:]), value, self.place(*path))
 
     def _unknown(self, key: str, known: set[str], path: tuple[str, ...]) -> str:
-        near = get_close_matches(spelt_here(key).replace("-", "_"), known, 1)
+        near = get_close_matches(canonical_spelling(key).replace("-", "_"), known, 1)
         meant = f"; did you mean {near[0]}?" if near else ";"
         where = self.place(*path, _plain(key))
         table = f"[{'.'.join(path)}] " if path else ""
@@ -115,7 +117,7 @@ def use_file(context: typer.Context, path: Path | None) -> None:
 
 
 def _plain(key: str) -> str:
-    return spelt_here(key).replace("-", "_")
+    return canonical_spelling(key).replace("-", "_")
 
 
 def _places(text: str) -> Iterator[tuple[tuple[str, ...], int]]:

@@ -11,7 +11,7 @@ from magnetar.quantity import plain_number, span_ms, span_or_none_ms
 
 POINT: Final = "a time (2026-01-31T09:30, or milliseconds since 1970)"
 WHEN: Final = f"{POINT}, or a time from now (90s, 2h, 7d)"
-LEAST_AGE_MS: Final = 3_600_000
+MIN_PLAIN_AGE_MS: Final = 3_600_000
 """A plain number is an age in milliseconds from here on. Below, whoever wrote it is more likely to
 have meant seconds, and what is given up by mistake does not come back."""
 
@@ -28,7 +28,7 @@ def due_ms(text: str) -> int:
 def age_ms(text: str) -> int:
     """Parse the age of messages to discard; raises InvalidArgument."""
     number = plain_number(text)
-    return number if isinstance(number, int) and number >= LEAST_AGE_MS else span_ms(text)
+    return number if isinstance(number, int) and number >= MIN_PLAIN_AGE_MS else span_ms(text)
 
 
 def point_ms(text: str, meant: str) -> int:

@@ -25,9 +25,9 @@ def in_unit(
         if whole and isinstance(number, float):
             raise typer.BadParameter(f"{value!r} is no whole number of {unit.plural}")
         if not minimum <= number <= maximum:
-            most = "" if maximum == math.inf else f" to {maximum:g}"
+            upper = "" if maximum == math.inf else f" to {maximum:g}"
             raise typer.BadParameter(
-                f"{value!r} is {number:g} {unit.plural}; it goes from {minimum:g}{most}"
+                f"{value!r} is {number:g} {unit.plural}; it goes from {minimum:g}{upper}"
             )
         return number
 

@@ -13,15 +13,15 @@ from magnetar.links.connection import Connections, Stream
 from magnetar.links.keep_alive import KeepAlive
 
 
-class KeptLink(ABC):
+class ReconnectingLink(ABC):
     """Keeps a stream to a topic's owner open until `_stop` is called, or until an error that a new
     stream cannot fix."""
 
     _kind: ClassVar[str]
     """For error texts."""
-    _curable: ClassVar[tuple[type[MagnetarError], ...]]
+    _retryable_errors: ClassVar[tuple[type[MagnetarError], ...]]
     """Errors after which a new stream is opened."""
-    _left_undone: ClassVar[str] = ""
+    _cancellation_note: ClassVar[str] = ""
     """What to add when the task is cancelled before everything was done."""
 
     def __init__(self, connections: Connections) -> None:
@@ -34,7 +34,7 @@ class KeptLink(ABC):
         """What the writer waits for when it has nothing to send."""
         self._end: MagnetarError | None = None
         self._moved_to = ""
-        self._parted = asyncio.Event()
+        self._detached = asyncio.Event()
         """The broker confirmed the end, or the link was lost."""
         self._keep_alive = KeepAlive(connections.clock, self._wake)
 
@@ -60,7 +60,7 @@ class KeptLink(ABC):
         """Close the stream, and remember what the next one has to repeat."""
 
     @abstractmethod
-    def _said_goodbye(self, error: MagnetarError) -> bool:
+    def _was_last_stream(self, error: MagnetarError) -> bool:
         """Whether the stream that ended with this error was the last one."""
 
     @property
@@ -69,7 +69,7 @@ class KeptLink(ABC):
         """Changes when a stream was of use; the next one is then opened without a wait."""
 
     @abstractmethod
-    async def _leave(self) -> None:
+    async def _finish_pending(self) -> None:
         """Finish outstanding work when the program ends."""
 
     @abstractmethod
@@ -85,25 +85,25 @@ class KeptLink(ABC):
         """Where the last stream said that the topic moved, unless the client left that cluster."""
         return self._moved_to if self._cluster == self._connections.sites.cluster_of(topic) else ""
 
-    def _keep(self, name: str) -> None:
+    def _start_task(self, name: str) -> None:
         """Start the task that serves the stream and its successors."""
         self._task = asyncio.get_running_loop().create_task(self._run(), name=name)
 
     async def _run(self) -> None:
         try:
-            await self._keep_link()
+            await self._serve_streams()
         except asyncio.CancelledError:
             if self._task is None:
                 raise  # `_stop` cancelled it
             self._drop_link()
             try:
-                await last_chance(self._keep_link(), self._leave())
+                await last_chance(self._serve_streams(), self._finish_pending())
             finally:
                 self._finish(
                     AlreadyClosed(
                         f"the {self._kind}'s task was cancelled, as all are at the end of"
                         " asyncio.run"
-                        f"{self._left_undone}"
+                        f"{self._cancellation_note}"
                     )
                 )
             raise
@@ -113,7 +113,7 @@ class KeptLink(ABC):
             self._finish(MagnetarError(f"the {self._kind} failed: {error!r}"))
             raise
 
-    async def _keep_link(self) -> None:
+    async def _serve_streams(self) -> None:
         backoff = self._connections.backoff()
         while True:
             if self._stream is None:
@@ -123,9 +123,9 @@ class KeptLink(ABC):
                 *self._serve(self._stream), *self._keep_alive.watch(self._stream)
             )
             self._drop_link()
-            if self._said_goodbye(error):
+            if self._was_last_stream(error):
                 return
-            if not isinstance(error, self._curable):
+            if not isinstance(error, self._retryable_errors):
                 raise error
             moved_to = error.owner_address if isinstance(error, TopicMoved) else ""
             # Through a relay, the address is one for the relaying broker's network.
@@ -157,4 +157,4 @@ class KeptLink(ABC):
         if self._stream is not None:
             self._stream.close()
             self._stream = None
-        self._parted.set()
+        self._detached.set()

@@ -12,7 +12,7 @@ REMEMBERED_S: Final = 300.0
 MAX_REMEMBERED: Final = 1_000
 
 
-class Detours(Recent):
+class RelayedOwners(Recent):
     """Addresses of brokers that must be reached through a relay."""
 
     def __init__(self, clock: Clock) -> None:
