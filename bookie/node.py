@@ -37,7 +37,7 @@ from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
 from metadata.restorations import Restorations
-from metadata.shutdown import withdrawn
+from metadata.shutdown import unregister_on_stop
 from metadata.store import MetadataStore, SessionState
 from metadata.unclaimed_ledgers import Claim, UnclaimedLedgers
 
@@ -125,7 +125,7 @@ class BookieNode:
         self.garbage = GarbageCollector(
             self.storage,
             self._ledger_exists,
-            self._ledgers.listed_beside,
+            self._ledgers.list_bucket,
             self._compactor,
             clock,
             interval_s=settings.gc_interval_s,
@@ -303,7 +303,7 @@ class BookieNode:
         self._tasks.clear()
         await self._repair_links.aclose()
         if self.registered:
-            await withdrawn(self._store, self._bookies.unregister(self.settings.bookie_id))
+            await unregister_on_stop(self._store, self._bookies.unregister(self.settings.bookie_id))
         self.registered = False
         if self.server is not None:
             await self.server.stop()

@@ -109,7 +109,7 @@ from metadata.held_level import HeldLevel
 from metadata.levels import SteadyLevel
 from metadata.partitioned_topics import AnyTopicRecord, PartitionedTopicRecord
 from metadata.replication_lag import LagReports
-from metadata.shutdown import while_answering, withdrawn
+from metadata.shutdown import run_while_reachable, unregister_on_stop
 from metadata.store import Cancel, MetadataStore, SessionState
 from metadata.topics import Owner, TopicRecord, TopicRepository
 from tenants.policies import TopicPolicies
@@ -354,14 +354,14 @@ class Broker:
     async def stop(self) -> None:
         """Leave in good order: hand over or close every topic, then take the registration back."""
         if self.serving:
-            await while_answering(self._store, self.balancer.leave())
+            await run_while_reachable(self._store, self.balancer.leave())
         self._stopping = True
         self.topic_watches.stop()
         for task in self._running_tasks():
             task.cancel()
             with contextlib.suppress(asyncio.CancelledError, MagnetarError):
                 await task
-        if not await while_answering(self._store, self._close_topics()):
+        if not await run_while_reachable(self._store, self._close_topics()):
             _log.warning(
                 "the metadata store does not answer; leaving %d topics without"
                 " closing them, for other brokers to take over when this broker's"
@@ -374,7 +374,7 @@ class Broker:
             cancel()
         self._watches.clear()
         withdrawing = self._brokers.unregister(self.settings.broker_id)
-        await withdrawn(self._store, withdrawing)
+        await unregister_on_stop(self._store, withdrawing)
         await self.directory.stop()
 
     async def _close_topics(self) -> None:
@@ -418,7 +418,7 @@ class Broker:
             self.maintenance.wake_all()
 
     def _brokers_changed(self) -> None:
-        self._level.look(self.directory.all())
+        self._level.update(self.directory.all())
         if self._membership.registration is not None:
             self._memory.brokers_changed()
         self._membership.look(self.directory.get(self.settings.broker_id))
@@ -839,7 +839,7 @@ class Broker:
     def _common_level(self) -> int:
         brokers, me = self.directory.all(), self._membership.registration
         # The directory may not show this broker yet, and an empty one means the first level.
-        return self._level.look(brokers if brokers or me is None else (me,))
+        return self._level.update(brokers if brokers or me is None else (me,))
 
     def _let_go(self, name: str) -> None:
         self._held_back.pop(name, None)
@@ -865,7 +865,7 @@ class Broker:
         async def read() -> None:
             with contextlib.suppress(MagnetarError):
                 try:
-                    owner = (await self._topics.look(topic.name)).owner
+                    owner = (await self._topics.peek(topic.name)).owner
                 except NotFound:
                     owner = None
                 if owner != mine and not topic.closing:

@@ -117,7 +117,7 @@ def cut(
     return Cut(tuple(pages), new, ledgers[start:])
 
 
-def is_left(name: str, version: int) -> bool:
+def is_obsolete(name: str, version: int) -> bool:
     """Whether a page that the record does not name was written for a change that can no longer
     succeed, because this version is replaced."""
     written_for = name.partition("-")[0]

@@ -116,8 +116,8 @@ class LedgerMetadata:
         elif self.last_entry != NO_ENTRY_ID:
             raise self._invalid("is not closed, but has a last entry")
 
-    def _invalid(self, what: str) -> InvalidArgument:
-        return InvalidArgument(f"ledger {self.ledger_id} {what}")
+    def _invalid(self, problem: str) -> InvalidArgument:
+        return InvalidArgument(f"ledger {self.ledger_id} {problem}")
 
 
 def encode_ledger(metadata: LedgerMetadata) -> bytes:
@@ -212,7 +212,7 @@ class LedgerRepository:
         try:
             async with self._allocating:
                 while (mine := self._callers[me]) is None:
-                    waiting = [one for one, given in self._callers.items() if given is None]
+                    waiting = [one for one, allocated in self._callers.items() if allocated is None]
                     for number, one in enumerate(waiting, await self._reserve(len(waiting))):
                         if one in self._callers:
                             self._callers[one] = LedgerId(number)
@@ -319,10 +319,10 @@ class LedgerRepository:
                 continue
             yield metadata
 
-    async def listed_beside(self, ledger_id: LedgerId) -> frozenset[LedgerId]:
+    async def list_bucket(self, ledger_id: LedgerId) -> frozenset[LedgerId]:
         """The ledgers whose ids differ from this one in the lowest 12 bits only, including itself,
         read with one call. A missing one is only a hint: `exists` is certain (R19)."""
-        names = await child_names(self.store, paths.ledgers_beside(ledger_id))
+        names = await child_names(self.store, paths.ledger_bucket(ledger_id))
         base = ledger_id >> 12 << 12
         return frozenset(LedgerId(base | int(name, 16)) for name in names)
 

@@ -41,14 +41,14 @@ GONE_S: Final = 600.0
 """A process that has been gone for this long does not return with its old release."""
 
 
-class Announced(Protocol):
+class HasLevel(Protocol):
     """The common fields of the registrations of bookies and brokers."""
 
     @property
     def level(self) -> int: ...
 
 
-def common_level(processes: Iterable[Announced]) -> int:
+def common_level(processes: Iterable[HasLevel]) -> int:
     """The level that all of them read; the first level when none is registered."""
     return min((process.level for process in processes), default=FIRST_LEVEL)
 
@@ -67,7 +67,7 @@ class SteadyLevel:
         self._level, self._last = level, NO_BOUND
         self._held_s = self._clock.monotonic_s() - gone_s
 
-    def look(self, processes: Collection[Announced]) -> int:
+    def update(self, processes: Collection[HasLevel]) -> int:
         """The level now. Call it also whenever a process comes or goes."""
         if not processes:
             return FIRST_LEVEL

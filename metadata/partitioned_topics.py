@@ -108,7 +108,7 @@ class PartitionedTopicRepository:
 
     async def read(self, name: str) -> AnyTopicRecord:
         """The record of this name, plain or partitioned, the former as returned by
-        `TopicRepository.look`. Raises NotFound."""
+        `TopicRepository.peek`. Raises NotFound."""
         return decode_any_topic((await self._store.get(paths.topic(name))).value)
 
     async def get(self, name: str) -> tuple[PartitionedTopicRecord, TopicVersion]:

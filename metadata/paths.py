@@ -224,7 +224,7 @@ def unclaimed_ledger(ledger_id: LedgerId) -> str:
     return f"{UNCLAIMED_LEDGERS}/{_ledger_number(ledger_id):016x}"
 
 
-def ledgers_beside(ledger_id: LedgerId) -> str:
+def ledger_bucket(ledger_id: LedgerId) -> str:
     """The folder of a ledger's node, common to 4096 consecutive ids."""
     return ledger(ledger_id).rpartition("/")[0]
 

@@ -20,7 +20,7 @@ from metadata.ledgers import LedgerRepository
 from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
 
-ID_LEAP: Final = 1 << 32
+ID_GAP: Final = 1 << 32
 """More ledgers than can have been created after the known ones."""
 
 
@@ -102,7 +102,7 @@ class Restorations:
                 if known.end > seen:
                     await self._ledgers.skip_to(known.end)
                     return known
-                end = LedgerId(max(await self._ledgers.next_id(), seen) + ID_LEAP)
+                end = LedgerId(max(await self._ledgers.next_id(), seen) + ID_GAP)
                 ranges = (*known.restorations, Restoration(first, end, now_ms))
                 noted = replace(known, restorations=ranges)
                 encoded = encode_restorations(noted)

@@ -27,8 +27,8 @@ MAX_INFORMATION_LOG_BYTES: Final = 4 << 20
 
 _VERIFY_ATTEMPTS: Final = 5
 _IN_USE: Final = ("While lock file", "lock hold by")
-_NO_ROOM: Final = ("No space left on device", "Disk quota exceeded")
-_SHORT: Final = {
+_DISK_FULL: Final = ("No space left on device", "Disk quota exceeded")
+_HOST_PROBLEMS: Final = {
     "Too many open files": "raise the limit of open files (ulimit -n, LimitNOFILE)",
     "Cannot allocate memory": "give the process more memory",
     "Permission denied": "the folder must belong to the user of this process",
@@ -77,7 +77,7 @@ class RocksFolder:
             self._folder.mkdir(parents=True, exist_ok=True)
             self._db = Rdict(str(self._folder), options, column_families={"default": options})
         except Exception as error:  # rocksdict raises bare Exceptions
-            raise self._told("cannot be opened", error) from error
+            raise self._translate("cannot be opened", error) from error
 
     def reopen(self) -> None:
         """Open it again. After a failed write, the library refuses all writes, even if the cause is
@@ -90,7 +90,7 @@ class RocksFolder:
         try:
             value: bytes | None = self._opened().get(key)
         except Exception as error:
-            raise self._told("cannot be read", error) from error
+            raise self._translate("cannot be read", error) from error
         return value
 
     def scan(self, prefix: bytes = b"", start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
@@ -131,7 +131,7 @@ class RocksFolder:
                 return Rdict(str(self._folder), options, {"default": options}, read_only)
             except Exception as error:  # perhaps only a compaction at the same moment
                 failure = error
-        raise self._told("cannot be opened", failure) from failure
+        raise self._translate("cannot be opened", failure) from failure
 
     def _cursor(self) -> _Cursor:
         cursor = _Cursor(self._opened().iter(ReadOptions()))
@@ -146,7 +146,7 @@ class RocksFolder:
         try:
             cursor().status()
         except Exception as error:
-            raise self._told("cannot be read", error) from error
+            raise self._translate("cannot be read", error) from error
         return None
 
     def write(self, changes: WriteBatch, options: WriteOptions) -> None:
@@ -154,7 +154,7 @@ class RocksFolder:
         try:
             self._opened().write(changes, options)
         except Exception as error:
-            raise self._told("cannot be written", error) from error
+            raise self._translate("cannot be written", error) from error
 
     def write_durably(self, changes: WriteBatch) -> None:
         """Write all changes together, or none, and sync them."""
@@ -164,7 +164,7 @@ class RocksFolder:
         try:
             flush_drive_cache(self._folder)
         except OSError as error:
-            raise self._told("cannot be synced", error) from error
+            raise self._translate("cannot be synced", error) from error
 
     def flush(self, *, wait: bool = True) -> None:
         """Make everything durable that was written without `sync`."""
@@ -173,7 +173,7 @@ class RocksFolder:
             if wait:
                 flush_drive_cache(self._folder)
         except Exception as error:
-            raise self._told("cannot be flushed", error) from error
+            raise self._translate("cannot be flushed", error) from error
 
     def close(self) -> None:
         """Close the files, even if that raises."""
@@ -184,26 +184,26 @@ class RocksFolder:
             try:
                 db.close()
             except Exception as error:
-                raise self._told("cannot be closed cleanly", error) from error
+                raise self._translate("cannot be closed cleanly", error) from error
 
     def _opened(self) -> Rdict:
         if self._db is None:
             raise OutOfResources(f"{self._folder} is not open")
         return self._db
 
-    def _told(self, what: str, error: Exception) -> StorageError:
+    def _translate(self, problem: str, error: Exception) -> StorageError:
         if isinstance(error, StorageError):
             return error
         text = str(error).replace(str(self._folder), "")  # a path may contain any text
-        if any(sign in text for sign in _IN_USE) and "Permission denied" not in text:
+        if any(marker in text for marker in _IN_USE) and "Permission denied" not in text:
             return DiskFailure(f"{self._folder} is in use by another process")
-        if any(sign in text for sign in _NO_ROOM):
-            return DiskFull(f"{self._folder} {what}: its disk is full")
-        for sign, advice in _SHORT.items():
-            if sign in text:
-                return OutOfResources(f"{self._folder} {what}: {sign.lower()}; {advice}")
+        if any(marker in text for marker in _DISK_FULL):
+            return DiskFull(f"{self._folder} {problem}: its disk is full")
+        for marker, advice in _HOST_PROBLEMS.items():
+            if marker in text:
+                return OutOfResources(f"{self._folder} {problem}: {marker.lower()}; {advice}")
         self._on_damage()
-        return CorruptRecord(f"{self._folder} {what}: {error}")
+        return CorruptRecord(f"{self._folder} {problem}: {error}")
 
 
 def _options(write_buffer_bytes: int, write_buffers: int) -> Options:

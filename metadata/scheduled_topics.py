@@ -44,7 +44,7 @@ class ScheduledTopics:
             except NotFound:
                 continue
 
-    async def in_parts(self) -> AsyncIterator[dict[str, list[LedgerId]]]:
+    async def by_bucket(self) -> AsyncIterator[dict[str, list[LedgerId]]]:
         """The marked topics by full name, each with its marks in order. They are read bucket by
         bucket, not as a snapshot."""
         for bucket in await child_names(self._store, paths.SCHEDULED):

@@ -10,21 +10,21 @@ from typing import Any, Final
 from magnetar.errors import MetadataError
 from metadata.store import MetadataStore
 
-SILENT_S: Final = 1.0
-LOOK_S: Final = 0.1
+MAX_SILENCE_S: Final = 1.0
+POLL_S: Final = 0.1
 
 _log = logging.getLogger(__name__)
 
 
-async def while_answering(store: MetadataStore, work: Coroutine[Any, Any, None]) -> bool:
+async def run_while_reachable(store: MetadataStore, work: Coroutine[Any, Any, None]) -> bool:
     """Do work that a clean stop needs. False: it was cancelled because the metadata service did not
     answer for `SILENT_S`. Raises the errors of the work."""
     task = asyncio.ensure_future(work)
     try:
         while not task.done():
-            if store.silence_s() >= SILENT_S:
+            if store.silence_s() >= MAX_SILENCE_S:
                 return False
-            await asyncio.wait([task], timeout=LOOK_S)
+            await asyncio.wait([task], timeout=POLL_S)
         await task
         return True
     finally:
@@ -32,11 +32,11 @@ async def while_answering(store: MetadataStore, work: Coroutine[Any, Any, None])
         await asyncio.wait([task])
 
 
-async def withdrawn(store: MetadataStore, work: Coroutine[Any, Any, None]) -> None:
+async def unregister_on_stop(store: MetadataStore, work: Coroutine[Any, Any, None]) -> None:
     """Remove a registration, or log that it stays until the session ends."""
     why = "the metadata service does not answer"
     try:
-        if await while_answering(store, work):
+        if await run_while_reachable(store, work):
             return
     except MetadataError as error:
         why = str(error)

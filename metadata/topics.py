@@ -19,7 +19,7 @@ from metadata.ledger_pages import (
     cut,
     decode_info,
     encode_info,
-    is_left,
+    is_obsolete,
 )
 from metadata.ledger_pages import LedgerInfo as LedgerInfo
 from metadata.levels import FIRST_LEVEL, LEDGER_PAGES
@@ -263,7 +263,7 @@ class TopicRepository:
             ledgers = (*chain.from_iterable(page.ledgers for page in pages), *record.ledgers)
             return replace(record, ledgers=ledgers, pages=()), version._replace(pages=pages)
 
-    async def look(self, name: str) -> TopicRecord:
+    async def peek(self, name: str) -> TopicRecord:
         """The record alone. It may lack all but the newest ledgers; then it has `pages` and cannot
         be written. Raises NotFound."""
         return decode_topic((await self._store.get(paths.topic(name))).value)
@@ -290,7 +290,7 @@ class TopicRepository:
             there = await self._pages.names(record.name)
             await self._pages.write(record.name, parts.new)
             fresh = await self._put_with_pages(record.name, value, version)
-            left = [name for name in there if name not in names and is_left(name, version.node)]
+            left = [name for name in there if name not in names and is_obsolete(name, version.node)]
             await self._clean(self._pages.delete(record.name, left))
         return fresh._replace(pages=parts.pages)
 
@@ -306,7 +306,7 @@ class TopicRepository:
         if version.pages:
             # First, so that a broker that continues an interrupted deletion finds the topic and its
             # pages.
-            bare = replace(await self.look(name), ledgers=(), pages=())
+            bare = replace(await self.peek(name), ledgers=(), pages=())
             version = await self.update(bare, version)
         await self._nodes.delete(name, version)
         await self._clean(self._pages.forget(name))

@@ -125,10 +125,10 @@ class Tree:
             raise NotEmpty(f"{path} has children")
         changes = self._remove([path])
         if guard is not None:
-            beside = self._node(guard.path)
-            beside.value = b""
-            beside.version += 1
-            changes.written[guard.path] = beside
+            guard_node = self._node(guard.path)
+            guard_node.value = b""
+            guard_node.version += 1
+            changes.written[guard.path] = guard_node
             changes.touched[guard.path] = None
         return changes
 

@@ -79,7 +79,7 @@ class UnclaimedLedgers:
         except BadVersion:
             raise NotFound(f"ledger {ledger_id} is not unclaimed any more") from None
 
-    async def give_back(self, ledger_id: LedgerId) -> None:
+    async def undo_drop(self, ledger_id: LedgerId) -> None:
         """Undo `drop`, whose caller does not need the ledger after all."""
         path = paths.unclaimed_ledger(ledger_id)
         version = (await self._store.get(path)).version

@@ -29,16 +29,16 @@ def advertised_address(
     listened on. No one can connect to "all interfaces", so an address of this machine takes its
     place. Raises InvalidArgument."""
     try:
-        told = Address.parse(advertised, default_port=0) if advertised else Address(host, 0)
+        address = Address.parse(advertised, default_port=0) if advertised else Address(host, 0)
     except ValueError as error:
         raise InvalidArgument(f"--advertised: {error}") from None
-    if not _is_every_interface(told.host):
-        return told if advertised else None
-    replaced = Address(own(ipv6=":" in told.host), told.port)
+    if not _is_wildcard(address.host):
+        return address if advertised else None
+    replaced = Address(own(ipv6=":" in address.host), address.port)
     _log.info(
         "%s stands for all interfaces, and nobody can connect to it: others are told %s;"
         " --advertised names another address",
-        told.host,
+        address.host,
         replaced.host,
     )
     return replaced
@@ -62,26 +62,26 @@ def _listener(text: str) -> tuple[str, Address]:
     if not equals:
         raise ValueError("write NAME=HOST:PORT, such as external=broker1.example.com:6650")
     address = Address.parse(rest)
-    if _is_every_interface(address.host) or not address.port:
+    if _is_wildcard(address.host) or not address.port:
         raise ValueError("a listener opens no port; give the address that clients connect to")
     return parse_listener_name(name), address
 
 
-def _is_every_interface(host: str) -> bool:
+def _is_wildcard(host: str) -> bool:
     try:
         return ipaddress.ip_address(host).is_unspecified
     except ValueError:
         return False
 
 
-def say_if_hidden(told: Address, metadata_url: str) -> None:
+def warn_if_loopback(address: Address, metadata_url: str) -> None:
     """The default host is the loopback's, which is of no use to a cluster of several machines."""
-    if not is_loopback(told.host):
+    if not is_loopback(address.host):
         return
     servers = metadata_url.partition("://")[2].partition("/")[0].split(",")
     if not all(is_loopback(Address.parse(server, default_port=0).host) for server in servers):
         _log.warning(
             "others are told %s, which only this machine reaches; for a cluster of several machines"
             " listen on --host 0.0.0.0, or on one address",
-            told,
+            address,
         )

@@ -29,14 +29,14 @@ PROCESSES: Final[Mapping[str, tuple[Setting, ...]]] = {
     "metadata": tuple(settings_of(MetadataLimits)),
 }
 DEFAULT: Final = "default"
-CLOSE: Final = 0.8
+MIN_SIMILARITY: Final = 0.8
 """How alike a variable must be to a known one to be a misspelling of it."""
 
 _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class EffectiveSetting:
     """A setting with the value that holds, and where that comes from."""
 
     setting: Setting
@@ -44,40 +44,40 @@ class Held:
     where: str = DEFAULT
 
 
-def configured(process: str, *sources: Iterable[RawSetting]) -> dict[str, Held]:
+def configured(process: str, *sources: Iterable[RawSetting]) -> dict[str, EffectiveSetting]:
     """All settings of a process by key; later sources come before earlier ones.
 
     Raises InvalidArgument for an unknown key, a value out of bounds, and values that do not fit
     together."""
-    held = {one.key: Held(one, one.default) for one in PROCESSES[process]}
+    effective = {one.key: EffectiveSetting(one, one.default) for one in PROCESSES[process]}
     keys = _keys(process)
     for source in sources:
         seen: dict[str, RawSetting] = {}
         for given in source:
             key = keys.get(plain_key(given.key))
             if key is None:
-                raise InvalidArgument(f"{given.where}: {_unknown(process, given.key, held)}")
+                raise InvalidArgument(f"{given.where}: {_unknown(process, given.key, effective)}")
             try:
-                value = replace(held[key].setting, key=plain_key(given.key)).read(given.value)
+                value = replace(effective[key].setting, key=plain_key(given.key)).read(given.value)
             except InvalidArgument as error:
                 raise InvalidArgument(f"{given.where}: {error}") from None
             other = seen.get(key, given)
-            if plain_key(other.key) != plain_key(given.key) and value != held[key].value:
+            if plain_key(other.key) != plain_key(given.key) and value != effective[key].value:
                 raise InvalidArgument(
                     f"{given.where}: {given.key} and {other.key} ({other.where}) are the same"
                     f" setting, with different values; keep only {key}"
                 )
             seen[key] = given
-            held[key] = replace(held[key], value=value, where=given.where)
-    for one in held.values():
-        if one.setting.at_least and one.value < held[one.setting.at_least].value:
-            raise InvalidArgument(_do_not_fit(one, held[one.setting.at_least]))
-    return held
+            effective[key] = replace(effective[key], value=value, where=given.where)
+    for one in effective.values():
+        if one.setting.at_least and one.value < effective[one.setting.at_least].value:
+            raise InvalidArgument(_conflict(one, effective[one.setting.at_least]))
+    return effective
 
 
-def values_of(held: Mapping[str, Held]) -> dict[str, Number]:
+def values_of(effective: Mapping[str, EffectiveSetting]) -> dict[str, Number]:
     """Only what somebody set."""
-    return {key: one.value for key, one in held.items() if one.where != DEFAULT}
+    return {key: one.value for key, one in effective.items() if one.where != DEFAULT}
 
 
 def plain_key(text: str) -> str:
@@ -116,7 +116,7 @@ def from_environment(
                 yield RawSetting(keys[name], value, name)
         elif name.startswith(prefix) and name not in others:
             known = [one[len(prefix) :] for one in (*keys, *others) if one.startswith(prefix)]
-            if near := get_close_matches(name.removeprefix(prefix), known, 1, CLOSE):
+            if near := get_close_matches(name.removeprefix(prefix), known, 1, MIN_SIMILARITY):
                 raise InvalidArgument(f"{name} sets nothing; did you mean {prefix}{near[0]}?")
             _log.warning("the environment variable %s sets nothing of this process", name)
 
@@ -133,9 +133,9 @@ def _unknown(process: str, key: str, known: Iterable[str]) -> str:
     return f"unknown setting {key!r}{meant} `magnetar config show {process}` lists all"
 
 
-def _do_not_fit(one: Held, other: Held) -> str:
-    def shown(held: Held) -> str:
-        return f"is {held.setting.shown(held.value)} ({held.where})"
+def _conflict(one: EffectiveSetting, other: EffectiveSetting) -> str:
+    def shown(effective: EffectiveSetting) -> str:
+        return f"is {effective.setting.shown(effective.value)} ({effective.where})"
 
     return (
         f"{one.setting.key} {shown(one)}, but must be at least {other.setting.key}, which"

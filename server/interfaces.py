@@ -31,15 +31,15 @@ def own_host(*, ipv6: bool) -> str:
     if ipv6:
         unstable = _unstable_ipv6_addresses()
         found += [one[0] for one in addresses if isinstance(one, tuple) and one[0] not in unstable]
-    return next(filter(_is_seen_by_others, found), "127.0.0.1")
+    return next(filter(_is_routable, found), "127.0.0.1")
 
 
-def running_system() -> str:
+def boot_id() -> str:
     """Differs between machines, and changes when one starts anew; empty where it is not told."""
     return "".join(_lines(_BOOT_ID))
 
 
-def _is_seen_by_others(host: str) -> bool:
+def _is_routable(host: str) -> bool:
     address = ipaddress.ip_address(host)
     return not (address.is_loopback or address.is_link_local or address.is_unspecified)
 

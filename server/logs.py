@@ -12,7 +12,7 @@ from magnetar import request_id
 from magnetar.cli.options import LogFormat, LogLevel
 
 DATE_FORMAT: Final = "%Y-%m-%dT%H:%M:%S"
-TALKATIVE: Final = ("kazoo", "asyncio", "grpc")
+VERBOSE_LIBRARIES: Final = ("kazoo", "asyncio", "grpc")
 """Libraries that tell their every step at INFO; they are heard from WARNING on, unless all is."""
 _STANDARD_ATTRIBUTES: Final = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
@@ -52,7 +52,7 @@ def configure_logging(
     handler = logging.StreamHandler(sys.stderr if stream is None else stream)
     handler.setFormatter(_Json() if log_format is LogFormat.JSON else _Text())
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)
-    for name in TALKATIVE:
+    for name in VERBOSE_LIBRARIES:
         logging.getLogger(name).setLevel(
             logging.WARNING if level is LogLevel.INFO else logging.NOTSET
         )

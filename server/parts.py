@@ -41,8 +41,8 @@ from metadata.key_rotation import following_keys
 from metadata.limits import MetadataLimits
 from metadata.served.client import MetadataServer
 from metadata.store import MetadataStore
-from server.advertised import say_if_hidden
-from server.interfaces import running_system
+from server.advertised import warn_if_loopback
+from server.interfaces import boot_id
 from server.metadata_http import MetadataHttp
 from server.process import end_process
 from server.security import Security
@@ -212,7 +212,7 @@ async def _running_broker(
             advertised=settings.advertised,
             admin_listen=settings.admin_listen,
             listeners=settings.listeners,
-            machine=running_system(),
+            machine=boot_id(),
             access=settings.security.access,
             tls_port=settings.security.tls_port,
         ),
@@ -287,7 +287,7 @@ async def serve_bookie(settings: Bookie) -> AsyncIterator[str]:
                 _running_bookie(settings, store, TcpNetwork(tls=tls), clock, guard) as node,
                 following_keys(store, node.keys, f"bookie {node.settings.bookie_id}", clock),
             ):
-                say_if_hidden(node.address, settings.metadata_url)
+                warn_if_loopback(node.address, settings.metadata_url)
                 yield f"magnetar bookie {node.settings.bookie_id} ready on {node.address}"
 
 
@@ -303,7 +303,7 @@ async def serve_broker(settings: Broker) -> AsyncIterator[str]:
         _running_broker(settings, store, security.network(tls), clock, tls) as node,
         following_keys(store, node.keys, f"broker {node.settings.broker_id}", clock),
     ):
-        say_if_hidden(node.address, settings.metadata_url)
+        warn_if_loopback(node.address, settings.metadata_url)
         yield f"magnetar broker {node.settings.broker_id} ready on {node.address}"
 
 

@@ -36,7 +36,7 @@ Part = Callable[[], AbstractAsyncContextManager[str]]
 """What to serve: entering starts it and gives the line that announces it; leaving stops it."""
 
 
-class _Life:
+class _Lifecycle:
     """Starts and serves one process, and stops it at a signal, also while it starts."""
 
     def __init__(self, part: Part) -> None:
@@ -47,7 +47,7 @@ class _Life:
         self._loop = asyncio.get_running_loop()
         self._running = self._loop.create_task(self._run(), name="serving")
 
-    async def last(self) -> None:
+    async def serve(self) -> None:
         """Serve until a signal; raises what made the start fail."""
         for signal_number in (signal.SIGTERM, signal.SIGINT):
             self._loop.add_signal_handler(signal_number, self._stop, signal_number)
@@ -92,7 +92,7 @@ class _Life:
 
 
 async def _serve(part: Part) -> None:
-    await _Life(part).last()
+    await _Lifecycle(part).serve()
 
 
 def raise_file_limit() -> None:

@@ -41,7 +41,7 @@ class _OneLine(logging.Filter):
 
     def __init__(self) -> None:
         super().__init__()
-        self._strangers = LogThrottle()
+        self._throttle = LogThrottle()
 
     def filter(self, record: logging.LogRecord) -> bool:
         error = record.exc_info[1] if record.exc_info else None
@@ -55,12 +55,12 @@ class _OneLine(logging.Filter):
                 "%s sent a URL or header that is too long; a token may have"
                 f" {MAX_TOKEN_CHARACTERS} characters"
             )
-            return self._strangers.should_log(f"{host} too long")
+            return self._throttle.should_log(f"{host} too long")
         record.msg = (
             "%s does not use HTTP/1 on this HTTP port; clients must connect to a broker's client"
             " port, by default 6650"
         )
-        return self._strangers.should_log(host)
+        return self._throttle.should_log(host)
 
 
 _one_line = _OneLine()

@@ -159,7 +159,7 @@ class LocalSubscriptions:
     async def replicate(self, topic: str, subscription: str) -> None:
         owner, selected = await self._select(topic, subscription, "")
         for one in selected:
-            owner.replication.subscribed(one, asked=True)
+            owner.replication.subscribed(one, requested=True)
             if one.name not in owner.replication.subscriptions:
                 raise NotSupported(
                     f"subscription {subscription!r} cannot be replicated: it must be durable, and"

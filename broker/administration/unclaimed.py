@@ -106,7 +106,7 @@ class UnclaimedAdministration:
         except BaseException as error:
             if not may_have_them or isinstance(error, (BadVersion, NotFound)):
                 for ledger_id in taken:
-                    await self._unclaimed.give_back(ledger_id)
+                    await self._unclaimed.undo_drop(ledger_id)
             raise
 
     async def _checked_ids(self, wanted: Sequence[int]) -> Sequence[LedgerId]:

@@ -288,7 +288,7 @@ class TopicCatalog:
                     await self._topics.delete(name.full, version)
             raise
         try:
-            return await self._topics.look(name.full)
+            return await self._topics.peek(name.full)
         except NotFound:
             raise TopicNotFound(f"{base.full} was deleted meanwhile") from None
 

@@ -85,7 +85,7 @@ class TopicSubscriptions:
         subscription = await topic.obtain_subscription(
             record.name, SubscriptionKind(record.type), floor, record.settings
         )
-        topic.replication.subscribed(subscription, asked=record.replicated)
+        topic.replication.subscribed(subscription, requested=record.replicated)
         self._link(subscription, base)
         await subscription.change_settings(record.settings)
 

@@ -16,7 +16,7 @@ OnSettled = Callable[[int], None]
 """Called with masks of messages that are done; each message is reported once."""
 
 
-class Given:
+class QueuedEntry:
     """The messages of one entry that a lane must forward.
 
     `body` is None if the lane's cache was full; the entry is then read again.
@@ -50,7 +50,7 @@ class Given:
         self.first_ordinal = entry.first_ordinal
         self.count = entry.count
         self.body = entry if keep else None
-        self.size_bytes = _opened_bytes(entry)
+        self.size_bytes = _uncompressed_bytes(entry)
         self.labels = labels
         self.on_settled = on_settled
         self.epoch = epoch
@@ -74,7 +74,7 @@ class Given:
 class Piece:
     """A subset of the messages of a `Given`."""
 
-    given: Given
+    queued: QueuedEntry
     mask: int
 
 
@@ -91,11 +91,11 @@ class ForwardBatch:
         self.pieces.append(piece)
         self.copies.append(copy)
         self.size_bytes += copy.size_bytes
-        self._masks[piece.given.key] = self.mask_of(piece.given) | piece.mask
+        self._masks[piece.queued.key] = self.mask_of(piece.queued) | piece.mask
 
-    def mask_of(self, given: Given) -> int:
+    def mask_of(self, queued: QueuedEntry) -> int:
         """The parcel's messages from the same entry as `given`."""
-        return self._masks.get(given.key, 0)
+        return self._masks.get(queued.key, 0)
 
     def cut(self) -> list[Piece]:
         """Keep the first half, and return the rest."""
@@ -103,20 +103,20 @@ class ForwardBatch:
         rest = self.pieces[middle:]
         del self.pieces[middle:], self.copies[middle:]
         for piece in rest:
-            self._masks[piece.given.key] &= ~piece.mask
+            self._masks[piece.queued.key] &= ~piece.mask
         return rest
 
     @property
     def parts(self) -> tuple[PlannedPart, ...]:
         """The parcel's messages, for its plan."""
-        ordinals = {piece.given.key: piece.given.first_ordinal for piece in self.pieces}
+        ordinals = {piece.queued.key: piece.queued.first_ordinal for piece in self.pieces}
         return tuple(
             PlannedPart(*key, first_ordinal, self._masks[key])
             for key, first_ordinal in ordinals.items()
         )
 
 
-class Waiting:
+class PendingPieces:
     """A FIFO queue of pieces, and those set aside because they cannot be sent.
 
     Later messages with the same key are set aside too, to keep their order; other keys continue.
@@ -142,7 +142,7 @@ class Waiting:
     @property
     def first_bytes(self) -> int:
         """The decompressed size of the oldest piece's entry."""
-        return self._pieces[0].given.size_bytes
+        return self._pieces[0].queued.size_bytes
 
     def add(self, piece: Piece) -> None:
         self._pieces.append(piece)
@@ -164,7 +164,7 @@ class Waiting:
         """Whether an earlier message of this key is set aside."""
         return key in self._keys
 
-    def try_aside_again(self) -> None:
+    def retry_set_aside(self) -> None:
         """Move the pieces that were set aside to the front of the queue."""
         self._pieces.extendleft(reversed(self._aside))
         self._aside.clear()
@@ -172,13 +172,13 @@ class Waiting:
 
     def take_all(self) -> list[Piece]:
         """Remove and return all pieces, in order."""
-        self.try_aside_again()
+        self.retry_set_aside()
         taken = list(self._pieces)
         self._pieces.clear()
         return taken
 
 
-def _opened_bytes(entry: StoredEntry) -> int:
+def _uncompressed_bytes(entry: StoredEntry) -> int:
     try:
         return parse_header(parse_prefix(entry.body)[1]).uncompressed_bytes
     except InvalidFrame:  # reported when the entry is copied

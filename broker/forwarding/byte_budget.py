@@ -31,7 +31,7 @@ class ByteBudget:
                 await granted
             except asyncio.CancelledError:
                 if granted.done() and not granted.cancelled():
-                    self._give_back(size_bytes)
+                    self._release(size_bytes)
                 elif (size_bytes, granted) in self._waiting:  # `_grant` drops cancelled claims
                     self._waiting.remove((size_bytes, granted))
                     self._grant()
@@ -41,12 +41,12 @@ class ByteBudget:
         try:
             yield
         finally:
-            self._give_back(size_bytes)
+            self._release(size_bytes)
 
     def _fits(self, size_bytes: int) -> bool:
         return not self.taken_bytes or self.taken_bytes + size_bytes <= self._limit_bytes
 
-    def _give_back(self, size_bytes: int) -> None:
+    def _release(self, size_bytes: int) -> None:
         self.taken_bytes -= size_bytes
         self._grant()
 

@@ -58,7 +58,7 @@ class Labels(Protocol):
     """Supplies the properties of the copies of an entry's messages."""
 
     @property
-    def withdrawn(self) -> bool:
+    def cancelled(self) -> bool:
         """Whether forwarding was cancelled."""
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
@@ -93,7 +93,7 @@ def payload_bytes(view: EntryView, index: int) -> int:
     return view.header.uncompressed_bytes // view.count
 
 
-def opened(entry: StoredEntry) -> EntryView:
+def view_of(entry: StoredEntry) -> EntryView:
     """The messages of a stored entry, its checksum verified; raises InvalidFrame."""
     _, batch = parse_prefix(entry.body)
     return EntryView(batch)

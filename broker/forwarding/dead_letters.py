@@ -30,7 +30,7 @@ MAX_DEFAULT_TOPICS = 2
 """How many default dead-letter topics one message may reach under one subscription name."""
 
 
-class GivingSubscription(QueueHost, Protocol):
+class DeadLetterSource(QueueHost, Protocol):
     """What dead letters need of a subscription."""
 
     dead_lettered_messages: int
@@ -50,7 +50,7 @@ class DeadLetterHost(Protocol):
     @property
     def name(self) -> str: ...
 
-    def queue_hosts(self) -> Mapping[str, GivingSubscription]:
+    def queue_hosts(self) -> Mapping[str, DeadLetterSource]:
         """The subscriptions, by name."""
 
 
@@ -64,7 +64,7 @@ class DeadLetterLabels:
     attempts: int
     reason: str
     failed_at_ms: int
-    withdrawn: bool = False
+    cancelled: bool = False
     to_default_topic: bool = False
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
@@ -79,7 +79,7 @@ class DeadLetterLabels:
             )
         producer_name, sequence_id, time_ms, _ = view.origin(index)
         message_id = MessageId(self.partition, entry.ledger_id, entry.entry_id, index)
-        told = DeadLetter(
+        letter = DeadLetter(
             self.topic,
             self.subscription,
             str(message_id),
@@ -90,7 +90,7 @@ class DeadLetterLabels:
             producer_name,
             sequence_id,
         )
-        return with_dead_letter(properties, told)
+        return with_dead_letter(properties, letter)
 
     def _is_endless(self, properties: Mapping[str, str]) -> bool:
         """A pattern can match dead-letter topics, which makes circles and ever longer names."""
@@ -111,9 +111,9 @@ class DeadLetterLabels:
 class TopicDeadLetters:
     """Implements `DeadLetters`."""
 
-    def __init__(self, host: DeadLetterHost, lanes: TopicQueues) -> None:
+    def __init__(self, host: DeadLetterHost, queues: TopicQueues) -> None:
         self._host = host
-        self._lanes = lanes
+        self._queues = queues
 
     def forward(
         self,
@@ -146,68 +146,68 @@ class TopicDeadLetters:
             group_of(subscription),
             attempts,
             reason,
-            self._lanes.office.clock.wall_ms(),
+            self._queues.context.clock.wall_ms(),
             to_default_topic=target
             == default_dead_letter_topic(topic.full, group_of(subscription)),
         )
         # Messages planned for a former target go there: only it knows whether they arrived.
         former = planned(host.forward_plans, entry, mask, lambda other: not _belongs(other, target))
         for other, part in former.items():
-            self._lane_to(subscription, other).give(entry, part, labels, settled)
+            self._queue_to(subscription, other).enqueue(entry, part, labels, settled)
             mask &= ~part
         if mask:
-            self._lane(subscription).give(entry, mask, labels, settled)
+            self._queue(subscription).enqueue(entry, mask, labels, settled)
 
-    def _lane(self, subscription: str) -> ForwardQueue:
+    def _queue(self, subscription: str) -> ForwardQueue:
         """The lane to the current target. A new lane takes over the queues of former targets."""
         target = self._host.queue_hosts()[subscription].dead_letter_target
-        known = target in self._lanes.of(subscription)
-        lane = self._lane_to(subscription, target)
+        known = target in self._queues.of(subscription)
+        queue = self._queue_to(subscription, target)
         if not known:
             for other in self._former(subscription, target):
-                lane.add(other.take_all())
-        return lane
+                queue.add(other.take_all())
+        return queue
 
-    def _lane_to(self, subscription: str, target: str) -> ForwardQueue:
+    def _queue_to(self, subscription: str, target: str) -> ForwardQueue:
         def pass_on(partition: str, piece: Piece) -> None:
-            self._lane_to(subscription, partition).add([piece])
+            self._queue_to(subscription, partition).add([piece])
 
         is_partition = TopicName.parse(target).partition >= 0
-        lane = self._lanes.lane(
+        queue = self._queues.queue(
             subscription,
             target,
-            lambda: self._in_trouble(subscription),
+            lambda: self._on_failure(subscription),
             REDRIVE,
             None if is_partition else pass_on,
         )
-        _renew_roles(lane, self._host.queue_hosts()[subscription])
-        return lane
+        _renew_roles(queue, self._host.queue_hosts()[subscription])
+        return queue
 
     def _former(self, subscription: str, target: str) -> list[ForwardQueue]:
         """The lanes to targets other than this one and its partitions."""
         return [
-            lane
-            for other, lane in self._lanes.of(subscription).items()
+            queue
+            for other, queue in self._queues.of(subscription).items()
             if not _belongs(other, target)
         ]
 
-    def _in_trouble(self, subscription: str) -> None:
+    def _on_failure(self, subscription: str) -> None:
         """After a lane fails, check whether the subscription's target or roles have changed."""
         host = self._host.queue_hosts().get(subscription)
         if host is None:
             return
-        for lane in self._lanes.of(subscription).values():
-            _renew_roles(lane, host)
+        for queue in self._queues.of(subscription).values():
+            _renew_roles(queue, host)
         for other in self._former(subscription, host.dead_letter_target):
             pieces = other.take_all()
             if pieces:
-                self._lane(subscription).add(pieces)
+                self._queue(subscription).add(pieces)
 
 
-def _renew_roles(lane: ForwardQueue, host: GivingSubscription) -> None:
+def _renew_roles(queue: ForwardQueue, host: DeadLetterSource) -> None:
     """A lane to a former target keeps the roles that named it."""
-    if _belongs(lane.target, host.dead_letter_target):
-        lane.roles = host.dead_letter_roles
+    if _belongs(queue.target, host.dead_letter_target):
+        queue.roles = host.dead_letter_roles
 
 
 def _belongs(target: str, topic: str) -> bool:

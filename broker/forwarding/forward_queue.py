@@ -20,9 +20,9 @@ from random import Random
 from typing import Protocol
 
 from broker.api import MessagePosition
-from broker.forwarding.batch import ForwardBatch, Given, OnSettled, Piece, Waiting
+from broker.forwarding.batch import ForwardBatch, OnSettled, PendingPieces, Piece, QueuedEntry
 from broker.forwarding.byte_budget import ByteBudget
-from broker.forwarding.copies import Labels, copy_of, encode_copies, opened, payload_bytes
+from broker.forwarding.copies import Labels, copy_of, encode_copies, payload_bytes, view_of
 from broker.forwarding.partitions import PartitionRoutes
 from broker.forwarding.port import Forwarder, ForwardProducer
 from broker.log.stored_entry import StoredEntry
@@ -55,7 +55,7 @@ _log = logging.getLogger(__name__)
 UNREADABLE = (CorruptRecord, InvalidFrame, NotSupported)
 """A message that cannot be copied, as opposed to a topic that cannot be reached."""
 
-GONE = (TopicNotFound, ResourceNotFound, InvalidTopicName, TopicTerminated, Unauthorized)
+TARGET_GONE = (TopicNotFound, ResourceNotFound, InvalidTopicName, TopicTerminated, Unauthorized)
 """Errors after which the target cannot be asked whether a parcel arrived."""
 
 
@@ -115,36 +115,36 @@ class ForwardQueue:
     """A queue to one target, with a task that runs only while there is work."""
 
     def __init__(
-        self, host: QueueHost, target: str, entries: EntrySource, office: ForwardContext
+        self, host: QueueHost, target: str, entries: EntrySource, context: ForwardContext
     ) -> None:
-        limits = office.limits
+        limits = context.limits
         self._host = host
         self.target = target
         self._entries = entries
-        self._office = office
-        self._clock = office.clock
+        self._context = context
+        self._clock = context.clock
         self._limits = limits
-        self.in_trouble: Callable[[], None] = lambda: None
+        self.on_failure: Callable[[], None] = lambda: None
         """Called after each failure."""
-        self.keep_for = ""
+        self.target_subscription = ""
         """A subscription to create at the target before the first message is sent."""
         self.roles: tuple[str, ...] = ()
         """If there are any, each parcel needs their permission to publish to the target."""
         self.routes: PartitionRoutes | None = None
         """Routes messages to the lanes of the target's partitions, if it has any."""
-        self._backoff = Backoff(office.random, limits.retry_min_s, limits.retry_max_s)
-        self._aside_backoff = Backoff(office.random, limits.retry_min_s, limits.retry_max_s)
+        self._backoff = Backoff(context.random, limits.retry_min_s, limits.retry_max_s)
+        self._aside_backoff = Backoff(context.random, limits.retry_min_s, limits.retry_max_s)
         self._aside_due_s = 0.0
-        self._waiting = Waiting()
+        self._waiting = PendingPieces()
         self._kept_bytes = 0
         self._sending = 0
-        self._outlet: ForwardProducer | None = None
+        self._producer: ForwardProducer | None = None
         self._released = False
         """Whether the last outlet was released without an error, and so may be reused."""
-        self._news = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._closed = False
-        self._never_tells = False
+        self._target_gone = False
         """Whether the target is gone, so that the plan's outcome cannot be learned."""
         self.problem: str | None = None
         """Why the last attempt failed, or None."""
@@ -171,14 +171,14 @@ class ForwardQueue:
         """The plan whose outcome is unknown, if any."""
         return self._host.forward_plans.get(self.target)
 
-    def give(self, entry: StoredEntry, mask: int, labels: Labels, on_settled: OnSettled) -> None:
+    def enqueue(self, entry: StoredEntry, mask: int, labels: Labels, on_settled: OnSettled) -> None:
         """Forward the messages `mask` of an entry, acknowledge them, and call `on_settled`.
         Failures are retried until the lane closes."""
         keep = self._kept_bytes + len(entry.body) <= self._limits.kept_bytes
         if keep:
             self._kept_bytes += len(entry.body)
-        given = Given(entry, mask, labels, on_settled, self._host.epoch, keep=keep)
-        self.add([Piece(given, mask)])
+        queued = QueuedEntry(entry, mask, labels, on_settled, self._host.epoch, keep=keep)
+        self.add([Piece(queued, mask)])
 
     def add(self, pieces: Sequence[Piece]) -> None:
         """Queue pieces, which may come from another lane."""
@@ -191,18 +191,18 @@ class ForwardQueue:
         unknown, unless the target is gone."""
         plan = self.plan
         if plan is not None:
-            if not self._never_tells:
+            if not self._target_gone:
                 return []
-            self._give_plan_up(plan)
+            self._abandon_plan(plan)
         taken = self._waiting.take_all()
         for piece in taken:
-            self._forget(piece.given)
+            self._forget(piece.queued)
         self.problem = self.problem_aside = None
         return taken
 
     def resume(self) -> None:
         """Start or wake the task, which handles queued messages and unresolved plans."""
-        self._news.set()
+        self._wakeup.set()
         if not self._closed and (self._task is None or self._task.done()):
             self._task = asyncio.get_running_loop().create_task(
                 self._run(), name=f"lane from {self._host.name} to {self.target}"
@@ -220,101 +220,103 @@ class ForwardQueue:
                 await self._attempt()
             self.problem = self.problem_aside = None
         finally:
-            if self._outlet is not None:
-                outlet, self._outlet, self._released = self._outlet, None, True
-                outlet.release()
+            if self._producer is not None:
+                producer, self._producer, self._released = self._producer, None, True
+                producer.release()
 
     async def _attempt(self) -> None:
         try:
-            await self._round()
+            await self._forward_batch()
         except Exception as error:
             if not isinstance(error, MagnetarError):
                 _log.exception("the lane to %s failed", self.target)
-            self._drop_outlet()
-            self._office.counters.forward_failures += 1
+            self._discard_producer()
+            self._context.counters.forward_failures += 1
             problem = f"cannot publish to {self.target}: {error}"
             if problem != self.problem:
                 _log.warning("%s, %s: %s", self._host.topic_name, self._host.name, problem)
             self.problem = problem
-            self.in_trouble()
+            self.on_failure()
             await self._clock.sleep(self._backoff.next_s())
         except BaseException:
-            self._drop_outlet()
+            self._discard_producer()
             raise
         else:
             self.problem = None
             self._backoff.reset()
 
-    def _drop_outlet(self) -> None:
+    def _discard_producer(self) -> None:
         self._released = False
-        if self._outlet is not None:
-            outlet, self._outlet = self._outlet, None
-            outlet.discard()
+        if self._producer is not None:
+            producer, self._producer = self._producer, None
+            producer.discard()
 
     # --- one parcel
 
-    async def _round(self) -> None:
+    async def _forward_batch(self) -> None:
         plan = self.plan
         if plan is not None:
-            await self._look_after(plan)
+            await self._resolve_plan(plan)
         if self._waiting.messages_aside and self._clock.monotonic_s() >= self._aside_due_s:
-            self._drop_outlet()  # the next one knows the topic's limits as they are now
-            self._waiting.try_aside_again()
+            self._discard_producer()  # the next one knows the topic's limits as they are now
+            self._waiting.retry_set_aside()
             self.problem_aside = None
         if not self._waiting:
-            await self._until_news_or_aside_due()
+            await self._wait_for_work()
             return
         if self.roles:
-            await self._office.permit(self.roles, self.target)
+            await self._context.permit(self.roles, self.target)
         if self.routes is not None and (partitions := await self.routes.count()):
-            await self._spread(self.routes, partitions)
+            await self._distribute(self.routes, partitions)
             return
-        outlet = await self._open()
+        producer = await self._open()
         if not self._waiting:
             return  # taken by another lane meanwhile
         size_bytes = max(self._limits.max_batch_bytes, self._waiting.first_bytes)
-        async with self._office.budget.claim(size_bytes):
-            parcel = await self._collect()
-            self._sending = len(parcel.copies)
+        async with self._context.budget.claim(size_bytes):
+            batch = await self._collect()
+            self._sending = len(batch.copies)
             try:
-                if parcel.copies:
-                    await self._send(outlet, parcel)
+                if batch.copies:
+                    await self._send(producer, batch)
             except BaseException:
-                self._waiting.put_back(parcel.pieces)
+                self._waiting.put_back(batch.pieces)
                 raise
             finally:
                 self._sending = 0
 
     async def _open(self) -> ForwardProducer:
-        if self._outlet is None:
+        if self._producer is None:
             # Only an outlet that this lane released cleanly knows the last sequence id.
             fresh = not self._released or self.plan is not None
-            self._outlet = await self._office.forwarder.open(
+            self._producer = await self._context.forwarder.open(
                 self.target, producer_name(self._host.topic_name, self._host.name), fresh=fresh
             )
-            if self.keep_for and self._outlet.last_sequence_id < 0:
-                await self._office.forwarder.keep(self.target, self.keep_for)
-        return self._outlet
+            if self.target_subscription and self._producer.last_sequence_id < 0:
+                await self._context.forwarder.ensure_subscription(
+                    self.target, self.target_subscription
+                )
+        return self._producer
 
-    async def _look_after(self, plan: ForwardPlanned) -> None:
+    async def _resolve_plan(self, plan: ForwardPlanned) -> None:
         """Find out whether a planned parcel arrived, and if so acknowledge its messages."""
         try:
-            outlet = await self._open()
-        except GONE as error:
+            producer = await self._open()
+        except TARGET_GONE as error:
             if self._waiting and not isinstance(error, TopicNotFound):
-                self._never_tells = True
+                self._target_gone = True
                 raise
-            self._give_plan_up(plan)
+            self._abandon_plan(plan)
             return
-        self._never_tells = False
+        self._target_gone = False
         if self.plan is not plan:
             return  # a seek intervened
-        if outlet.last_sequence_id >= plan.first_sequence_id + plan.count - 1:
+        if producer.last_sequence_id >= plan.first_sequence_id + plan.count - 1:
             await self._acknowledge(plan)
-            self._office.counters.forwarded_messages += plan.count
-        self._settle_plan(plan)
+            self._context.counters.forwarded_messages += plan.count
+        self._clear_plan(plan)
 
-    def _give_plan_up(self, plan: ForwardPlanned) -> None:
+    def _abandon_plan(self, plan: ForwardPlanned) -> None:
         _log.warning(
             "%s, %s: %s does not tell whether it has %d messages, which may be sent again",
             self._host.topic_name,
@@ -322,78 +324,80 @@ class ForwardQueue:
             self.target,
             plan.count,
         )
-        self._settle_plan(plan)
+        self._clear_plan(plan)
 
-    def _settle_plan(self, plan: ForwardPlanned) -> None:
+    def _clear_plan(self, plan: ForwardPlanned) -> None:
         if self.plan is plan:
             del self._host.forward_plans[self.target]
 
-    async def _spread(self, routes: PartitionRoutes, partitions: int) -> None:
+    async def _distribute(self, routes: PartitionRoutes, partitions: int) -> None:
         """Distribute the queue to the lanes of the target's partitions."""
         while self._waiting:
             piece = self._waiting.pop()
-            given, left = piece.given, self._unacknowledged(piece)
+            queued, left = piece.queued, self._unacknowledged(piece)
             if not left:
                 continue
             try:
-                entry = given.body or await self._entries.entry_at(given.ledger_id, given.entry_id)
-                masks = routes.split(opened(entry), entry, left, partitions)
+                entry = queued.body or await self._entries.entry_at(
+                    queued.ledger_id, queued.entry_id
+                )
+                masks = routes.split(view_of(entry), entry, left, partitions)
             except UNREADABLE as error:
                 self._set_aside(piece, None, error)
                 continue
             except BaseException:
                 self._waiting.put_back([piece])
                 raise
-            self._forget(given)
+            self._forget(queued)
             for target, mask in masks.items():
-                routes.pass_on(target, Piece(given, mask))
+                routes.pass_on(target, Piece(queued, mask))
 
-    async def _until_news_or_aside_due(self) -> None:
-        self._news.clear()
+    async def _wait_for_work(self) -> None:
+        self._wakeup.clear()
         left_s = self._aside_due_s - self._clock.monotonic_s()
         if self._waiting.messages_aside and left_s > 0:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(left_s):
-                    await self._news.wait()
+                    await self._wakeup.wait()
 
-    async def _send(self, outlet: ForwardProducer, parcel: ForwardBatch) -> None:
+    async def _send(self, producer: ForwardProducer, batch: ForwardBatch) -> None:
         name = producer_name(self._host.topic_name, self._host.name)
-        first = outlet.last_sequence_id + 1
-        batch = encode_copies(name, first, parcel.copies, self._clock.wall_ms())
-        while len(batch) > outlet.max_batch_bytes:
-            if len(parcel.copies) == 1:
-                [piece] = parcel.pieces
-                parcel.pieces = []
-                self._set_aside(piece, parcel.copies[0].key, self._too_large(len(batch), outlet))
+        first = producer.last_sequence_id + 1
+        encoded = encode_copies(name, first, batch.copies, self._clock.wall_ms())
+        while len(encoded) > producer.max_batch_bytes:
+            if len(batch.copies) == 1:
+                [piece] = batch.pieces
+                batch.pieces = []
+                self._set_aside(piece, batch.copies[0].key, self._too_large(len(encoded), producer))
                 return
-            self._waiting.put_back(parcel.cut())
-            batch = encode_copies(name, first, parcel.copies, self._clock.wall_ms())
+            self._waiting.put_back(batch.cut())
+            encoded = encode_copies(name, first, batch.copies, self._clock.wall_ms())
         epoch = self._host.epoch
-        plan = ForwardPlanned(self._host.name, self.target, first, parcel.parts)
+        plan = ForwardPlanned(self._host.name, self.target, first, batch.parts)
         self._host.forward_plans[self.target] = plan
         if self._host.durable:
             await self._host.write(plan)
         try:
-            await outlet.publish(batch)
+            await producer.publish(encoded)
         except TopicTerminated:
-            self._settle_plan(plan)  # definitely rejected, and the target cannot be asked later
+            self._clear_plan(plan)  # definitely rejected, and the target cannot be asked later
             raise
-        self._office.counters.forwarded_messages += plan.count
+        self._context.counters.forwarded_messages += plan.count
         if epoch == self._host.epoch:
             await self._acknowledge(plan)
-        self._settle_plan(plan)
-        sent, parcel.pieces = parcel.pieces, []
+        self._clear_plan(plan)
+        sent, batch.pieces = batch.pieces, []
         for piece in sent:
-            self._settle(piece.given, piece.mask)
+            self._settle(piece.queued, piece.mask)
 
-    def _too_large(self, size_bytes: int, outlet: ForwardProducer) -> MessageTooLarge:
+    def _too_large(self, size_bytes: int, producer: ForwardProducer) -> MessageTooLarge:
         remedy = (
             "raise its max_message_size_bytes"
             if size_bytes <= MAX_MESSAGE_SIZE_BYTES
             else ("no topic can take that much, so skip the message")
         )
         return MessageTooLarge(
-            f"{size_bytes} bytes; {self.target} allows {outlet.max_batch_bytes}: {remedy}"
+            f"{size_bytes} bytes; {self.target} allows {producer.max_batch_bytes}: {remedy}"
         )
 
     async def _acknowledge(self, plan: ForwardPlanned) -> None:
@@ -408,94 +412,94 @@ class ForwardQueue:
     async def _collect(self) -> ForwardBatch:
         """Fill a parcel from the queue, skipping acknowledged messages. A message queued twice (it
         failed too often and then expired, say) is copied once."""
-        parcel, twice = ForwardBatch(), []
+        batch, duplicates = ForwardBatch(), []
         try:
-            while self._waiting and not self._full(parcel):
+            while self._waiting and not self._full(batch):
                 piece = self._waiting.pop()
-                given, left = piece.given, self._unacknowledged(piece)
-                if there := left & parcel.mask_of(given):
-                    twice.append(Piece(given, there))
-                    left ^= there
+                queued, left = piece.queued, self._unacknowledged(piece)
+                if repeated := left & batch.mask_of(queued):
+                    duplicates.append(Piece(queued, repeated))
+                    left ^= repeated
                 if left:
-                    await self._copy(Piece(given, left), parcel)
+                    await self._copy(Piece(queued, left), batch)
         except BaseException:
-            self._waiting.put_back(parcel.pieces)
+            self._waiting.put_back(batch.pieces)
             raise
         finally:
-            self._waiting.put_back(twice)
-        return parcel
+            self._waiting.put_back(duplicates)
+        return batch
 
-    def _full(self, parcel: ForwardBatch) -> bool:
+    def _full(self, batch: ForwardBatch) -> bool:
         """Under a publish rate, a large parcel would hold up the target's other producers."""
-        assert self._outlet is not None
-        messages_per_s, bytes_per_s = self._outlet.publish_rate
-        return len(parcel.copies) >= paced_size(
+        assert self._producer is not None
+        messages_per_s, bytes_per_s = self._producer.publish_rate
+        return len(batch.copies) >= paced_size(
             self._limits.max_batch_messages, messages_per_s
-        ) or parcel.size_bytes >= paced_size(self._limits.max_batch_bytes, bytes_per_s)
+        ) or batch.size_bytes >= paced_size(self._limits.max_batch_bytes, bytes_per_s)
 
     def _unacknowledged(self, piece: Piece) -> int:
         """The piece's messages that still need sending, after acknowledgements and seeks."""
-        given, cursor = piece.given, self._host.cursor
-        if given.epoch != self._host.epoch or given.labels.withdrawn:
-            self._forget(given)
+        queued, cursor = piece.queued, self._host.cursor
+        if queued.epoch != self._host.epoch or queued.labels.cancelled:
+            self._forget(queued)
             return 0
-        done = piece.mask & cursor.mask(given.first_ordinal, given.count)
+        done = piece.mask & cursor.mask(queued.first_ordinal, queued.count)
         if done:
-            self._settle(given, done)
+            self._settle(queued, done)
         return piece.mask & ~done
 
-    async def _copy(self, piece: Piece, parcel: ForwardBatch) -> None:
+    async def _copy(self, piece: Piece, batch: ForwardBatch) -> None:
         """Copy a piece's messages into the parcel, and put back those that do not fit."""
-        given = piece.given
+        queued = piece.queued
         try:
-            entry = given.body or await self._entries.entry_at(given.ledger_id, given.entry_id)
-            view = opened(entry)
+            entry = queued.body or await self._entries.entry_at(queued.ledger_id, queued.entry_id)
+            view = view_of(entry)
         except UNREADABLE as error:
             self._set_aside(piece, None, error)
             return
         except BaseException:
             self._waiting.put_back([piece])
             raise
-        outlet, rest = self._outlet, piece.mask
-        assert outlet is not None
+        producer, rest = self._producer, piece.mask
+        assert producer is not None
         for index in indexes_of(piece.mask):
-            if self._full(parcel):
-                self._waiting.put_back([Piece(given, rest)])
+            if self._full(batch):
+                self._waiting.put_back([Piece(queued, rest)])
                 return
-            one = Piece(given, 1 << index)
+            one = Piece(queued, 1 << index)
             rest &= ~one.mask
             try:
                 key = view.key(index)
                 if self._waiting.holds(key):
                     self._waiting.set_aside(one, key)
-                elif (size_bytes := payload_bytes(view, index)) > outlet.max_batch_bytes:
-                    self._set_aside(one, key, self._too_large(size_bytes, outlet))
+                elif (size_bytes := payload_bytes(view, index)) > producer.max_batch_bytes:
+                    self._set_aside(one, key, self._too_large(size_bytes, producer))
                 else:
-                    parcel.add(one, copy_of(view, entry, index, given.labels))
+                    batch.add(one, copy_of(view, entry, index, queued.labels))
             except UNREADABLE as error:
                 self._set_aside(one, _key_of(view, index), error)
 
     def _set_aside(self, piece: Piece, key: str | None, error: MagnetarError) -> None:
         self._waiting.set_aside(piece, key)
-        self._office.counters.forward_failures += 1
-        given = piece.given
-        problem = f"{given.ledger_id}:{given.entry_id} cannot go to {self.target}: {error}"
+        self._context.counters.forward_failures += 1
+        queued = piece.queued
+        problem = f"{queued.ledger_id}:{queued.entry_id} cannot go to {self.target}: {error}"
         if self.problem_aside != problem:
             _log.warning("%s, %s: %s", self._host.topic_name, self._host.name, problem)
         self.problem_aside = problem
         self._aside_due_s = self._clock.monotonic_s() + self._aside_backoff.next_s()
 
-    def _settle(self, given: Given, mask: int) -> None:
-        body = given.body
-        given.settle(mask)
-        if body is not None and given.body is None:
+    def _settle(self, queued: QueuedEntry, mask: int) -> None:
+        body = queued.body
+        queued.settle(mask)
+        if body is not None and queued.body is None:
             self._kept_bytes -= len(body.body)
 
-    def _forget(self, given: Given) -> None:
+    def _forget(self, queued: QueuedEntry) -> None:
         """Drop the cached entry."""
-        if given.body is not None:
-            self._kept_bytes -= len(given.body.body)
-            given.body = None
+        if queued.body is not None:
+            self._kept_bytes -= len(queued.body.body)
+            queued.body = None
 
 
 def producer_name(topic: str, subscription: str) -> str:

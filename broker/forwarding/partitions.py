@@ -14,7 +14,7 @@ from magnetar.murmur3 import murmur3_32
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 
-ASK_AGAIN_S = 60.0
+PARTITIONS_CACHE_S = 60.0
 """How long a target's number of partitions is cached."""
 
 
@@ -70,7 +70,7 @@ class PartitionRoutes:
         now_s = self._clock.monotonic_s()
         if now_s >= self._known_until_s:
             self._count = await self._forwarder.partitions(self._topic.full)
-            self._known_until_s = now_s + ASK_AGAIN_S
+            self._known_until_s = now_s + PARTITIONS_CACHE_S
         return self._count
 
     def split(

@@ -44,7 +44,7 @@ class Forwarder(Protocol):
     async def partitions(self, topic: str) -> int:
         """How many partitions the topic has; 0: it is not partitioned."""
 
-    async def keep(self, topic: str, subscription: str) -> None:
+    async def ensure_subscription(self, topic: str, subscription: str) -> None:
         """Create the subscription at the earliest message unless it exists, so that the topic
         retains its messages until they are acknowledged."""
 
@@ -64,7 +64,7 @@ class NoForwarder:
     async def partitions(self, topic: str) -> int:
         raise NotSupported(f"this broker cannot look up {topic}: it has no forwarder")
 
-    async def keep(self, topic: str, subscription: str) -> None:
+    async def ensure_subscription(self, topic: str, subscription: str) -> None:
         raise NotSupported(f"this broker cannot keep {topic}: it has no forwarder")
 
     async def open(self, topic: str, producer_name: str, *, fresh: bool) -> ForwardProducer:

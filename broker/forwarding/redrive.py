@@ -23,7 +23,7 @@ from broker.api import (
     RedriveRequest,
 )
 from broker.dispatch.consumer_session import ConsumerSession
-from broker.forwarding.copies import opened
+from broker.forwarding.copies import view_of
 from broker.forwarding.forward_queue import ForwardQueue
 from broker.forwarding.partitions import partition_of
 from broker.forwarding.topic_queues import TopicQueues
@@ -52,10 +52,10 @@ PERMITTED_S = 1.0
 MAX_PERMITTED = 1_000
 READ_ENTRIES = 100
 READ_BYTES = 1 << 20
-GIVEN_MESSAGES = 4_000
+MAX_QUEUED_MESSAGES = 4_000
 """Maximum number of messages that a run queues in its lanes."""
-GIVEN_BYTES = 4 << 20
-TELL_S = 0.5
+MAX_QUEUED_BYTES = 4 << 20
+REPORT_INTERVAL_S = 0.5
 """Interval between progress reports."""
 
 
@@ -66,7 +66,7 @@ class RedriveLabels:
     topic: str
     partition: int
     to: str
-    withdrawn: bool = False
+    cancelled: bool = False
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
         """Removes the dead-letter properties added at the target topic and later."""
@@ -97,7 +97,7 @@ class RedriveHost(Protocol):
     ) -> ConsumerSession: ...
 
 
-async def _anywhere(_: TopicName) -> None:
+async def _permit_all(_: TopicName) -> None:
     """Permit every target."""
 
 
@@ -109,22 +109,22 @@ class Redrive:
         host: RedriveHost,
         request: RedriveRequest,
         clock: Clock,
-        told: OnProgress,
-        permit: Callable[[TopicName], Awaitable[None]] = _anywhere,
+        on_progress: OnProgress,
+        permit: Callable[[TopicName], Awaitable[None]] = _permit_all,
     ) -> None:
         self._host = host
         self._request = request
         self._clock = clock
-        self._told = told
+        self._on_progress = on_progress
         self._permit = permit
-        self._told_s = clock.monotonic_s()
+        self._reported_s = clock.monotonic_s()
         self.progress = RedriveProgress()
         """Also valid after a run that failed."""
         self._ended: MagnetarError | None = None
         self._moved = asyncio.Event()
         self._last_move_s = clock.monotonic_s()
-        self._given_messages = 0
-        self._given_bytes = 0
+        self._queued_messages = 0
+        self._queued_bytes = 0
         self._chosen = 0
         self._partitions: dict[str, int] = {}
         self._permitted = Recent(clock, PERMITTED_S, MAX_PERMITTED)
@@ -156,12 +156,12 @@ class Redrive:
         try:
             subscription = self._host.subscription_named(request.subscription)
             assert subscription is not None, "it has just been attached to"
-            await self._walk(subscription)
-            await self._settled(0)
+            await self._scan(subscription)
+            await self._wait_for_queues(0)
             self.progress.refused += self._aside
         finally:
             for labels in self._labels.values():
-                labels.withdrawn = True
+                labels.cancelled = True
             session.close()
             self._host.forward_queues.drop_idle(request.subscription)
         if not self.progress.refused:
@@ -173,7 +173,7 @@ class Redrive:
         self._ended = error
         self._moved.set()
 
-    async def _walk(self, subscription: Subscription) -> None:
+    async def _scan(self, subscription: Subscription) -> None:
         """Go once through the messages that are unacknowledged now."""
         log, end = self._host.log, self._host.log.end_ordinal
         after = await log.before_ordinal(subscription.cursor.floor)
@@ -188,17 +188,17 @@ class Redrive:
                     entry.first_ordinal, entry.count
                 )
                 if mask:
-                    await self._give(entry, mask)
+                    await self._enqueue(entry, mask)
                 after = entry.position
 
     @property
     def _chosen_all(self) -> bool:
         return 0 < self._request.max_messages <= self._chosen
 
-    async def _give(self, entry: StoredEntry, mask: int) -> None:
+    async def _enqueue(self, entry: StoredEntry, mask: int) -> None:
         """Queue each matching message of `mask` in the lane of its target."""
         try:
-            view = opened(entry)
+            view = view_of(entry)
             targets = [
                 (index, await self._target(view, entry, index)) for index in indexes_of(mask)
             ]
@@ -219,13 +219,13 @@ class Redrive:
                     self._chosen += 1
                     masks[target] = masks.get(target, 0) | 1 << index
         for target, part in masks.items():
-            self._give_to(target, entry, part)
-        await self._settled(GIVEN_MESSAGES)
+            self._enqueue_to(target, entry, part)
+        await self._wait_for_queues(MAX_QUEUED_MESSAGES)
 
-    def _give_to(self, target: str, entry: StoredEntry, mask: int) -> None:
+    def _enqueue_to(self, target: str, entry: StoredEntry, mask: int) -> None:
         size_bytes = len(entry.body)
-        self._given_messages += mask.bit_count()
-        self._given_bytes += size_bytes
+        self._queued_messages += mask.bit_count()
+        self._queued_bytes += size_bytes
         self._used.add(target)
 
         left = mask
@@ -234,9 +234,9 @@ class Redrive:
             nonlocal left
             left &= ~mask
             messages = mask.bit_count()
-            self._given_messages -= messages
+            self._queued_messages -= messages
             if not left:
-                self._given_bytes -= size_bytes
+                self._queued_bytes -= size_bytes
             progress = self.progress
             progress.moved += messages
             progress.targets[target] = progress.targets.get(target, 0) + messages
@@ -247,7 +247,7 @@ class Redrive:
         if labels is None:
             topic = TopicName.parse(self._host.name)
             labels = self._labels[target] = RedriveLabels(topic.full, topic.partition, target)
-        self._host.forward_queues.lane(self._request.subscription, target).give(
+        self._host.forward_queues.queue(self._request.subscription, target).enqueue(
             entry, mask, labels, settled
         )
 
@@ -290,25 +290,25 @@ class Redrive:
     async def _partitions_of(self, topic: str) -> int:
         known = self._partitions.get(topic)
         if known is None:
-            forwarder = self._host.forward_queues.office.forwarder
+            forwarder = self._host.forward_queues.context.forwarder
             known = self._partitions[topic] = await forwarder.partitions(topic)
         return known
 
     @property
     def _aside(self) -> int:
         """Number of messages that the lanes have set aside."""
-        return sum(lane.messages_aside for lane in self._lanes())
+        return sum(queue.messages_aside for queue in self._queues())
 
-    def _lanes(self) -> list[ForwardQueue]:
-        lanes = self._host.forward_queues.of(self._request.subscription)
-        return [lanes[target] for target in sorted(self._used)]
+    def _queues(self) -> list[ForwardQueue]:
+        queues = self._host.forward_queues.of(self._request.subscription)
+        return [queues[target] for target in sorted(self._used)]
 
-    async def _settled(self, most: int) -> None:
+    async def _wait_for_queues(self, limit: int) -> None:
         """Wait until at most `most` messages are outstanding, and report progress meanwhile."""
-        while self._given_messages - self._aside > most or (
-            most and self._given_bytes > GIVEN_BYTES and self._given_messages > self._aside
+        while self._queued_messages - self._aside > limit or (
+            limit and self._queued_bytes > MAX_QUEUED_BYTES and self._queued_messages > self._aside
         ):
-            self._tell()
+            self._report_progress()
             if self._ended is not None:
                 raise self._ended
             left_s = self._last_move_s + self._request.patience_s - self._clock.monotonic_s()
@@ -319,17 +319,17 @@ class Redrive:
                 )
             self._moved.clear()
             with suppress(TimeoutError):
-                async with asyncio.timeout(min(left_s, TELL_S)):
+                async with asyncio.timeout(min(left_s, REPORT_INTERVAL_S)):
                     await self._moved.wait()
-            for lane in self._lanes():
-                if lane.waiting_messages:
-                    await self._check_permission(lane.target)
-        self._tell()
+            for queue in self._queues():
+                if queue.waiting_messages:
+                    await self._check_permission(queue.target)
+        self._report_progress()
 
-    def _tell(self) -> None:
-        problems = [lane.problem or lane.problem_aside for lane in self._lanes()]
+    def _report_progress(self) -> None:
+        problems = [queue.problem or queue.problem_aside for queue in self._queues()]
         self.progress.problem = next(filter(None, problems), self.progress.problem)
         now_s = self._clock.monotonic_s()
-        if now_s - self._told_s >= TELL_S:
-            self._told_s = now_s
-            self._told(self.progress)
+        if now_s - self._reported_s >= REPORT_INTERVAL_S:
+            self._reported_s = now_s
+            self._on_progress(self.progress)

@@ -51,9 +51,9 @@ class SdkForwarder:
         self._random = random
         self._limits = limits or ForwarderLimits()
         self._client: Client | None = None
-        self._resting: OrderedDict[Name, tuple[AnyProducer, float]] = OrderedDict()
+        self._idle: OrderedDict[Name, tuple[AnyProducer, float]] = OrderedDict()
         self._busy = 0
-        self._room: list[asyncio.Future[None]] = []
+        self._waiters: list[asyncio.Future[None]] = []
         self._sweeping: asyncio.Task[None] | None = None
         self._closing: set[asyncio.Task[None]] = set()
         self._closed = False
@@ -61,17 +61,17 @@ class SdkForwarder:
     @property
     def open_producers(self) -> int:
         """Producers open now."""
-        return self._busy + len(self._resting)
+        return self._busy + len(self._idle)
 
     async def partitions(self, topic: str) -> int:
         """See `Forwarder.partitions`."""
-        return await self._speaker().partitions_of(topic)
+        return await self._shared_client().partitions_of(topic)
 
-    async def keep(self, topic: str, subscription: str) -> None:
-        """See `Forwarder.keep`."""
+    async def ensure_subscription(self, topic: str, subscription: str) -> None:
+        """See `Forwarder.ensure_subscription`."""
         log = await self._log_of(topic)
         with suppress(ConsumerBusy):  # it is in use, so it exists
-            consumer = await self._speaker().subscribe(
+            consumer = await self._shared_client().subscribe(
                 log, subscription, initial_position=InitialPosition.Earliest
             )
             await consumer.close()
@@ -105,21 +105,21 @@ class SdkForwarder:
 
     async def open(self, topic: str, producer_name: str, *, fresh: bool) -> ForwardProducer:
         """See `Forwarder.open`. Raises AlreadyClosed when the broker stops."""
-        rested = self._resting.pop((topic, producer_name), None)
-        if rested is not None:
-            if not fresh and not rested[0].closed:
+        pooled = self._idle.pop((topic, producer_name), None)
+        if pooled is not None:
+            if not fresh and not pooled[0].closed:
                 self._busy += 1
-                return SdkForwardProducer(self, (topic, producer_name), rested[0])
-            self.drop(rested[0])
-        await self._take_room()
+                return SdkForwardProducer(self, (topic, producer_name), pooled[0])
+            self.drop(pooled[0])
+        await self._acquire_slot()
         try:
-            producer = await self._speaker().create_producer(
+            producer = await self._shared_client().create_producer(
                 await self._log_of(topic),
                 producer_name,
                 send_timeout_millis=round(self._limits.send_timeout_s * 1000),
             )
         except BaseException:
-            self.left()
+            self.release_slot()
             raise
         return SdkForwardProducer(self, (topic, producer_name), producer)
 
@@ -129,7 +129,7 @@ class SdkForwarder:
         if self._sweeping is not None:
             self._sweeping.cancel()
         self._wake()
-        self._resting.clear()
+        self._idle.clear()
         client, self._client = self._client, None
         if client is not None:
             try:
@@ -141,7 +141,7 @@ class SdkForwarder:
             task.cancel()
         await asyncio.gather(*self._closing, return_exceptions=True)
 
-    def _speaker(self) -> Client:
+    def _shared_client(self) -> Client:
         if self._closed:
             raise AlreadyClosed("this broker is stopping")
         if self._client is None:
@@ -163,28 +163,28 @@ class SdkForwarder:
             authentication=self._authentication(principal),
         )
 
-    async def _take_room(self) -> None:
+    async def _acquire_slot(self) -> None:
         while self.open_producers >= self._limits.max_producers and not self._closed:
-            if self._resting:
+            if self._idle:
                 self._close_oldest()
                 continue
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._room.append(waiter)
+            self._waiters.append(waiter)
             await waiter
         self._busy += 1
 
-    def left(self) -> None:
+    def release_slot(self) -> None:
         """Record that an outlet is no longer in use."""
         self._busy -= 1
         self._wake()
 
-    def rest(self, name: Name, producer: AnyProducer) -> None:
+    def return_to_pool(self, name: Name, producer: AnyProducer) -> None:
         """Return a producer to the pool."""
-        self.left()
-        if self._closed or producer.closed or name in self._resting:
+        self.release_slot()
+        if self._closed or producer.closed or name in self._idle:
             self.drop(producer)
             return
-        self._resting[name] = (producer, self._clock.monotonic_s() + self._limits.idle_timeout_s)
+        self._idle[name] = (producer, self._clock.monotonic_s() + self._limits.idle_timeout_s)
         self._wake()
         if self._sweeping is None or self._sweeping.done():
             self._sweeping = asyncio.get_running_loop().create_task(
@@ -203,20 +203,20 @@ class SdkForwarder:
                 await producer.close()
 
     def _close_oldest(self) -> None:
-        _, (producer, _) = self._resting.popitem(last=False)
+        _, (producer, _) = self._idle.popitem(last=False)
         self.drop(producer)
 
     async def _sweep(self) -> None:
-        while self._resting:
-            _, rests_until_s = next(iter(self._resting.values()))
-            left_s = rests_until_s - self._clock.monotonic_s()
+        while self._idle:
+            _, idle_until_s = next(iter(self._idle.values()))
+            left_s = idle_until_s - self._clock.monotonic_s()
             if left_s > 0:
                 await self._clock.sleep(left_s)
             else:
                 self._close_oldest()
 
     def _wake(self) -> None:
-        waiting, self._room = self._room, []
+        waiting, self._waiters = self._waiters, []
         for waiter in waiting:
             if not waiter.done():
                 waiter.set_result(None)
@@ -246,8 +246,8 @@ class SdkForwardProducer:
         await self._producer.send_batch(batch)
 
     def release(self) -> None:
-        self._forwarder.rest(self._name, self._producer)
+        self._forwarder.return_to_pool(self._name, self._producer)
 
     def discard(self) -> None:
-        self._forwarder.left()
+        self._forwarder.release_slot()
         self._forwarder.drop(self._producer)

@@ -21,45 +21,45 @@ class QueuesHost(Protocol):
 
 
 class TopicQueues:
-    def __init__(self, host: QueuesHost, entries: EntrySource, office: ForwardContext) -> None:
+    def __init__(self, host: QueuesHost, entries: EntrySource, context: ForwardContext) -> None:
         self._host = host
         self._entries = entries
-        self._office = office
-        self._lanes: dict[str, dict[str, ForwardQueue]] = {}
+        self._context = context
+        self._queues: dict[str, dict[str, ForwardQueue]] = {}
         self._closed = False
 
     @property
-    def office(self) -> ForwardContext:
-        return self._office
+    def context(self) -> ForwardContext:
+        return self._context
 
-    def lane(
+    def queue(
         self,
         subscription: str,
         target: str,
-        in_trouble: Callable[[], None] | None = None,
-        keep_for: str = "",
+        on_failure: Callable[[], None] | None = None,
+        target_subscription: str = "",
         pass_on: Callable[[str, Piece], None] | None = None,
     ) -> ForwardQueue:
         """Get or create a lane, and set the given callbacks. See `PartitionRoutes` for
         `pass_on`."""
-        lanes = self._lanes.setdefault(subscription, {})
-        host, office = self._host.queue_hosts()[subscription], self._office
-        lane = lanes.get(target)
-        if lane is None:
-            lane = lanes[target] = ForwardQueue(host, target, self._entries, office)
+        queues = self._queues.setdefault(subscription, {})
+        host, context = self._host.queue_hosts()[subscription], self._context
+        queue = queues.get(target)
+        if queue is None:
+            queue = queues[target] = ForwardQueue(host, target, self._entries, context)
             if self._closed:
-                lane.close()
-        if in_trouble is not None:
-            lane.in_trouble, lane.keep_for = in_trouble, keep_for
-        if pass_on is not None and lane.routes is None:
-            lane.routes = PartitionRoutes(
-                target, host.forward_plans, office.forwarder, office.clock, pass_on
+                queue.close()
+        if on_failure is not None:
+            queue.on_failure, queue.target_subscription = on_failure, target_subscription
+        if pass_on is not None and queue.routes is None:
+            queue.routes = PartitionRoutes(
+                target, host.forward_plans, context.forwarder, context.clock, pass_on
             )
-        return lane
+        return queue
 
     def of(self, subscription: str) -> Mapping[str, ForwardQueue]:
         """All lanes of a subscription, by target."""
-        return self._lanes.get(subscription, {})
+        return self._queues.get(subscription, {})
 
     def resume(self) -> None:
         """After a change of owner, resolve the parcels that were in flight."""
@@ -70,32 +70,32 @@ class TopicQueues:
                     for part in plan.parts
                 )
                 if open_parts:
-                    self.lane(name, target).resume()
+                    self.queue(name, target).resume()
                 else:
                     del host.forward_plans[target]
 
     def forget(self, subscription: str) -> None:
         """Close the lanes of a deleted subscription."""
-        for lane in self._lanes.pop(subscription, {}).values():
-            lane.close()
+        for queue in self._queues.pop(subscription, {}).values():
+            queue.close()
 
     def drop_idle(self, subscription: str) -> None:
         """Close a subscription's idle lanes."""
-        lanes = self._lanes.get(subscription, {})
-        for target in [target for target, lane in lanes.items() if lane.idle]:
-            lanes.pop(target).close()
+        queues = self._queues.get(subscription, {})
+        for target in [target for target, queue in queues.items() if queue.idle]:
+            queues.pop(target).close()
 
     def close(self) -> None:
         self._closed = True
-        for lanes in self._lanes.values():
-            for lane in lanes.values():
-                lane.close()
+        for queues in self._queues.values():
+            for queue in queues.values():
+                queue.close()
 
     @property
     def waiting_messages(self) -> int:
         """Number of messages not yet durable in their targets."""
         return sum(
-            lane.waiting_messages for lanes in self._lanes.values() for lane in lanes.values()
+            queue.waiting_messages for queues in self._queues.values() for queue in queues.values()
         )
 
     @property
@@ -103,7 +103,7 @@ class TopicQueues:
         """Why forwarding is stuck, by subscription."""
         return {
             name: problem
-            for name, lanes in self._lanes.items()
-            for lane in lanes.values()
-            if (problem := lane.problem or lane.problem_aside) is not None
+            for name, queues in self._queues.items()
+            for queue in queues.values()
+            if (problem := queue.problem or queue.problem_aside) is not None
         }

@@ -91,7 +91,7 @@ class ScheduleScanner:
         others: list[tuple[str, list[LedgerId]]] = []
         owners: dict[str, Owner] = {}
         unmarked = set(self._left)
-        async for part in self._topics.scheduled.in_parts():
+        async for part in self._topics.scheduled.by_bucket():
             unmarked.difference_update(part)
             for name, marks in part.items():
                 if not self._is_mine(name):
@@ -149,7 +149,7 @@ class ScheduleScanner:
             await self._topics.scheduled.unmark(name, marks[:-1])  # the newest mark is enough
             return
         try:
-            record = await self._topics.look(name)
+            record = await self._topics.peek(name)
         except (NotFound, InvalidArgument):  # deleted; or a partitioned topic has its name now
             await self._forget(name, marks)
             return

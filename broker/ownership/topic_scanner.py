@@ -90,7 +90,7 @@ class TopicScanner:
         async for name in self._mine():
             await self._clock.sleep(1 / self._limits.topic_scan_reads_per_second)
             try:
-                record = await self._topics.look(name.full)
+                record = await self._topics.peek(name.full)
             except InvalidArgument:
                 await self._finish_if_ending(name, is_stuck=name.full in seen)
                 continue  # its partitions are listed separately

@@ -35,8 +35,8 @@ class Comparison:
         """Return the cursor from which the link must send."""
         before = self._replica.state.cursors[self._route.peer]
         cursor = replace(before, topic_created_ms=reply.topic_created_ms)
-        is_another = before.topic_created_ms not in (0, reply.topic_created_ms)
-        if is_another:  # it starts as a new peer (G3)
+        is_recreated = before.topic_created_ms not in (0, reply.topic_created_ms)
+        if is_recreated:  # it starts as a new peer (G3)
             missed = ((0, key_after(before.confirmed.record)),)
             ordinal = first_kept if self._from_earliest else before.confirmed.ordinal
             cursor = replace(
@@ -45,20 +45,20 @@ class Comparison:
         if not (self._replica.state.verifies and reply.HasField("holdings")):
             return cursor
         check, ended_ms = before.check, reply.holdings.deleted_created_ms
-        was_deleted = is_another and ended_ms >= before.topic_created_ms
+        was_deleted = is_recreated and ended_ms >= before.topic_created_ms
         if check is None or was_deleted:
             skips = before.dropped_messages or not self._from_earliest
             # Earlier releases left no mark when they deleted a topic.
             check = PeerCheck(
                 cursor.confirmed.ordinal if skips else 0, max(before.topic_created_ms - 1, 0)
             )
-        if before.check is None or is_another:
+        if before.check is None or is_recreated:
             check = replace(check, counted_below=first_kept)
         ended_ms = max(ended_ms, check.ended_ms)
         check = replace(
             check,
             ended_ms=ended_ms,
-            origins=tuple(origin for origin in check.origins if self._passes_on(origin, ended_ms)),
+            origins=tuple(origin for origin in check.origins if self._must_relay(origin, ended_ms)),
         )
         held = Holdings(self._replica, reply.holdings)
         if before.check is None:
@@ -89,7 +89,7 @@ class Comparison:
     def _from_earliest(self) -> bool:
         return self._replica.topic.policies.replication_start is ReplicationStart.EARLIEST
 
-    def _passes_on(self, origin: str, ended_ms: int) -> bool:
+    def _must_relay(self, origin: str, ended_ms: int) -> bool:
         """Whether the peer can get this origin's messages only from here, and not by the route."""
         cluster, replica = cluster_of(origin), self._replica
         if self._route.carries(origin):
@@ -117,7 +117,7 @@ class Comparison:
             found = []
             for run in origins.between(0, end):
                 origin = run.ledger.origin
-                if self._passes_on(origin, check.ended_ms):
+                if self._must_relay(origin, check.ended_ms):
                     part = run if cluster_of(origin) == peer else run.within(start, run.end)
                 elif self._route.carries(origin) and (lost or is_first):
                     # The cursor does not send a fired message, even one that it has not passed.

@@ -28,7 +28,7 @@ OnConfirmed = Callable[[], None]
 
 
 @dataclass(slots=True)
-class _Told:
+class _PeerView:
     """What a peer knows of one generation of a subscription."""
 
     generation: int
@@ -63,26 +63,26 @@ class CursorChanges:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._origins = replica.state.log
-        self._told: dict[str, _Told] = {}
+        self._views: dict[str, _PeerView] = {}
         self.ignored = False
         """Whether the peer takes no changes from this cluster."""
 
-    def start_over(self) -> None:
+    def reset(self) -> None:
         """Call for each new link."""
-        self._told = {
-            name: _Told(told.generation, confirmed=told.confirmed, known=told.known)
-            for name, told in self._told.items()
+        self._views = {
+            name: _PeerView(view.generation, confirmed=view.confirmed, known=view.known)
+            for name, view in self._views.items()
         }
 
-    def _all(self) -> Iterator[tuple[SubscriptionShared, Subscription | None, _Told]]:
-        everyone = self._replica.state.shared if self._replica.is_listed else {}
-        for name in self._told.keys() - everyone.keys():
-            del self._told[name]
-        for name, shared in everyone.items():
-            if name not in self._told or self._told[name].generation != shared.generation:
-                self._told[name] = _Told(shared.generation)
+    def _all(self) -> Iterator[tuple[SubscriptionShared, Subscription | None, _PeerView]]:
+        replicated = self._replica.state.shared if self._replica.is_listed else {}
+        for name in self._views.keys() - replicated.keys():
+            del self._views[name]
+        for name, shared in replicated.items():
+            if name not in self._views or self._views[name].generation != shared.generation:
+                self._views[name] = _PeerView(shared.generation)
             found = None if shared.deleted else self._replica.ledger.subscriptions.get(name)
-            yield shared, found, self._told[name]
+            yield shared, found, self._views[name]
 
     def any_acknowledged(self, first: int, end: int) -> bool:
         return any(
@@ -92,7 +92,7 @@ class CursorChanges:
         )
 
     def confirmed_floors(self) -> list[int]:
-        return [told.confirmed.floor for _, one, told in self._all() if one is not None]
+        return [view.confirmed.floor for _, one, view in self._all() if one is not None]
 
     @property
     def problem(self) -> str:
@@ -112,32 +112,32 @@ class CursorChanges:
 
     def lags(self) -> tuple[SubscriptionLag, ...]:
         """A creation or a seek that has not crossed counts as one acknowledgement."""
-        return tuple(self._lag(one, told) for _, one, told in self._all() if one is not None)
+        return tuple(self._lag(one, view) for _, one, view in self._all() if one is not None)
 
-    def _lag(self, subscription: Subscription, told: _Told) -> SubscriptionLag:
-        log, floor = self._replica.log, told.confirmed.floor
-        size, confirmed = _size(subscription.cursor), _size(told.confirmed)
-        pending = max(size - confirmed, 0 if told.known else 1)
+    def _lag(self, subscription: Subscription, view: _PeerView) -> SubscriptionLag:
+        log, floor = self._replica.log, view.confirmed.floor
+        size, confirmed = _size(subscription.cursor), _size(view.confirmed)
+        pending = max(size - confirmed, 0 if view.known else 1)
         return SubscriptionLag(
             subscription.name,
             pending,
             confirmed,
             pending and log.index.bytes_from(floor) * pending // max(log.end_ordinal - floor, 1),
-            told.age_s(size, self._replica.clock.monotonic_s()),
+            view.age_s(size, self._replica.clock.monotonic_s()),
         )
 
     def take(self, below: int) -> Iterator[tuple[pb.SubscriptionUpdate, OnConfirmed]]:
         """The changes to messages below this ordinal. Each one yielded counts as sent."""
         if self.ignored:
             return
-        for shared, subscription, told in self._all():
+        for shared, subscription, view in self._all():
             if subscription is None and not shared.generation:
                 continue  # deleted only here; the peer may bring it back with this generation
             update = pb.SubscriptionUpdate(
                 name=shared.name, generation=shared.generation, deleted=subscription is None
             )
-            is_new = told.sent is None
-            sent = told.sent = told.sent or Cursor()
+            is_new = view.sent is None
+            sent = view.sent = view.sent or Cursor()
             if subscription is None:
                 if is_new:
                     yield update, lambda: None
@@ -161,9 +161,9 @@ class CursorChanges:
                     self._add(update, skipped, run, mask)
             sent.advance(floor)
             sent.add_chunks(chunks)
-            update.failed.extend(self._failures(subscription, told, below))
+            update.failed.extend(self._failures(subscription, view, below))
             if is_new or floor > before or chunks or update.failed:
-                yield update, partial(told.confirm, floor, chunks)
+                yield update, partial(view.confirm, floor, chunks)
 
     def _add(
         self, update: pb.SubscriptionUpdate, skipped: Watermarks, run: Run, mask: int = 0
@@ -186,25 +186,25 @@ class CursorChanges:
             if bits := mask >> (run.first - first) & full_mask(run.length):
                 yield run, bits
 
-    def _failures(self, subscription: Subscription, told: _Told, below: int) -> list[pb.Failed]:
+    def _failures(self, subscription: Subscription, view: _PeerView, below: int) -> list[pb.Failed]:
         """The last allowed failure stays here, or the peer would make a dead letter too."""
-        counts, most = subscription.counts, subscription.max_deliveries
-        if counts.version == told.failures_version:
+        counts, limit = subscription.counts, subscription.max_deliveries
+        if counts.version == view.failures_version:
             return []
-        every = counts.snapshot()
-        if all(one.first_ordinal < below for one in every):
-            told.failures_version = counts.version
-        before, told.failures = (
-            told.failures,
+        failures = counts.snapshot()
+        if all(one.first_ordinal < below for one in failures):
+            view.failures_version = counts.version
+        before, view.failures = (
+            view.failures,
             {
-                (one.first_ordinal, one.mask, min(one.count, most - 1) if most else one.count)
-                for one in every
+                (one.first_ordinal, one.mask, min(one.count, limit - 1) if limit else one.count)
+                for one in failures
                 if one.first_ordinal < below
             },
         )
         return [
             pb.Failed(messages=self._replica.span_of(run, bits), redelivery_count=count)
-            for first, mask, count in sorted(told.failures - before)
+            for first, mask, count in sorted(view.failures - before)
             if count
             for run, bits in self._masked(first, mask)
         ]

@@ -34,10 +34,10 @@ def describe(replica: Replica, deleted_created_ms: int) -> pb.Holdings:
 class Holdings:
     """A peer's description, as the sender reads it."""
 
-    def __init__(self, replica: Replica, told: pb.Holdings) -> None:
-        self._ends = {replica.ledger_of(span): span.length for span in told.ledgers}
+    def __init__(self, replica: Replica, holdings: pb.Holdings) -> None:
+        self._ends = {replica.ledger_of(span): span.length for span in holdings.ledgers}
         self._forgotten = Watermarks(
-            (replica.ledger_of(span), span.length) for span in told.forgotten
+            (replica.ledger_of(span), span.length) for span in holdings.forgotten
         )
 
     def lacking(self, run: Run) -> Run:

@@ -26,7 +26,7 @@ def next_offset(replica: Replica) -> int:
 
 async def begin_offset(replica: Replica) -> None:
     """Call when a replicated topic is loaded, before anything is appended."""
-    verify_from_now(replica)
+    enable_verification(replica)
     if replica.state.verifies:
         await _remove_lost_runs(replica)
         last = replica.state.offsets[-1]
@@ -53,7 +53,7 @@ async def _remove_lost_runs(replica: Replica) -> None:
         replica.record(RunsLost(True, first, state.schedule.end))
 
 
-def verify_from_now(replica: Replica) -> None:
+def enable_verification(replica: Replica) -> None:
     """Upgrade the state of an earlier release, once all brokers can read the result."""
     if replica.state.verifies or replica.site.level() < VERIFIED_REPLICATION:
         return

@@ -39,7 +39,7 @@ MAX_NUMBER: Final = 1 << 62
 MAX_ORIGIN_BYTES: Final = 255
 
 
-class _Taken(NamedTuple):
+class _ReceivedFrame(NamedTuple):
     """A frame whose copies are durable once as many appends to log and schedule are."""
 
     frame: pb.ReplicateRequest
@@ -84,7 +84,7 @@ class Receiver:
         if sender in self.links:
             self.links[sender].ended.set()
         inbound = self.links[sender] = _Inbound(asyncio.Event(), replica.lists(sender))
-        taken: asyncio.Queue[_Taken] = asyncio.Queue(UNCONFIRMED_FRAMES)
+        received: asyncio.Queue[_ReceivedFrame] = asyncio.Queue(UNCONFIRMED_FRAMES)
         reply = pb.ReplicateReply(
             topic_created_ms=max(self._topic.log.managed.record.created_ms, 1),
             holdings=describe(replica, deleted.created_ms) if replica.state.verifies else None,
@@ -93,8 +93,8 @@ class Receiver:
         try:
             await link.write(reply.SerializeToString())
             await until_first_ends(
-                self._read(sender, inbound, link, taken),
-                self._confirm(link, taken),
+                self._read(sender, inbound, link, received),
+                self._confirm(link, received),
                 self._end(inbound.ended),
             )
         finally:
@@ -128,7 +128,7 @@ class Receiver:
         while not condition():
             await self._changed.wait()
 
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         schedule = self._topic.schedule
         pending_bytes = self._topic.log.pending_bytes + schedule.pending_bytes
         return (
@@ -137,12 +137,12 @@ class Receiver:
         )
 
     async def _read(
-        self, sender: str, inbound: _Inbound, link: Link, taken: asyncio.Queue[_Taken]
+        self, sender: str, inbound: _Inbound, link: Link, received: asyncio.Queue[_ReceivedFrame]
     ) -> None:
         while True:
             frame = replicate_request(await link.read())
             peer_of(self._replica.site.peers.record, sender)
-            await self._until(self._has_room)
+            await self._until(self._has_capacity)
             self._topic.refuse_if_closing()
             if not inbound.is_listed:
                 frame.ClearField("subscriptions")
@@ -157,7 +157,7 @@ class Receiver:
                     await self._append(copy, ids_went_back=frame.ids_went_back)
             if frame.cancelled:
                 await self._topic.schedule.cancel(await self._places(frame.cancelled))
-            await taken.put(_Taken(frame, self._entries, self._records))
+            await received.put(_ReceivedFrame(frame, self._entries, self._records))
 
     def _note_arriving(self, copies: Iterable[pb.Copy]) -> None:
         if self._has_stored(self._entries, self._records):
@@ -253,10 +253,10 @@ class Receiver:
     def _has_stored(self, entries: int, records: int) -> bool:
         return self._stored_entries >= entries and self._stored_records >= records
 
-    async def _confirm(self, link: Link, taken: asyncio.Queue[_Taken]) -> None:
+    async def _confirm(self, link: Link, received: asyncio.Queue[_ReceivedFrame]) -> None:
         confirmed = 0
         while True:
-            frame, entries, records = await taken.get()
+            frame, entries, records = await received.get()
             await self._until_stored(entries, records)
             for update in frame.subscriptions:
                 await self._subscriptions.complete(update)

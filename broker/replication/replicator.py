@@ -14,7 +14,7 @@ from broker.replication.link import OutboundLink, TopicShape
 from broker.replication.replica import Replica
 from broker.replication.routes import Route
 from broker.replication.selection import Selection
-from broker.replication.sender import Flight, Sender
+from broker.replication.sender import PendingFrame, Sender
 from broker.schedule.core import NOTHING
 from broker.schedule.records import decode_schedule_record
 from broker.state.origin_map import key_of
@@ -29,7 +29,7 @@ from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from metadata.partitioned_topics import PartitionedTopicRecord
 
-SCANNED_AT_ONCE: Final = 1_000
+SCAN_PAGE_MESSAGES: Final = 1_000
 
 _log = logging.getLogger(__name__)
 
@@ -100,8 +100,8 @@ class Replicator:
     async def _connect_and_send(self) -> None:
         replica = self._replica
         self._advance(Progress(await replica.first_ordinal()))
-        await self._survey()
-        await self.look_for_missed()
+        await self._inspect_backlog()
+        await self.check_missed()
         comparison = Comparison(replica, self._route, self._senders)
         link, reply = await self._open()
         try:
@@ -138,14 +138,14 @@ class Replicator:
 
     async def _continue_from(self, cursor: PeerCursor) -> None:
         before = self.cursor
-        is_another = before.topic_created_ms not in (0, cursor.topic_created_ms)
-        if is_another or cursor.confirmed != before.confirmed:
+        is_recreated = before.topic_created_ms not in (0, cursor.topic_created_ms)
+        if is_recreated or cursor.confirmed != before.confirmed:
             self.changes = CursorChanges(self._replica)
         if cursor != before:
             self._scanned = NOTHING
             self._count_discarded(cursor.dropped_messages - before.dropped_messages)
             await self._replica.record_durably(cursor)
-            await self.look_for_missed()
+            await self.check_missed()
 
     async def _shape(self) -> TopicShape:
         base = TopicName.parse(self._replica.topic.name).base
@@ -153,18 +153,18 @@ class Replicator:
         partitions = record.partitions if isinstance(record, PartitionedTopicRecord) else 0
         return TopicShape(base.full, partitions, dict(record.properties))
 
-    def _confirmed(self, flight: Flight) -> None:
-        for on_confirmed in flight.on_confirmed:
+    def _confirmed(self, pending: PendingFrame) -> None:
+        for on_confirmed in pending.on_confirmed:
             on_confirmed()
-        if flight.sent and (check := self.cursor.check):
-            sent = tuple(Watermarks([*check.sent, *flight.sent]))
+        if pending.sent and (check := self.cursor.check):
+            sent = tuple(Watermarks([*check.sent, *pending.sent]))
             self._replica.state.apply(replace(self.cursor, check=replace(check, sent=sent)))
-        self._advance(flight.end)
-        self.traffic.count(flight.messages, flight.size_bytes)
-        self._replica.topic.meters.replicated.count(flight.messages, flight.size_bytes)
-        caught_up = flight.end == self._replica.end
-        self._oldest_ms = 0 if caught_up else flight.oldest_ms or self._oldest_ms
-        if not self._is_healthy and (flight.messages or caught_up):
+        self._advance(pending.end)
+        self.traffic.count(pending.messages, pending.size_bytes)
+        self._replica.topic.meters.replicated.count(pending.messages, pending.size_bytes)
+        caught_up = pending.end == self._replica.end
+        self._oldest_ms = 0 if caught_up else pending.oldest_ms or self._oldest_ms
+        if not self._is_healthy and (pending.messages or caught_up):
             if self._problem:
                 _log.info("%s: replication to %s continues", self._replica.topic.name, self._peer)
             self._problem, self._is_healthy = "", True
@@ -222,7 +222,7 @@ class Replicator:
         if self.sender is not None:
             self.sender.wake()
 
-    async def _survey(self) -> None:
+    async def _inspect_backlog(self) -> None:
         """Pass what is not for the peer, and read the age of the backlog."""
         log = self._replica.log
         wanted = next((first for first, _ in self._backlog(log.end_ordinal)), log.end_ordinal)
@@ -236,11 +236,11 @@ class Replicator:
             self._oldest_ms = min(times_ms, default=0)
             self._dated = confirmed if times_ms else None
 
-    async def look_for_missed(self) -> None:
+    async def check_missed(self) -> None:
         """Find out whether a delayed message waits that the peer's schedule does not have."""
         while self.cursor.missed and self._scanned is not None:
             page = await self._replica.topic.schedule.waiting(
-                self._scanned, SCANNED_AT_ONCE, lambda _mark, due: key_of(due.name)
+                self._scanned, SCAN_PAGE_MESSAGES, lambda _mark, due: key_of(due.name)
             )
             self._has_missed = any(self._selection.was_missed(key) for _, key in page)
             if self._has_missed:

@@ -37,7 +37,7 @@ from magnetar.errors import InvalidFrame
 from magnetar.runtime.network import Buffer
 from magnetar.wire import broker_pb2 as pb
 
-_CHOICE: Final = CLUSTERS_PROPERTY.encode()
+_CLUSTERS_KEY: Final = CLUSTERS_PROPERTY.encode()
 _NEVER_MS: Final = 1 << 47
 
 _log = logging.getLogger(__name__)
@@ -139,7 +139,7 @@ class Selection:
             return 0
         match record:
             case BatchScheduled():
-                return self._add_batch(frame, copied, *self._up_to_date(at, record))
+                return self._add_batch(frame, copied, *self._current_batch(at, record))
             case Cancelled():
                 frame.cancelled.extend(self._spans(*record.targets))
             case Moved():
@@ -150,7 +150,7 @@ class Selection:
                     copy.deliver_at_ms = due_ms or EntryView(record.batch).deliver_at_ms(0)
         return 0
 
-    def _up_to_date(self, at: Position, record: BatchScheduled) -> tuple[Buffer, int]:
+    def _current_batch(self, at: Position, record: BatchScheduled) -> tuple[Buffer, int]:
         """A delayed batch with its present times, and the messages that are not cancelled. After
         an outage the peer would otherwise fire them before it gets the later records."""
         history, batch = self._replica.topic.schedule.core.history, record.batch
@@ -217,7 +217,7 @@ def _withheld(batch: Buffer, header: EntryHeader, peer: str) -> int:
         return 0
     start = header.columns_start + header.columns_bytes
     by_broker = header.flags & Flag.PROVENANCE
-    if not by_broker and _CHOICE not in bytes(batch[start : start + header.properties_bytes]):
+    if not by_broker and _CLUSTERS_KEY not in bytes(batch[start : start + header.properties_bytes]):
         return 0
     view, mask = EntryView(batch, verify=False), 0
     for index in range(header.count):

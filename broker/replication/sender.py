@@ -27,9 +27,9 @@ from magnetar.wire.errors import to_exception
 
 FRAME_ENTRIES: Final = 512
 FRAMES_IN_FLIGHT: Final = 256
-WAITING_CLAIMS: Final = 256
+MAX_PENDING_CLAIMS: Final = 256
 """Beyond this many the newest is replaced, so the peer's time advances in larger steps."""
-BUSY_BEATS: Final = 8
+BUSY_HEARTBEAT_FACTOR: Final = 8
 """Heartbeats are this many times as frequent while messages flow."""
 SLOW_S: Final = 3.0
 """A confirmation that takes longer is reported as the reason for waiting."""
@@ -49,7 +49,7 @@ class _Claim(NamedTuple):
 
 
 @dataclass(slots=True)
-class Flight:
+class PendingFrame:
     """A frame, from when it is filled until it is confirmed."""
 
     began_s: float
@@ -71,7 +71,7 @@ class Sender:
         route: Route,
         selection: Selection,
         changes: CursorChanges,
-        confirmed: Callable[[Flight], None],
+        confirmed: Callable[[PendingFrame], None],
     ) -> None:
         self._replica = replica
         self._route = route
@@ -90,7 +90,7 @@ class Sender:
         self._rate = Rate(self._limit(), self._clock.monotonic_s())
         self._claims: deque[_Claim] = deque()
         self._changes_due = self._frame_due = True
-        self.flights: deque[Flight] = deque()
+        self.in_flight: deque[PendingFrame] = deque()
 
     @property
     def _cursor(self) -> Progress:
@@ -99,7 +99,7 @@ class Sender:
     @property
     def waiting(self) -> str:
         """Why it does not send faster; empty if nothing is in the way."""
-        waited_s = self._clock.monotonic_s() - self.flights[0].began_s if self.flights else 0
+        waited_s = self._clock.monotonic_s() - self.in_flight[0].began_s if self.in_flight else 0
         if waited_s > SLOW_S:
             return f"{self._route.peer} has not confirmed what was sent {waited_s:.0f} s ago"
         if self._throttled_s() and not self._has_sent(self._replica.end):
@@ -112,10 +112,10 @@ class Sender:
 
     async def run(self, link: Link) -> None:
         """Raises what ended the link."""
-        self._changes.start_over()
+        self._changes.reset()
         self._selection.take_sent()
         try:
-            await until_first_ends(self._listen(link), self._send(link), self._beat())
+            await until_first_ends(self._listen(link), self._send(link), self._send_heartbeats())
         finally:
             self._reader.close()
 
@@ -134,10 +134,10 @@ class Sender:
                 raise to_exception(reply.error)
             while confirmed < reply.confirmed_frames:
                 confirmed += 1
-                self._confirmed(self.flights.popleft())
+                self._confirmed(self.in_flight.popleft())
             self.wake()
 
-    async def _beat(self) -> None:
+    async def _send_heartbeats(self) -> None:
         """Store the cursor, and tell the peer up to which time it is complete."""
         replica, state = self._replica, self._replica.state
         while True:
@@ -152,13 +152,13 @@ class Sender:
             )
             # The write also proves that no other broker had taken the topic by that time (G7).
             await replica.record_durably(state.cursors[self._route.peer])
-            if len(self._claims) == WAITING_CLAIMS:
+            if len(self._claims) == MAX_PENDING_CLAIMS:
                 self._claims.pop()
             self._claims.append(claim)
             self._frame_due = True
             self.subscriptions_changed()
-            for _ in range(BUSY_BEATS):
-                step_s = self._limits.heartbeat_s / BUSY_BEATS
+            for _ in range(BUSY_HEARTBEAT_FACTOR):
+                step_s = self._limits.heartbeat_s / BUSY_HEARTBEAT_FACTOR
                 await self._clock.sleep(until_tick_s(self._clock.monotonic_s(), step_s))
                 if replica.end != claim.end:
                     break
@@ -166,7 +166,7 @@ class Sender:
     async def _send(self, link: Link) -> None:
         while True:
             self._work.clear()
-            if self._has_room() and await self._send_frame(link):
+            if self._has_capacity() and await self._send_frame(link):
                 await yield_to_loop()
                 continue
             wait_s = self._throttled_s()
@@ -175,9 +175,9 @@ class Sender:
             if timer is not None:
                 timer.cancel()
 
-    def _has_room(self) -> bool:
-        return len(self.flights) < FRAMES_IN_FLIGHT and (
-            sum(flight.size_bytes for flight in self.flights) < self._limits.window_bytes
+    def _has_capacity(self) -> bool:
+        return len(self.in_flight) < FRAMES_IN_FLIGHT and (
+            sum(pending.size_bytes for pending in self.in_flight) < self._limits.window_bytes
         )
 
     def _has_sent(self, end: Progress) -> bool:
@@ -191,31 +191,31 @@ class Sender:
             self._sent = self._sent._replace(ordinal=self._cursor.ordinal)
             self._reader.seek(await self._replica.log.before_ordinal(self._sent.ordinal))
         before = self._sent
-        frame, flight = pb.ReplicateRequest(), Flight(self._clock.monotonic_s(), before)
-        await self._add_records(frame, flight)
-        self._add_entries(frame, flight)
+        frame, pending = pb.ReplicateRequest(), PendingFrame(self._clock.monotonic_s(), before)
+        await self._add_records(frame, pending)
+        self._add_entries(frame, pending)
         if self._changes_due or (
             frame.copies and self._changes.any_acknowledged(before.ordinal, self._sent.ordinal)
         ):
-            self._add_changes(frame, flight)
+            self._add_changes(frame, pending)
         while self._claims and self._has_sent(self._claims[0].end):
             frame.complete_until_ms.update(self._claims.popleft().complete_until_ms)
         data = frame.SerializeToString()
-        flight.sent = self._selection.take_sent()
-        flight.end, flight.size_bytes = self._sent, len(data) if frame.copies else 0
+        pending.sent = self._selection.take_sent()
+        pending.end, pending.size_bytes = self._sent, len(data) if frame.copies else 0
         if data or self._frame_due:
             self._frame_due = False
-            self.flights.append(flight)
+            self.in_flight.append(pending)
             await link.write(data)
         elif self._sent == before:
             return False
-        elif self.flights:  # only entries that are not for this peer were passed
-            self.flights[-1].end = self._sent
+        elif self.in_flight:  # only entries that are not for this peer were passed
+            self.in_flight[-1].end = self._sent
         else:
-            self._confirmed(flight)
+            self._confirmed(pending)
         return True
 
-    async def _add_records(self, frame: pb.ReplicateRequest, flight: Flight) -> None:
+    async def _add_records(self, frame: pb.ReplicateRequest, pending: PendingFrame) -> None:
         end = self._replica.end
         if not self._records and self._sent.record < end.record:
             self._records.extend(
@@ -229,36 +229,42 @@ class Sender:
             entry = self._records.popleft()
             record = decode_schedule_record(entry.body)
             added = self._selection.add_record(frame, entry.position, record)
-            self._count(flight, added, len(entry.body), record.header.append_time_ms)
+            self._count(pending, added, len(entry.body), record.header.append_time_ms)
             numbered = 0 if isinstance(record, Cancelled) else parse_header(record.batch).count
             self._sent = Progress(
                 self._sent.ordinal, entry.position, record.header.first_sequence + numbered
             )
 
-    def _add_entries(self, frame: pb.ReplicateRequest, flight: Flight) -> None:
-        ordinal, room_bytes = self._sent.ordinal, self._limits.frame_bytes
+    def _add_entries(self, frame: pb.ReplicateRequest, pending: PendingFrame) -> None:
+        ordinal, remaining_bytes = self._sent.ordinal, self._limits.frame_bytes
         for _ in range(FRAME_ENTRIES):
-            if room_bytes <= 0 or self._throttled_s() or (entry := self._reader.next()) is None:
+            if (
+                remaining_bytes <= 0
+                or self._throttled_s()
+                or (entry := self._reader.next()) is None
+            ):
                 break
             added = self._selection.add_entry(frame, entry)
-            self._count(flight, added, len(entry.body), entry.append_time_ms)
-            ordinal, room_bytes = entry.end_ordinal, room_bytes - len(entry.body)
+            self._count(pending, added, len(entry.body), entry.append_time_ms)
+            ordinal, remaining_bytes = entry.end_ordinal, remaining_bytes - len(entry.body)
         self._sent = self._sent._replace(ordinal=max(ordinal, self._sent.ordinal))
 
-    def _add_changes(self, frame: pb.ReplicateRequest, flight: Flight) -> None:
-        room_bytes = self._limits.frame_bytes
+    def _add_changes(self, frame: pb.ReplicateRequest, pending: PendingFrame) -> None:
+        remaining_bytes = self._limits.frame_bytes
         for update, on_confirmed in self._changes.take(self._sent.ordinal):
             frame.subscriptions.append(update)
-            flight.on_confirmed.append(on_confirmed)
-            room_bytes -= update.ByteSize()
-            if room_bytes <= 0:
+            pending.on_confirmed.append(on_confirmed)
+            remaining_bytes -= update.ByteSize()
+            if remaining_bytes <= 0:
                 break
-        self._changes_due = room_bytes <= 0
+        self._changes_due = remaining_bytes <= 0
 
-    def _count(self, flight: Flight, messages: int, size_bytes: int, append_time_ms: int) -> None:
+    def _count(
+        self, pending: PendingFrame, messages: int, size_bytes: int, append_time_ms: int
+    ) -> None:
         if messages:
-            flight.messages += messages
-            flight.oldest_ms = min(flight.oldest_ms or append_time_ms, append_time_ms)
+            pending.messages += messages
+            pending.oldest_ms = min(pending.oldest_ms or append_time_ms, append_time_ms)
             if self._rate.limit:
                 self._rate.take(messages, size_bytes, self._clock.monotonic_s())
 

@@ -261,30 +261,30 @@ class SharedSubscriptions:
     # --- acknowledgements that arrive before their messages
 
     def _hold(self, name: str, spans: Iterable[pb.Span]) -> None:
-        room = self._replica.limits.held_chunks - sum(
+        capacity = self._replica.limits.held_chunks - sum(
             len(bits.chunks) for bits in self._state.held.values()
         )
         early: dict[OriginLedger, OrdinalBitmap] = {}
         for span in spans:
             ledger = self._replica.ledger_of(span)
-            if not self._may_come(ledger, span.number, span.length) or (
-                span.length >> CHUNK_BITS >= room
+            if not self._may_arrive(ledger, span.number, span.length) or (
+                span.length >> CHUNK_BITS >= capacity
             ):
                 continue
             bits = early.setdefault(ledger, OrdinalBitmap())
-            room += len(bits.chunks)
+            capacity += len(bits.chunks)
             if span.mask:
                 bits.add_mask(span.number, int.from_bytes(span.mask, "little"))
             else:
                 bits.add_range(span.number, span.number + span.length)
             for run in self._state.log.find(ledger, span.number, span.length):
                 bits.take(run.number, run.length)
-            room -= len(bits.chunks)
+            capacity -= len(bits.chunks)
         for ledger, bits in early.items():
             for record in held_records(name, ledger, bits):
                 self._replica.record(record)
 
-    def _may_come(self, ledger: OriginLedger, number: int, length: int) -> bool:
+    def _may_arrive(self, ledger: OriginLedger, number: int, length: int) -> bool:
         """Whether any of these messages may still arrive or fire."""
         if any(self._state.schedule.find(ledger, number, length)):
             return True
@@ -304,14 +304,14 @@ class SharedSubscriptions:
                     if (name, run.ledger) in held
                 )
 
-    def tidy(self) -> None:
+    def prune(self) -> None:
         """Forget old deletions, and acknowledgements whose messages will not come."""
         state = self._state
         for (name, ledger), held in list(state.held.items()):
             held.chunks = {
                 chunk: bits
                 for chunk, bits in held.chunks.items()
-                if self._may_come(ledger, chunk * CHUNK_ORDINALS, bits.bit_length())
+                if self._may_arrive(ledger, chunk * CHUNK_ORDINALS, bits.bit_length())
             }
             if not held.chunks:
                 del state.held[name, ledger]

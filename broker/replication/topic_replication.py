@@ -9,7 +9,7 @@ from typing import Final
 
 from broker.log.stored_entry import StoredEntry
 from broker.replication.link import Link
-from broker.replication.own_ids import begin_offset, next_offset, verify_from_now
+from broker.replication.own_ids import begin_offset, enable_verification, next_offset
 from broker.replication.receiver import Receiver
 from broker.replication.replica import Replica
 from broker.replication.replicator import Replicator
@@ -136,7 +136,7 @@ class TopicReplication:
                 self._state.apply(self._cursor_for(route.peer))
                 self._replicators[route] = Replicator(self._replica, route, self.receiver.links)
         for subscription in self._replica.ledger.subscriptions.values():
-            self.subscribed(subscription, asked=False)
+            self.subscribed(subscription, requested=False)
 
     def _cursor_for(self, peer: str) -> PeerCursor:
         before = self._state.cursors.get(peer, PeerCursor(peer, Progress(), active=False))
@@ -185,8 +185,8 @@ class TopicReplication:
             for replicator in self._replicators.values():
                 replicator.something_stored()
 
-    def subscribed(self, subscription: Subscription, *, asked: bool) -> None:
-        if asked or (self._topic.policies.replicate_subscriptions and self._replicators):
+    def subscribed(self, subscription: Subscription, *, requested: bool) -> None:
+        if requested or (self._topic.policies.replicate_subscriptions and self._replicators):
             self.subscriptions.share(subscription)
             self.acknowledged(subscription)
 
@@ -216,11 +216,11 @@ class TopicReplication:
     async def maintain(self) -> None:
         self.follow()
         if self._state.tracking:
-            verify_from_now(self._replica)
+            enable_verification(self._replica)
             self._forget_origins(await self._replica.first_ordinal())
-            self.subscriptions.tidy()
+            self.subscriptions.prune()
             for replicator in list(self._replicators.values()):
-                await replicator.look_for_missed()
+                await replicator.check_missed()
 
     def _forget_origins(self, first_kept: int) -> None:
         state, schedule = self._state, self._topic.schedule
@@ -243,17 +243,17 @@ class TopicReplication:
             and all(record >= self._replica.end.record for record in state.unsent_records_after)
         ):
             state.forget_oldest(state.schedule, len(state.schedule.runs))
-        most = self._replica.limits.origin_runs
-        if len(state.schedule.runs) > most and not self._warned:
+        limit = self._replica.limits.origin_runs
+        if len(state.schedule.runs) > limit and not self._warned:
             self._warned = True
             _log.warning(
                 "%s: limit of origin runs reached (%d; setting replication.origin_runs), so"
                 " cancellations and moves of its oldest delayed messages stay in this cluster",
                 self._topic.name,
-                most,
+                limit,
             )
         for origins in (state.log, state.schedule):
-            state.forget_oldest(origins, len(origins.runs) - most)
+            state.forget_oldest(origins, len(origins.runs) - limit)
         record = self._replica.log.managed.record
         state.forget_offsets((one.ledger_id for one in record.ledgers), record.schedule_ledgers)
 

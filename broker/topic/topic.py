@@ -374,7 +374,7 @@ class Topic:
         found = await self.obtain_subscription(
             name, request.kind, floor, settings, durable=request.durable
         )
-        self.replication.subscribed(found, asked=request.replicated)
+        self.replication.subscribed(found, requested=request.replicated)
         self._expiry_timer.check_soon()
         return found
 

@@ -33,7 +33,7 @@ from metadata.store import Cancel, Guard, Record, SessionState, check_path
 from metadata.tree import NO_SESSION, Changes, Node, Tree
 
 DEFAULT_SESSION_TIMEOUT_S: Final = 6.0
-WRITE_AGAIN_S: Final = 1.0
+WRITE_RETRY_S: Final = 1.0
 """Pause before writing to a full disk is tried again."""
 
 _log = logging.getLogger(__name__)
@@ -75,7 +75,7 @@ class Backend(Protocol):
 @dataclass(slots=True)
 class _RemoteSession:
     timeout_s: float
-    heard_s: float
+    last_heartbeat_s: float
 
 
 class EmbeddedStore:
@@ -180,9 +180,9 @@ class EmbeddedStore:
         try:
             outcome = operation(self._tree)
         except MetadataError:
-            await self._settle()
+            await self._wait_durable()
             raise
-        await self._settle()
+        await self._wait_durable()
         return outcome
 
     async def change(self, operation: Callable[[Tree], Changes]) -> None:
@@ -198,9 +198,9 @@ class EmbeddedStore:
             raise AlreadyClosed("the embedded metadata store is closed")
         if self._failure is not None:
             raise DiskFailure("the metadata could not be written") from self._failure
-        self._refuse_while_held()
+        self._check_writable()
 
-    def _refuse_while_held(self) -> None:
+    def _check_writable(self) -> None:
         if self.problem:
             raise ConnectionLoss(f"the metadata cannot be written now: {self.problem}")
 
@@ -225,7 +225,7 @@ class EmbeddedStore:
         self._batch.next_session_id = self._next_session_id
         return self._batch
 
-    async def _settle(self) -> None:
+    async def _wait_durable(self) -> None:
         """Wait until everything applied so far is durable, but not for later changes."""
         if self._backend is None:
             return
@@ -238,7 +238,7 @@ class EmbeddedStore:
             await asyncio.shield(self._writing)
         if self._failure is not None:
             raise DiskFailure("the metadata could not be written") from self._failure
-        self._refuse_while_held()
+        self._check_writable()
 
     def _start_writer(self, backend: Backend) -> None:
         if self._writer is None:
@@ -252,20 +252,20 @@ class EmbeddedStore:
                 touched, self._touched = self._touched, {}
                 self._writing = self._collecting or asyncio.get_running_loop().create_future()
                 self._collecting = None
-                await self._write_at_last(backend, batch)
+                await self._write_with_retry(backend, batch)
                 for path in touched:
                     self.watches.changed(path)
-                self._answer_waiting(self._writing)
+                self._wake_waiters(self._writing)
                 self._writing = None
         except BaseException as error:
             self._failure = error
-            self._answer_waiting(self._writing, self._collecting)
+            self._wake_waiters(self._writing, self._collecting)
             if isinstance(error, Exception) and not self._closing:
                 self._on_fatal(error)
         finally:
             self._writer = None
 
-    async def _write_at_last(self, backend: Backend, batch: Batch) -> None:
+    async def _write_with_retry(self, backend: Backend, batch: Batch) -> None:
         """On a full disk, repeat the write. Meanwhile callers are told that the outcome is unknown,
         and no more changes are accepted."""
         while True:
@@ -278,14 +278,14 @@ class EmbeddedStore:
                 if not self.problem:
                     _log.error("the metadata cannot be written, trying again: %s", error)
                 self.problem = str(error)
-                self._answer_waiting(self._writing, self._collecting)
-                await self.clock.sleep(WRITE_AGAIN_S)
+                self._wake_waiters(self._writing, self._collecting)
+                await self.clock.sleep(WRITE_RETRY_S)
         if self.problem:
             _log.warning("the metadata can be written again")
             self.problem = ""
 
     @staticmethod
-    def _answer_waiting(*futures: asyncio.Future[None] | None) -> None:
+    def _wake_waiters(*futures: asyncio.Future[None] | None) -> None:
         for waiting in futures:
             if waiting is not None and not waiting.done():
                 waiting.set_result(None)
@@ -320,7 +320,7 @@ class EmbeddedStore:
         session = self._remote.get(session_id)
         if session is None:
             return None
-        session.heard_s = self.clock.monotonic_s()
+        session.last_heartbeat_s = self.clock.monotonic_s()
         return session.timeout_s
 
     def is_live(self, session_id: int) -> bool:
@@ -340,7 +340,7 @@ class EmbeddedStore:
         """Like `end_session_now`, answered when durable."""
         self._check_open()
         self.end_session_now(session_id)
-        await self._settle()
+        await self._wait_durable()
 
     def arm_expiry(self) -> None:
         """Wait for the timeout of the remote session that ends first, if a loop is running."""
@@ -350,7 +350,9 @@ class EmbeddedStore:
             loop = asyncio.get_running_loop()
         except RuntimeError:
             return
-        due_s = min(session.heard_s + session.timeout_s for session in self._remote.values())
+        due_s = min(
+            session.last_heartbeat_s + session.timeout_s for session in self._remote.values()
+        )
         delay_s = max(0.0, due_s - self.clock.monotonic_s())
         self._expiry = loop.call_later(delay_s, self._expire_silent)
 
@@ -358,7 +360,7 @@ class EmbeddedStore:
         self._expiry = None
         now_s = self.clock.monotonic_s()
         for session_id, session in [*self._remote.items()]:
-            if now_s - session.heard_s >= session.timeout_s:
+            if now_s - session.last_heartbeat_s >= session.timeout_s:
                 self.end_session_now(session_id)
         if self._batch is not None and self._backend is not None:
             self._start_writer(self._backend)
@@ -452,7 +454,7 @@ class EmbeddedSession:
         """Simulate a silent metadata service: SUSPENDED, and calls raise ConnectionLoss without
         being applied."""
         if self._state is SessionState.CONNECTED and not self._closed:
-            self._fell_silent(SessionState.SUSPENDED)
+            self._disconnect(SessionState.SUSPENDED)
 
     def resume(self) -> None:
         """End `suspend`: the session continues, and every watch is fired."""
@@ -466,7 +468,7 @@ class EmbeddedSession:
         if self._closed or self._state is SessionState.LOST:
             return
         self._store.end_session_now(self._session_id)
-        self._fell_silent(SessionState.LOST)
+        self._disconnect(SessionState.LOST)
         asyncio.get_running_loop().call_soon(self._renew)
 
     def _renew(self) -> None:
@@ -476,7 +478,7 @@ class EmbeddedSession:
         self._enter(SessionState.CONNECTED)
         self._own_watches.all_changed()
 
-    def _fell_silent(self, state: SessionState) -> None:
+    def _disconnect(self, state: SessionState) -> None:
         self._lost_at_s = self._store.clock.monotonic_s()
         self._enter(state)
 

@@ -76,7 +76,7 @@ class ServedStore:
         self._ready = asyncio.Event()
         self._refusal: MagnetarError | None = None
         self._failure: MagnetarError | None = None
-        self._keeper: asyncio.Task[None] | None = None
+        self._session_task: asyncio.Task[None] | None = None
         self._closed = False
 
     @classmethod
@@ -91,7 +91,9 @@ class ServedStore:
         """Open a session. Raises ConnectionFailed when no server answers within the session
         timeout, Unauthorized, and InvalidFrame or NotSupported for another kind of server."""
         store = cls(network, address, clock, session_timeout_s, login)
-        store._keeper = asyncio.create_task(store._keep(), name="metadata session")
+        store._session_task = asyncio.create_task(
+            store._maintain_session(), name="metadata session"
+        )
         try:
             async with asyncio.timeout(max(session_timeout_s, MIN_CALL_TIMEOUT_S)):
                 await store._ready.wait()
@@ -163,14 +165,14 @@ class ServedStore:
     def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
         check_path(path)
         if self._link is not None and not self._watches.is_watched(path):
-            self._link.tell(RequestKind.WATCH, path)
+            self._link.send(RequestKind.WATCH, path)
         cancel_callback = self._watches.add(path, callback)
 
         def cancel() -> None:
             was_watched = self._watches.is_watched(path)
             cancel_callback()
             if self._link is not None and was_watched and not self._watches.is_watched(path):
-                self._link.tell(RequestKind.UNWATCH, path)
+                self._link.send(RequestKind.UNWATCH, path)
 
         return cancel
 
@@ -183,11 +185,11 @@ class ServedStore:
         if self._link is not None:
             with contextlib.suppress(MagnetarError, TimeoutError):
                 async with asyncio.timeout(MIN_CALL_TIMEOUT_S):
-                    await self._link.ask(RequestKind.CLOSE)
-        keeper, self._keeper = self._keeper, None
-        if keeper is not None:
-            keeper.cancel()
-            await asyncio.wait([keeper])
+                    await self._link.call(RequestKind.CLOSE)
+        task, self._session_task = self._session_task, None
+        if task is not None:
+            task.cancel()
+            await asyncio.wait([task])
         self._ready.set()
 
     async def _call(
@@ -226,7 +228,7 @@ class ServedStore:
 
     # The keeper of the link.
 
-    async def _keep(self) -> None:
+    async def _maintain_session(self) -> None:
         delay_s = RECONNECT_DELAY_S
         while True:
             link = ServedLink(self._clock, self._on_event, self._on_proof)
@@ -278,7 +280,7 @@ class ServedStore:
         self._timeout_s = welcome.timeout_ms / 1000
         self._link = link
         for path in self._watches.paths():
-            link.tell(RequestKind.WATCH, path)
+            link.send(RequestKind.WATCH, path)
         self._ready.set()
         if self._state is not SessionState.CONNECTED:
             self._enter(SessionState.CONNECTED)
@@ -287,7 +289,7 @@ class ServedStore:
     async def _heartbeats(self, link: ServedLink) -> None:
         """Wait until the connection ends or is silent for too long."""
         while not link.is_closed:
-            link.tell(RequestKind.HEARTBEAT)
+            link.send(RequestKind.HEARTBEAT)
             await link.wait_closed(self._timeout_s / HEARTBEATS_PER_TIMEOUT)
             if self._clock.monotonic_s() - self._proof_s > self._timeout_s * 2 / 3:
                 return

@@ -28,9 +28,9 @@ _NO_PROOF: Final = (ErrorCode.SESSION_EXPIRED, ErrorCode.CONNECTION_LOSS, ErrorC
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _PendingRequest:
     sent_s: float
-    answer: asyncio.Future[Reply] | None
+    response: asyncio.Future[Reply] | None
     in_session: bool
 
 
@@ -46,7 +46,7 @@ class ServedLink:
         self._on_event = on_event
         self._on_proof = on_proof
         self._link: FrameLink | None = None
-        self._waiting: dict[int, _Waiting] = {}
+        self._waiting: dict[int, _PendingRequest] = {}
         self._last_request_id = NO_REQUEST
         self._closed = asyncio.Event()
 
@@ -70,45 +70,45 @@ class ServedLink:
         self._last_request_id += 1
         return self._last_request_id
 
-    def tell(self, kind: RequestKind, path: str = "") -> None:
+    def send(self, kind: RequestKind, path: str = "") -> None:
         """Send without waiting for the answer, which still proves that the session is alive."""
         self._send(Request(kind, self.next_request_id(), path), None)
 
-    async def ask(self, kind: RequestKind) -> Reply:
+    async def call(self, kind: RequestKind) -> Reply:
         return await self.exchange(Request(kind, self.next_request_id()))
 
     async def exchange(self, request: Request) -> Reply:
         """Send and wait for the answer; raises the server's refusal, or the error that ended the
         connection."""
-        answer: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
-        self._send(request, answer)
+        response: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+        self._send(request, response)
         try:
-            return await answer
+            return await response
         finally:
             # A later answer still proves that the session is alive.
             waiting = self._waiting.get(request.request_id)
             if waiting is not None:
-                waiting.answer = None
+                waiting.response = None
 
-    def _send(self, request: Request, answer: asyncio.Future[Reply] | None) -> None:
+    def _send(self, request: Request, response: asyncio.Future[Reply] | None) -> None:
         if self._link is None or self._closed.is_set():
-            if answer is not None:
-                answer.set_exception(self.refusal or ConnectionLoss("the connection is closed"))
+            if response is not None:
+                response.set_exception(self.refusal or ConnectionLoss("the connection is closed"))
             return
         frame = encode_request(request)
         if request.kind is not RequestKind.UNWATCH:
-            self._waiting[request.request_id] = _Waiting(
-                self._clock.monotonic_s(), answer, request.kind not in LOGIN_KINDS
+            self._waiting[request.request_id] = _PendingRequest(
+                self._clock.monotonic_s(), response, request.kind not in LOGIN_KINDS
             )
         self._link.send(frame)
 
     def _on_frame(self, frame: memoryview) -> None:
         try:
-            self._take(decode_reply(frame))
+            self._handle(decode_reply(frame))
         except (InvalidFrame, UnicodeDecodeError) as error:
             self.close(InvalidFrame(f"this is not a Magnetar metadata server: {error}"))
 
-    def _take(self, reply: Reply) -> None:
+    def _handle(self, reply: Reply) -> None:
         if reply.kind is ReplyKind.EVENT:
             self._on_event(reply.body.decode())
             return
@@ -120,12 +120,12 @@ class ServedLink:
             return
         if waiting.in_session and (reply.kind is ReplyKind.OK or reply.code not in _NO_PROOF):
             self._on_proof(waiting.sent_s)
-        if waiting.answer is None or waiting.answer.done():
+        if waiting.response is None or waiting.response.done():
             return
         if reply.kind is ReplyKind.OK:
-            waiting.answer.set_result(reply)
+            waiting.response.set_result(reply)
         else:
-            waiting.answer.set_exception(error_of(reply))
+            waiting.response.set_exception(error_of(reply))
 
     def _on_closed(self) -> None:
         self.close(ConnectionLoss("the connection to the metadata server was lost"))
@@ -140,5 +140,5 @@ class ServedLink:
             self._link.close()
         waiting, self._waiting = self._waiting, {}
         for one in waiting.values():
-            if one.answer is not None and not one.answer.done():
-                one.answer.set_exception(type(error)(*error.args))
+            if one.response is not None and not one.response.done():
+                one.response.set_exception(type(error)(*error.args))

@@ -22,13 +22,13 @@ _SAME_FILE: Final = "give it and this process the same --metadata-credentials"
 async def log_in(link: ServedLink, login: Login) -> None:
     """The client's side. Raises Unauthorized, and the errors of the link."""
 
-    async def ask(kind: RequestKind, value: bytes) -> bytes:
+    async def call(kind: RequestKind, value: bytes) -> bytes:
         return (await link.exchange(Request(kind, link.next_request_id(), value=value))).body
 
     nonces = SystemRandom().randbytes(NONCE_BYTES)
-    nonces += await ask(RequestKind.CHALLENGE, nonces)
-    answer = await ask(RequestKind.LOGIN, _proof(login, "client", nonces))
-    if not hmac.compare_digest(answer, _proof(login, "server", nonces)):
+    nonces += await call(RequestKind.CHALLENGE, nonces)
+    server_proof = await call(RequestKind.LOGIN, _proof(login, "client", nonces))
+    if not hmac.compare_digest(server_proof, _proof(login, "server", nonces)):
         raise Unauthorized(f"the metadata server does not know the password; {_SAME_FILE}")
 
 
@@ -40,7 +40,7 @@ class LoginCheck:
         self._nonces = b""
         self.passed = not logins
 
-    def answer(self, request: Request) -> bytes:
+    def respond(self, request: Request) -> bytes:
         """The body of the reply. Raises InvalidFrame and Unauthorized."""
         if request.kind is RequestKind.CHALLENGE and len(request.value) == NONCE_BYTES:
             self._nonces = request.value + SystemRandom().randbytes(NONCE_BYTES)

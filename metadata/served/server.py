@@ -124,27 +124,27 @@ class _Connection:
         self._greeted = False
         self._login = LoginCheck(server.logins)
         self._limits = server.limits
-        self._patience = asyncio.get_running_loop().call_later(
-            self._limits.handshake_timeout_s, self._too_slow
+        self._handshake_timer = asyncio.get_running_loop().call_later(
+            self._limits.handshake_timeout_s, self._handshake_timed_out
         )
 
-    def _too_slow(self) -> None:
+    def _handshake_timed_out(self) -> None:
         self.refuse(NO_REQUEST, InvalidFrame("the client did not send HELLO in time"))
 
     def on_frame(self, frame: memoryview) -> None:
         if self._closed:
             return
         try:
-            self._take(decode_request(frame))
+            self._handle(decode_request(frame))
         except (InvalidFrame, Unauthorized) as error:
             _log.warning("closing the metadata connection of %s: %s", self._link.peer, error)
             self.refuse(NO_REQUEST, error)
 
-    def _take(self, request: Request) -> None:
+    def _handle(self, request: Request) -> None:
         if request.kind is RequestKind.HELLO:
             self._hello(request)
         elif request.kind in LOGIN_KINDS:
-            self._send(Reply(ReplyKind.OK, request.request_id, self._login.answer(request)))
+            self._send(Reply(ReplyKind.OK, request.request_id, self._login.respond(request)))
         elif self._session_id == NO_SESSION:
             raise InvalidFrame(
                 "this is a Magnetar metadata port; a connection must start with HELLO"
@@ -168,7 +168,7 @@ class _Connection:
         else:
             # Tasks start in the order of their creation, and each applies its operation before it
             # first suspends. So the requests of one connection are applied in order.
-            task = asyncio.create_task(self._answer(request))
+            task = asyncio.create_task(self._respond(request))
             self._tasks[task] = None
             task.add_done_callback(self._task_done)
 
@@ -185,7 +185,7 @@ class _Connection:
                 )
             _log.warning("%s has no --metadata-credentials: would be refused", self._link.peer)
         self._greeted = True
-        self._patience.cancel()
+        self._handshake_timer.cancel()
         if request.version != PROTOCOL_VERSION:
             error = NotSupported(
                 f"this metadata server speaks protocol {PROTOCOL_VERSION}, not {request.version}"
@@ -240,7 +240,7 @@ class _Connection:
             self._send(event)
         self._send(Reply(ReplyKind.OK, request.request_id))
 
-    async def _answer(self, request: Request) -> None:
+    async def _respond(self, request: Request) -> None:
         try:
             reply = await self._perform(request)
         except MagnetarError as error:
@@ -301,7 +301,7 @@ class _Connection:
     def on_closed(self) -> None:
         """Pending requests are or will be applied; only their answers are lost."""
         self._closed = True
-        self._patience.cancel()
+        self._handshake_timer.cancel()
         for cancel in self._watches.values():
             cancel()
         self._watches.clear()

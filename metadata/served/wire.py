@@ -139,8 +139,8 @@ def encode_request(request: Request) -> bytes:
     flags = _EPHEMERAL if request.ephemeral else 0
     if request.guard is not None:
         flags |= _GUARDED
-        beside = _encode_path(request.guard.path)
-        guard = _GUARD.pack(request.guard.version, len(beside)) + beside
+        guard_path = _encode_path(request.guard.path)
+        guard = _GUARD.pack(request.guard.version, len(guard_path)) + guard_path
     head = _REQUEST.pack(
         request.kind, request.request_id, flags, request.version,
         request.session_id, request.timeout_ms, len(path),
@@ -169,8 +169,8 @@ def decode_request(frame: memoryview) -> Request:
         path, end = _decode_path(frame, _REQUEST.size, path_length)
         if flags & _GUARDED:
             guard_version, guard_length = _GUARD.unpack_from(frame, end)
-            beside, end = _decode_path(frame, end + _GUARD.size, guard_length)
-            guard = Guard(beside, guard_version)
+            guard_path, end = _decode_path(frame, end + _GUARD.size, guard_length)
+            guard = Guard(guard_path, guard_version)
         return Request(
             RequestKind(kind), request_id, path, bytes(frame[end:]), version,
             bool(flags & _EPHEMERAL), session_id, timeout_ms, guard,

@@ -16,10 +16,10 @@ from typing import Any, Final
 from magnetar.runtime.clock import Clock
 from metadata.zookeeper.kazoo_lookups import KazooLookups
 
-SHARE: Final = 1 / 3
+CONNECT_FRACTION: Final = 1 / 3
 """The part of the session timeout in which every server is tried once. The other two thirds are for
 noticing that a server does not answer."""
-LEAST_S: Final = 0.5
+MIN_CONNECT_TIMEOUT_S: Final = 0.5
 
 _log = logging.getLogger(__name__)
 
@@ -49,19 +49,19 @@ class KazooLinks:
         clock: Clock,
         session_timeout_s: Callable[[], float],
         negotiated: Callable[[int, float], None],
-        try_again: type[Exception],
+        retry_error: type[Exception],
     ) -> None:
         self._clock = clock
         self._session_timeout_s = session_timeout_s
         self._negotiated = negotiated
-        self._try_again = try_again
+        self._retry_error = retry_error
         self._connection = connection = client._connection
         client.handler.select = _select
         self._servers = max(len(client.hosts), 1)
         self._lookups = KazooLookups(client)
         connection._expand_client_hosts = self._expand_and_count
         self._loop, connection._connect_loop = connection._connect_loop, self._try_every_server
-        self._invoke, connection._invoke = connection._invoke, self._invoke_and_tell
+        self._invoke, connection._invoke = connection._invoke, self._invoke_and_report
         self._connect, client.handler.create_connection = (
             client.handler.create_connection,
             self._connect_in_time,
@@ -74,7 +74,9 @@ class KazooLinks:
         return thread is not None and not thread.is_alive()
 
     def _share_s(self) -> float:
-        return max(self._session_timeout_s() * SHARE / self._servers, LEAST_S)
+        return max(
+            self._session_timeout_s() * CONNECT_FRACTION / self._servers, MIN_CONNECT_TIMEOUT_S
+        )
 
     def _expand_and_count(self) -> list[tuple[str, str, int]]:
         """A name may resolve to several servers."""
@@ -89,20 +91,20 @@ class KazooLinks:
     def _try_every_server(self, retry: Any) -> Any:
         try:
             return self._loop(retry)
-        except self._try_again:
+        except self._retry_error:
             raise
         except Exception as error:
             _log.warning("cannot connect to ZooKeeper, trying again: %r", error)
-            raise self._try_again(str(error)) from error
+            raise self._retry_error(str(error)) from error
 
-    def _invoke_and_tell(self, timeout: float, request: Any, xid: int | None = None) -> Any:
+    def _invoke_and_report(self, timeout: float, request: Any, xid: int | None = None) -> Any:
         if type(request).__name__ != "Connect":
             return self._invoke(timeout, request, xid)
         # Creating a session takes a write by a quorum, resuming one only a read. A single server
         # gets two attempts, because it may ignore a connection that it accepted while starting.
         timeout_s = self._session_timeout_s()
-        most_s = self._share_s() if request.session_id else timeout_s / max(self._servers, 2)
+        limit_s = self._share_s() if request.session_id else timeout_s / max(self._servers, 2)
         sent_s = self._clock.monotonic_s()
-        outcome = self._invoke(min(timeout, most_s), request, xid)
+        outcome = self._invoke(min(timeout, limit_s), request, xid)
         self._negotiated(outcome[0].time_out, sent_s)
         return outcome

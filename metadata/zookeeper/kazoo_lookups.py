@@ -13,7 +13,7 @@ from concurrent.futures import Future, wait
 from threading import Thread
 from typing import Any, Final
 
-PATIENCE_S: Final = 0.2
+LOOKUP_TIMEOUT_S: Final = 0.2
 
 Server = tuple[str, int]
 
@@ -36,7 +36,7 @@ class KazooLookups:
             for server in servers
             if server not in self._lookups or self._lookups[server].done()
         ]
-        wait(started, PATIENCE_S)
+        wait(started, LOOKUP_TIMEOUT_S)
         found = [
             (host.strip(), address, port)
             for host, port in servers

@@ -101,10 +101,10 @@ class KazooWindow:
         return self._calls.popleft() if self._calls else None
 
     def _send(self, waiting: _Waiting) -> None:
-        def answered(result: Any) -> None:
+        def on_response(result: Any) -> None:
             self._outstanding -= 1
             waiting.settle(result.value, result.exception)
             self._pump()
 
         self._outstanding += 1
-        waiting.begin().rawlink(lambda result: self.to_loop(answered, result))
+        waiting.begin().rawlink(lambda result: self.to_loop(on_response, result))

@@ -47,7 +47,7 @@ from magnetar.runtime.clock import Clock, SystemClock
 from metadata.callbacks import Callbacks, Watches
 from metadata.credentials import Login, Subject, ZooKeeperLogins, users_of
 from metadata.embedded.store import DEFAULT_SESSION_TIMEOUT_S
-from metadata.shutdown import SILENT_S
+from metadata.shutdown import MAX_SILENCE_S
 from metadata.store import Cancel, Guard, Record, SessionState, check_path, check_value, parent_of
 from metadata.tree import check_version
 from metadata.zookeeper.kazoo_links import KazooLinks
@@ -56,7 +56,7 @@ from metadata.zookeeper.kazoo_window import KazooWindow
 
 HEARTBEATS_PER_TIMEOUT: Final = 6
 MIN_CALL_TIMEOUT_S: Final = 2.0
-STOP_PATIENCE_S: Final = 3.0
+STOP_TIMEOUT_S: Final = 3.0
 LOGIN_RETRIES: Final = 6
 MAX_SASL_ROUNDS: Final = 4
 ANY_VERSION: Final = -1
@@ -167,7 +167,7 @@ class ZooKeeperStore:
         self._watches = Watches()
         self._armed: dict[str, Callable[[WatchedEvent], None]] = {}
         self._ready = asyncio.Event()
-        self._heart: asyncio.Task[None] | None = None
+        self._heartbeat_task: asyncio.Task[None] | None = None
         self._closed = False
 
     @classmethod
@@ -203,9 +203,9 @@ class ZooKeeperStore:
         store._logs_in, store._uses_tls = bool(logins), tls is not None
         client.add_listener(store._on_kazoo_state)
         await asyncio.to_thread(client.start_async)
-        patience_s = max(session_timeout_s, MIN_CALL_TIMEOUT_S)
+        timeout_s = max(session_timeout_s, MIN_CALL_TIMEOUT_S)
         try:
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(timeout_s):
                 await store._ready.wait()
                 await store._open_root(users_of(logins))
         except BaseException as error:
@@ -216,21 +216,23 @@ class ZooKeeperStore:
             if isinstance(error, TimeoutError | ConnectionLoss):
                 why = f": {encryption.problem}" if encryption and encryption.problem else ""
                 raise ConnectionFailed(
-                    f"no ZooKeeper server answered at {hosts} within {patience_s:g} s{why}"
+                    f"no ZooKeeper server answered at {hosts} within {timeout_s:g} s{why}"
                 ) from error
             raise
-        store._heart = asyncio.create_task(store._beat(), name="zookeeper heartbeat")
+        store._heartbeat_task = asyncio.create_task(
+            store._send_heartbeats(), name="zookeeper heartbeat"
+        )
         return store
 
     async def _open_root(self, users: Collection[str | Subject]) -> None:
         client = self._client
         # The chroot comes first: the nodes above it may be closed to this session.
-        if self.chroot and not await self._ask(client.exists_async, self.chroot):
+        if self.chroot and not await self._request(client.exists_async, self.chroot):
             parent = parent_of(self.chroot)
-            await self._ask(client.ensure_path_async, parent)
+            await self._request(client.ensure_path_async, parent)
             await self._check_admitted(users, parent)
             with contextlib.suppress(AlreadyExists):
-                await self._ask(partial(client.create_async, acl=_acl(users)), self.chroot)
+                await self._request(partial(client.create_async, acl=_acl(users)), self.chroot)
         await self._heartbeat()
         if client.default_acl == OPEN_ACL_UNSAFE:
             _log.warning(
@@ -285,13 +287,13 @@ class ZooKeeperStore:
         if guard is None:
             await self._call(lambda full: self._client.set_async(full, value, version), path)
             return version + 1
-        beside, current = self._full(guard.path), guard.version
+        guard_path, current = self._full(guard.path), guard.version
 
         def steps(transaction: Any, full: str) -> None:
-            transaction.check(beside, current)
+            transaction.check(guard_path, current)
             transaction.set_data(full, value, version)
 
-        await self._together(steps, path)
+        await self._transact(steps, path)
         return version + 1
 
     async def delete(
@@ -306,13 +308,13 @@ class ZooKeeperStore:
         if guard is None:
             await self._call(lambda full: self._client.delete_async(full, expected), path)
             return
-        beside, current = self._full(guard.path), guard.version
+        guard_path, current = self._full(guard.path), guard.version
 
         def steps(transaction: Any, full: str) -> None:
-            transaction.set_data(beside, b"", current)
+            transaction.set_data(guard_path, b"", current)
             transaction.delete(full, expected)
 
-        await self._together(steps, path)
+        await self._transact(steps, path)
 
     async def restrict(self, path: str, users: Collection[str | Subject]) -> bool:
         """Give only these users access to one node, or everybody if there are none. Returns
@@ -337,15 +339,15 @@ class ZooKeeperStore:
         create = partial(client.create_async, acl=[make_acl("auth", "", all=True)], ephemeral=True)
         path = f"{parent.rstrip('/')}/magnetar-login-{self._session_id:x}"
         try:
-            await self._ask(create, path)
+            await self._request(create, path)
         except InvalidArgument:
             raise Unauthorized(
                 "ZooKeeper has received no certificate; give --tls-certificate, and leave"
                 " ssl.clientAuth=need in zoo.cfg"
             ) from None
-        own, _ = await self._ask(client.get_acls_async, path)
+        own, _ = await self._request(client.get_acls_async, path)
         with contextlib.suppress(Unauthorized):  # then it ends with the session
-            await self._ask(client.delete_async, path)
+            await self._request(client.delete_async, path)
         if not any(one in wanted for one in own):
             raise Unauthorized(
                 "--metadata-credentials would lock this process out; add the line `certificate"
@@ -369,16 +371,16 @@ class ZooKeeperStore:
         self._armed.clear()
         self._window.fail(kazoo_errors.ConnectionClosedError)
         self._ready.set()
-        if self._heart is not None:
-            self._heart.cancel()
-            await asyncio.wait([self._heart])
+        if self._heartbeat_task is not None:
+            self._heartbeat_task.cancel()
+            await asyncio.wait([self._heartbeat_task])
         # A silent server would hold kazoo for 10 s and more. Its threads are daemons, and so must
         # be this one: at its end, the process waits for the threads of the event loop.
         stopped = asyncio.Event()
         threading.Thread(target=self._stop_kazoo, args=[stopped], daemon=True).start()
-        if self.silence_s() < SILENT_S:
+        if self.silence_s() < MAX_SILENCE_S:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(STOP_PATIENCE_S):
+                async with asyncio.timeout(STOP_TIMEOUT_S):
                     await stopped.wait()
 
     def _stop_kazoo(self, stopped: asyncio.Event) -> None:
@@ -398,7 +400,7 @@ class ZooKeeperStore:
             await self._call(self._client.sync_async, path)
             return await self._call(begin, path)
 
-    async def _together(self, steps: Callable[[Any, str], None], path: str) -> None:
+    async def _transact(self, steps: Callable[[Any, str], None], path: str) -> None:
         """Apply all steps or none; raises the error of the first one that failed."""
 
         def begin(full: str) -> Any:
@@ -415,7 +417,7 @@ class ZooKeeperStore:
         try:
             async with asyncio.timeout(timeout_s):
                 await self._wait_connected()
-                return await self._ask(begin, self._full(path))
+                return await self._request(begin, self._full(path))
         except TimeoutError:
             raise ConnectionLoss(f"no answer from ZooKeeper in {timeout_s:g} s") from None
 
@@ -427,12 +429,12 @@ class ZooKeeperStore:
         if self._closed:
             raise AlreadyClosed("the metadata session is closed")
 
-    async def _ask(
+    async def _request(
         self, begin: Callable[[str], Any], full: str, *, is_heartbeat: bool = False
     ) -> Any:
         """Pass a request to kazoo and wait for its answer. Any answer proves that the session was
         alive when the request was sent."""
-        answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        response: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         sent_s = 0.0
 
         def send() -> Any:
@@ -443,18 +445,18 @@ class ZooKeeperStore:
         def settle(value: Any, error: BaseException | None) -> None:
             if error is None or isinstance(error, _PROOFS):
                 self._proof_s = max(self._proof_s, sent_s)
-            if answer.done():
+            if response.done():
                 return
             if error is None:
-                answer.set_result(value)
+                response.set_result(value)
             else:
-                answer.set_exception(translate(error, full))
+                response.set_exception(translate(error, full))
 
         if is_heartbeat:
             self._window.send_now(send, settle)
         else:
-            self._window.submit(send, settle, is_wanted=lambda: not answer.done())
-        return await answer
+            self._window.submit(send, settle, is_wanted=lambda: not response.done())
+        return await response
 
     def _full(self, path: str) -> str:
         return path if not self.chroot else self.chroot + ("" if path == "/" else path)
@@ -476,7 +478,7 @@ class ZooKeeperStore:
 
             self._armed[path] = fired
 
-        def in_force(value: Any, error: BaseException | None) -> None:
+        def on_watch_set(value: Any, error: BaseException | None) -> None:
             if error is None or isinstance(error, kazoo_errors.NoNodeError):
                 self._watches.changed(path)
 
@@ -489,7 +491,7 @@ class ZooKeeperStore:
         for request in requests:
             self._window.submit(
                 partial(request, full, watch=fired),
-                in_force if request is requests[-1] else _ignore,
+                on_watch_set if request is requests[-1] else _ignore,
                 is_wanted=is_watched,
                 in_background=after_reconnect,
             )
@@ -535,11 +537,11 @@ class ZooKeeperStore:
             for path in self._watches.paths():
                 self._arm(path, after_reconnect=True)
         elif state == KazooState.SUSPENDED:
-            self._fall_silent(SessionState.SUSPENDED)
+            self._disconnect(SessionState.SUSPENDED)
         else:
-            self._fall_silent(SessionState.LOST)
+            self._disconnect(SessionState.LOST)
 
-    def _fall_silent(self, state: SessionState) -> None:
+    def _disconnect(self, state: SessionState) -> None:
         if self._state is state:
             return
         self._state = state
@@ -550,12 +552,12 @@ class ZooKeeperStore:
             self._window.fail(kazoo_errors.SessionExpiredError)
         self._listeners.fire(state)
 
-    async def _beat(self) -> None:
+    async def _send_heartbeats(self) -> None:
         """Send heartbeats, and notice when they are not answered."""
         while True:
             period_s = self._timeout_s / HEARTBEATS_PER_TIMEOUT
             if self._links.ended:
-                await self._begin_anew()
+                await self._restart_client()
             if self._state is SessionState.CONNECTED:
                 with contextlib.suppress(MagnetarError, TimeoutError):
                     async with asyncio.timeout(period_s):
@@ -568,14 +570,14 @@ class ZooKeeperStore:
     async def _heartbeat(self) -> None:
         client, root = self._client, self._full("/")
         if self._logs_in or self._uses_tls:
-            acl, _ = await self._ask(client.get_acls_async, root, is_heartbeat=True)
+            acl, _ = await self._request(client.get_acls_async, root, is_heartbeat=True)
             # ZooKeeper admits a listed certificate even without --metadata-credentials.
             inherits = self._logs_in or any(one.id.scheme == "x509" for one in acl)
             client.default_acl = acl if inherits else None
         else:
-            await self._ask(client.exists_async, root, is_heartbeat=True)
+            await self._request(client.exists_async, root, is_heartbeat=True)
 
-    async def _begin_anew(self) -> None:
+    async def _restart_client(self) -> None:
         """kazoo's thread has ended, which should never happen; without it there is no new
         session."""
         _log.error("the connection to ZooKeeper ended unexpectedly; opening another session")

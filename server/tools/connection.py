@@ -24,7 +24,7 @@ _LIMITS: Final = RepairLimits(rate_bytes=128 << 20, check_interval_s=2.0)
 @asynccontextmanager
 async def connected(options: Mapping[str, Any]) -> AsyncIterator[Cluster]:
     """Connect as the command's options say. Raises ConnectionFailed, NotFound (no cluster)."""
-    security, clock, chance = Security.of(options), SystemClock(), random.SystemRandom()
+    security, clock, rng = Security.of(options), SystemClock(), random.SystemRandom()
     tls, keys = security.load_tls(), ClusterKeys()
     async with AsyncExitStack() as stack:
         store = await stack.enter_async_context(security.session(options["metadata"], tls))
@@ -32,8 +32,8 @@ async def connected(options: Mapping[str, Any]) -> AsyncIterator[Cluster]:
         directory = BookieRepository(store).directory()
         await directory.start()
         stack.push_async_callback(directory.stop)
-        client = FramedBookieClient(TcpNetwork(tls=tls), directory.address, keys, clock, chance)
+        client = FramedBookieClient(TcpNetwork(tls=tls), directory.address, keys, clock, rng)
         stack.push_async_callback(client.close)
-        parts = RepairParts(store, directory, client, clock, chance, _LIMITS, CopyCounters())
+        parts = RepairParts(store, directory, client, clock, rng, _LIMITS, CopyCounters())
         await parts.roster.refresh()
         yield parts

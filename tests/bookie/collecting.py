@@ -31,7 +31,7 @@ class Metadata:
         self.asked.append(ledger_id)
         return ledger_id in self.ledgers
 
-    async def listed_beside(self, ledger_id: LedgerId) -> frozenset[LedgerId]:
+    async def list_bucket(self, ledger_id: LedgerId) -> frozenset[LedgerId]:
         await asyncio.sleep(0)
         if self.silent:
             raise ConnectionLoss("no answer")
@@ -46,7 +46,7 @@ def collector(it: Harness, metadata: Metadata, live_ratio: float = 0.6) -> Garba
     return GarbageCollector(
         it.storage,
         metadata.exists,
-        metadata.listed_beside,
+        metadata.list_bucket,
         compactor,
         SystemClock(),
         absent_for_s=ONCE_IS_ENOUGH,

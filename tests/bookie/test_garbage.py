@@ -48,7 +48,7 @@ async def test_R19_a_ledger_goes_when_it_was_absent_twice_well_apart() -> None:
         metadata, clock = Metadata(), HandClock()
         compactor = Compactor(it.storage, random.Random(2), live_ratio=0.6, max_victims=1)
         garbage = GarbageCollector(
-            it.storage, metadata.exists, metadata.listed_beside, compactor, clock
+            it.storage, metadata.exists, metadata.list_bucket, compactor, clock
         )
         for since_s, known, deleted in (
             (0, False, 0),

@@ -19,7 +19,7 @@ from metadata import paths
 from metadata.bookies import BookieRepository
 from metadata.cluster import initialize_cluster
 from metadata.ledgers import LedgerRepository
-from metadata.restorations import ID_LEAP, Restorations
+from metadata.restorations import ID_GAP, Restorations
 from metadata.store import Record
 from metadata.unclaimed_ledgers import UnclaimedLedgers
 from tests.bookie.memory_disk import MemoryDisk
@@ -72,7 +72,7 @@ async def test_ids_leap_and_newer_ledgers_are_kept_until_an_operator_drops_them(
     await set_back(place, backup)
     node = await place.node()
 
-    assert (await allocate(place, 1))[0] > given_up + ID_LEAP - 1
+    assert (await allocate(place, 1))[0] > given_up + ID_GAP - 1
     assert (await node.garbage.collect()).deleted_ledgers == 1
     assert await status_of(node, deleted) is Status.NO_LEDGER
     unclaimed = UnclaimedLedgers(place.session)

@@ -16,7 +16,7 @@ EARLIEST = InitialPosition.EARLIEST
 
 
 class Giver:
-    """A subscription on a topic with something in it, and what it is told."""
+    """A subscription on a topic with something in it, and the outcomes of its dead letters."""
 
     def __init__(self, node: Node, topic: Topic) -> None:
         self.node = node
@@ -38,9 +38,9 @@ class Giver:
         return self.topic.dead_letters
 
     @property
-    def lane(self) -> ForwardQueue:
-        [lane] = self.topic.forward_queues.of("s").values()
-        return lane
+    def queue(self) -> ForwardQueue:
+        [queue] = self.topic.forward_queues.of("s").values()
+        return queue
 
     async def give(
         self,
@@ -53,7 +53,7 @@ class Giver:
         entry = await self.topic.log.entry_at(ledger_id, entry_id)
         self.letters.forward("s", entry, mask, attempts, reason, self.done.append)
 
-    async def told(self, times: int = 1) -> None:
+    async def wait_done(self, times: int = 1) -> None:
         await until(lambda: len(self.done) >= times)
         assert self.done == [None] * times
 

@@ -35,7 +35,7 @@ class MemoryForwarder:
             return int(found.partitions)
         raise ConnectionFailed("no broker is there")
 
-    async def keep(self, topic: str, subscription: str) -> None:
+    async def ensure_subscription(self, topic: str, subscription: str) -> None:
         for broker in self._brokers():
             with suppress(MagnetarError):
                 consumer = await broker.open_consumer(  # type: ignore[attr-defined]
@@ -46,28 +46,28 @@ class MemoryForwarder:
                 )
                 consumer.close()
 
-    async def open(self, topic: str, producer_name: str, *, fresh: bool) -> MemoryOutlet:
+    async def open(self, topic: str, producer_name: str, *, fresh: bool) -> MemoryForwardProducer:
         self.openings += 1
         failure = self.failing.get(topic, self.failure)
         if failure is not None:
             raise failure
         error: MagnetarError = ConnectionFailed("no broker is there")
         for broker in self._brokers():
-            outlet = MemoryOutlet(self, topic)
+            producer = MemoryForwardProducer(self, topic)
             try:
-                outlet.session = await broker.open_producer(  # type: ignore[attr-defined]
-                    SYSTEM, topic, producer_name, 0, outlet.took, outlet.ended
+                producer.session = await broker.open_producer(  # type: ignore[attr-defined]
+                    SYSTEM, topic, producer_name, 0, producer.took, producer.ended
                 )
             except MagnetarError as failed:
                 error = failed
             else:
-                outlet.last_sequence_id = outlet.session.last_sequence_id
-                outlet.max_batch_bytes = outlet.session.max_message_size_bytes
-                return outlet
+                producer.last_sequence_id = producer.session.last_sequence_id
+                producer.max_batch_bytes = producer.session.max_message_size_bytes
+                return producer
         raise error
 
 
-class MemoryOutlet:
+class MemoryForwardProducer:
     def __init__(self, forwarder: MemoryForwarder, topic: str) -> None:
         self._forwarder = forwarder
         self._topic = topic

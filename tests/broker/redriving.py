@@ -19,7 +19,7 @@ async def given_up(node: Node, *payloads: bytes, **columns: object) -> Giver:
     publisher.session.close()
     giver = await Giver.open(node)
     await giver.give(stored.ledger_id, stored.entry_id, (1 << len(payloads)) - 1)
-    await giver.told()
+    await giver.wait_done()
     return giver
 
 

@@ -123,7 +123,7 @@ async def dead_letter(node: Node) -> Message:
     [receipt] = (await publish(node)).receipts
     giver = await Giver.open(node)
     await giver.give(receipt.ledger_id, receipt.entry_id, 0b10)
-    await giver.told()
+    await giver.wait_done()
     [message] = await dead_letters(node)
     return message
 

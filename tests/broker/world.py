@@ -47,7 +47,7 @@ from tests.ledger.cluster import LIMITS, Cluster, cluster, until
 
 TOPIC = "persistent://public/default/orders"
 NO_POLICIES = TopicPolicies()
-LANE_LIMITS = QueueLimits(retry_min_s=0.002, retry_max_s=0.02)
+QUEUE_LIMITS = QueueLimits(retry_min_s=0.002, retry_max_s=0.02)
 
 
 class TestClock(SystemClock):
@@ -131,7 +131,7 @@ class World:
         policies: TopicPolicies = NO_POLICIES,
         limits: BrokerLimits | None = None,
         address: Address | None = None,
-        queue_limits: QueueLimits = LANE_LIMITS,
+        queue_limits: QueueLimits = QUEUE_LIMITS,
         connect: Connect = unreachable,
     ) -> Node:
         session = self.ground.embedded.open_session()

@@ -146,7 +146,7 @@ async def test_an_unclaimed_ledger_is_taken_once() -> None:
 
         with pytest.raises(NotFound):
             await unclaimed.drop(ledger_id)
-        await unclaimed.give_back(ledger_id)
+        await unclaimed.undo_drop(ledger_id)
         assert await unclaimed.list() == [ledger_id]
 
 

@@ -70,7 +70,7 @@ async def pages(store: Any) -> list[str]:
 
 
 async def named(topics: TopicRepository) -> list[str]:
-    return sorted(page.name for page in (await topics.look(NAME)).pages)
+    return sorted(page.name for page in (await topics.peek(NAME)).pages)
 
 
 # --- what is stored
@@ -124,7 +124,7 @@ async def test_any_change_is_read_as_written_and_leaves_no_page_behind(
 
         assert await other.get(NAME) == (record, version)
         assert await pages(store) == await named(topics)
-        assert len((await topics.look(NAME)).ledgers) < 2 * PAGE
+        assert len((await topics.peek(NAME)).ledgers) < 2 * PAGE
 
     await topics.delete(NAME, version)
     assert await child_names(store, paths.ledger_pages_of(NAME).rpartition("/")[0]) == []
@@ -169,7 +169,7 @@ async def test_a_look_at_a_record_reads_no_page_and_cannot_be_written() -> None:
     for name in await pages(session):
         await session.delete(paths.ledger_page(NAME, name))
 
-    seen = await topics.look(NAME)
+    seen = await topics.peek(NAME)
 
     assert seen.oldest_ledger == record.oldest_ledger == 0
     assert await PartitionedTopicRepository(session).read(NAME) == seen
@@ -206,7 +206,7 @@ async def test_a_reader_that_meets_a_deleted_page_reads_the_newer_record() -> No
     embedded = EmbeddedStore.open(None)
     topics, record, version = await created(embedded.open_session(), 20)
     slow = PausedStore(embedded.open_session())
-    oldest = paths.ledger_page(NAME, (await topics.look(NAME)).pages[0].name)
+    oldest = paths.ledger_page(NAME, (await topics.peek(NAME)).pages[0].name)
     pause = slow.pause("get", oldest)
     reading = asyncio.ensure_future(repository(slow).get(NAME))
     await pause.reached.wait()
@@ -221,7 +221,7 @@ async def test_a_reader_that_meets_a_deleted_page_reads_the_newer_record() -> No
 async def test_a_lost_page_is_told_and_never_taken_for_trimmed() -> None:
     store = EmbeddedStore.open(None).open_session()
     topics, _, _ = await created(store, 20)
-    await store.delete(paths.ledger_page(NAME, (await topics.look(NAME)).pages[1].name))
+    await store.delete(paths.ledger_page(NAME, (await topics.peek(NAME)).pages[1].name))
 
     with pytest.raises(InvalidFrame, match=r"is lost: .* restore the"):
         await topics.get(NAME)

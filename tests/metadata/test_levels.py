@@ -41,14 +41,14 @@ def test_an_older_process_that_is_gone_for_a_moment_still_decides():
     now_s = 0.0
     clock.monotonic_s = lambda: now_s  # type: ignore[method-assign]
     level = SteadyLevel(clock)
-    assert level.look([]) == FIRST_LEVEL
-    assert level.look([broker(2)]) == 2
-    assert level.look([broker(2), broker(1)]) == 1
+    assert level.update([]) == FIRST_LEVEL
+    assert level.update([broker(2)]) == 2
+    assert level.update([broker(2), broker(1)]) == 1
 
     now_s = 10 * GONE_S
-    assert level.look([broker(2)]) == 1
+    assert level.update([broker(2)]) == 1
     now_s += GONE_S - 1
-    assert level.look([broker(2)]) == 1
+    assert level.update([broker(2)]) == 1
     now_s += 1
-    assert level.look([broker(2)]) == 2
-    assert level.look([broker(2), broker(1)]) == 1
+    assert level.update([broker(2)]) == 2
+    assert level.update([broker(2), broker(1)]) == 1

@@ -17,7 +17,7 @@ from magnetar.errors import (
 from metadata.store import MAX_VALUE_BYTES, Guard, MetadataStore, Record, SessionState
 from tests.metadata.conftest import OpenSession
 
-PATIENCE_S = 10.0
+TIMEOUT_S = 10.0
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ class Watcher:
         self._fired.set()
 
     async def fired(self) -> None:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await self._fired.wait()
         self._fired.clear()
 
@@ -315,7 +315,7 @@ async def test_no_change_is_missed_under_a_burst(open_session: OpenSession) -> N
     for version in range(changes):
         await writing.put("/a", b"x", version)
 
-    await asyncio.wait_for(follower, PATIENCE_S)
+    await asyncio.wait_for(follower, TIMEOUT_S)
 
 
 async def test_a_cancelled_watch_is_silent_and_others_are_not(open_session: OpenSession) -> None:

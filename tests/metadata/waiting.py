@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 from metadata.store import MetadataStore, SessionState
 
-PATIENCE_S = 15.0
+TIMEOUT_S = 15.0
 
 
 class States:
-    """The session states a store told of, in order."""
+    """The session states that a store reported, in order."""
 
     def __init__(self, store: MetadataStore) -> None:
         self.seen: list[SessionState] = []
@@ -24,14 +24,14 @@ class States:
 
     async def reach(self, state: SessionState) -> None:
         """Wait until the newest state is this one."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while not self.seen or self.seen[-1] is not state:
                 self._changed.clear()
                 await self._changed.wait()
 
     async def pass_by(self, state: SessionState) -> None:
         """Wait until this state was seen at all."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while state not in self.seen:
                 self._changed.clear()
                 await self._changed.wait()
@@ -50,7 +50,7 @@ class Signal:
 
     async def fired(self) -> None:
         """Wait for a call since the last wait."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await self._fired.wait()
         self._fired.clear()
 

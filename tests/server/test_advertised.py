@@ -12,7 +12,7 @@ import pytest
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.network import Address
 from server import interfaces
-from server.advertised import advertised_address, listening_host, named_listeners, say_if_hidden
+from server.advertised import advertised_address, listening_host, named_listeners, warn_if_loopback
 from server.interfaces import own_host
 
 
@@ -25,7 +25,7 @@ def test_one_interface_needs_no_other_address() -> None:
 
 
 @pytest.mark.parametrize(
-    ("host", "advertised", "told"),
+    ("host", "advertised", "expected"),
     [
         ("0.0.0.0", "", Address("192.0.2.7", 0)),
         ("::", "", Address("2001:db8::7", 0)),
@@ -33,23 +33,23 @@ def test_one_interface_needs_no_other_address() -> None:
     ],
 )
 def test_nobody_is_told_to_connect_to_all_interfaces(
-    host: str, advertised: str, told: Address, caplog: pytest.LogCaptureFixture
+    host: str, advertised: str, expected: Address, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.INFO):
-        assert advertised_address(host, advertised, of_this_machine) == told
-    assert f"others are told {told.host}; --advertised names another" in caplog.text
+        assert advertised_address(host, advertised, of_this_machine) == expected
+    assert f"others are told {expected.host}; --advertised names another" in caplog.text
 
 
 @pytest.mark.parametrize(
-    ("advertised", "told"),
+    ("advertised", "expected"),
     [
         ("broker1:17000", Address("broker1", 17000)),
         ("broker1", Address("broker1", 0)),
         ("[2001:db8::1]:17000", Address("2001:db8::1", 17000)),
     ],
 )
-def test_an_advertised_address_is_told_as_it_is(advertised: str, told: Address) -> None:
-    assert advertised_address("0.0.0.0", advertised, of_this_machine) == told
+def test_an_advertised_address_is_told_as_it_is(advertised: str, expected: Address) -> None:
+    assert advertised_address("0.0.0.0", advertised, of_this_machine) == expected
 
 
 def test_what_is_no_address_is_refused_with_the_option() -> None:
@@ -60,7 +60,7 @@ def test_what_is_no_address_is_refused_with_the_option() -> None:
 
 
 @pytest.mark.parametrize(
-    ("told", "metadata_url", "is_said"),
+    ("expected", "metadata_url", "is_said"),
     [
         (Address("127.0.0.1", 3181), "zk://zk1:2181,zk2/chroot", True),
         (Address("::1", 3181), "served://[2001:db8::1]:2180", True),
@@ -69,9 +69,9 @@ def test_what_is_no_address_is_refused_with_the_option() -> None:
     ],
 )
 def test_a_server_that_others_cannot_reach_says_so_where_there_are_others(
-    told: Address, metadata_url: str, is_said: bool, caplog: pytest.LogCaptureFixture
+    expected: Address, metadata_url: str, is_said: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    say_if_hidden(told, metadata_url)
+    warn_if_loopback(expected, metadata_url)
     assert ("only this machine reaches" in caplog.text) == is_said
 
 

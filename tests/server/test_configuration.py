@@ -288,13 +288,13 @@ def test_values_that_do_not_fit_together_are_named_with_their_lines(file: Path) 
 @pytest.mark.parametrize("command", [["broker"], ["config", "show", "broker"]])
 def test_a_wrong_option_in_a_file_is_told_with_its_line(command: list[str], file: Path) -> None:
     file.write_text('[broker]\nmetadata = "x"\nport = 70000\n')
-    told = CliRunner().invoke(app, [*command, "--config", str(file)]).output
+    output = CliRunner().invoke(app, [*command, "--config", str(file)]).output
 
-    assert f"65535 ({file}, line 3)" in " ".join(told.split())
+    assert f"65535 ({file}, line 3)" in " ".join(output.split())
 
 
 def test_the_former_name_of_the_http_port_is_taken_and_not_shown() -> None:
     port = {"value": 9000, "from": "MAGNETAR_BROKER_ADMIN_PORT"}
     assert _shown("broker", MAGNETAR_BROKER_ADMIN_PORT="9000")["http_port"] == port
-    told = CliRunner().invoke(app, ["broker", "--help"]).stdout
-    assert "--http-port" in told and "admin" not in told.lower().replace("administration", "")
+    output = CliRunner().invoke(app, ["broker", "--help"]).stdout
+    assert "--http-port" in output and "admin" not in output.lower().replace("administration", "")

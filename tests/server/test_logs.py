@@ -72,7 +72,7 @@ def test_libraries_are_quieter(
 
 
 @pytest.mark.parametrize(
-    ("environment", "options", "is_told"),
+    ("environment", "options", "is_logged"),
     [
         ({}, [], True),
         ({"MAGNETAR_LOG_LEVEL": "warning"}, [], False),
@@ -81,7 +81,7 @@ def test_libraries_are_quieter(
     ids=["by itself", "environment", "option"],
 )
 def test_who_changed_what_is_in_the_servers_log(
-    tmp_path: Path, environment: dict[str, str], options: list[str], is_told: bool
+    tmp_path: Path, environment: dict[str, str], options: list[str], is_logged: bool
 ) -> None:
     port, log = free_port(), tmp_path / "log"
     command = [
@@ -119,8 +119,8 @@ def test_who_changed_what_is_in_the_servers_log(
     finally:
         stop([server])
 
-    told = "INFO audit: CreateTopic: " in log.read_text()
-    assert told is is_told
+    logged = "INFO audit: CreateTopic: " in log.read_text()
+    assert logged is is_logged
 
 
 def test_a_json_record_is_one_line_with_its_exception(stream: io.StringIO) -> None:

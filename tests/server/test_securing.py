@@ -124,8 +124,8 @@ def test_a_running_cluster_is_secured_without_a_failed_send(
     tls_url = "magnetar+tls://" + ",".join(f"{LOOPBACK}:{port}" for port in tls_ports.values())
 
     def command(name: str) -> None:
-        status, _, told = run("cluster", name, metadata, secrets.login, *secrets.certificate)
-        assert status == 0, told
+        status, _, output = run("cluster", name, metadata, secrets.login, *secrets.certificate)
+        assert status == 0, output
 
     with Load(cluster.service_url, "plain") as plain:
         for name in cluster.children:
@@ -154,17 +154,17 @@ def test_a_running_cluster_is_secured_without_a_failed_send(
         assert load.failures == [] and len(load.confirmed) == load.sent
         load.check(log)
     for port in tls_ports.values():  # one of them has to ask the other
-        status, _, told = run(
+        status, _, output = run(
             "admin", "topics", "stats", TOPIC, f"--url=magnetar+tls://{LOOPBACK}:{port}"
         )
-        assert status == 0, told
+        assert status == 0, output
     with (
         pytest.raises(ConnectionFailed),
         Client(cluster.service_url, operation_timeout_seconds=2) as unencrypted,
     ):
         unencrypted.create_producer(TOPIC)
-    status, _, told = run("cluster", "init", metadata, *secrets.certificate)
-    assert status == 1 and "--metadata-credentials" in told
+    status, _, output = run("cluster", "init", metadata, *secrets.certificate)
+    assert status == 1 and "--metadata-credentials" in output
     # The restarts left copies missing, which the bookies replace among themselves.
     deadline_s = time.monotonic() + PROGRESS_LIMIT_S
     while (checked := run("fsck", metadata, secrets.login, *secrets.certificate))[0] != 0:
@@ -249,7 +249,7 @@ def test_standalone_needs_only_a_certificate(tmp_path: Path, secrets: Secrets) -
     server = Standalone(tmp_path / "data")
     server.start(*secrets.certificate)
     try:
-        status, _, told = run(
+        status, _, output = run(
             f"--tls-trust-certs={secrets.tls.trust_certs}",
             "produce",
             TOPIC,
@@ -258,7 +258,7 @@ def test_standalone_needs_only_a_certificate(tmp_path: Path, secrets: Secrets) -
             "--url",
             server.url.replace("://", "+tls://"),
         )
-        assert status == 0, told
+        assert status == 0, output
     finally:
         server.kill()
 
@@ -284,6 +284,6 @@ def test_options_that_do_not_fit_stop_the_start(tmp_path: Path, secrets: Secrets
         ("standalone", [*secrets.certificate, "--advertised=127.0.0.2"], "not for the host"),
         ("metadata", ["--access-control=enforce"], "needs --metadata-credentials"),
     ):
-        status, _, told = run(process, f"--data={tmp_path}", "--port=0", "--http-port=0", *given)
+        status, _, output = run(process, f"--data={tmp_path}", "--port=0", "--http-port=0", *given)
 
-        assert status != 0 and advice in told and "Traceback" not in told
+        assert status != 0 and advice in output and "Traceback" not in output

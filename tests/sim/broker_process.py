@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from tests.sim.cluster_world import ClusterWorld
 
 BROKER_PORT = 6650
-LANE_LIMITS = QueueLimits(
+QUEUE_LIMITS = QueueLimits(
     max_batch_bytes=1_500, max_batch_messages=2, kept_bytes=2_000, retry_min_s=0.1, retry_max_s=0.5
 )
 REPLICATION = ReplicationLimits(
@@ -130,7 +130,7 @@ class BrokerProcess(LedgerUser):
             SimProbe(self.network),
             address,
             forwarder=SimForwarder(self.network, address, self.world.rare),
-            queue_limits=LANE_LIMITS,
+            queue_limits=QUEUE_LIMITS,
             connect=partial(balancing.SimPeer, self.network),
         )
         await broker.start()

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 class SimForwarder:
     """Asks its own broker who owns the topic, as the real one does. One attempt at a time: a lost
-    stream is an unknown outcome, which the lane has to find out about."""
+    stream is an unknown outcome, which the queue has to find out about."""
 
     def __init__(self, network: SimNetwork, broker: Address, rare: RareStates) -> None:
         self.network = network
@@ -29,7 +29,7 @@ class SimForwarder:
     async def partitions(self, topic: str) -> int:
         return 0
 
-    async def keep(self, topic: str, subscription: str) -> None:
+    async def ensure_subscription(self, topic: str, subscription: str) -> None:
         request = OpenConsumer(
             topic, subscription, initial_position=InitialPosition.EARLIEST, consumer_name="keeper"
         )
@@ -37,13 +37,13 @@ class SimForwarder:
         stream.send(messages.Close())
         stream.close()
 
-    async def open(self, topic: str, producer_name: str, *, fresh: bool) -> SimOutlet:
+    async def open(self, topic: str, producer_name: str, *, fresh: bool) -> SimForwardProducer:
         stream = await self._opened(
             topic, lambda relay: messages.OpenProducer(topic, producer_name, 0, relay)
         )
         opened = stream.first
         assert isinstance(opened, messages.ProducerOpened)
-        return SimOutlet(stream, opened, self._rare)
+        return SimForwardProducer(stream, opened, self._rare)
 
     async def _opened(self, topic: str, first: Callable[[bool], object]) -> _Opened:
         lookup = Stream(self)  # type: ignore[arg-type]
@@ -71,7 +71,7 @@ class _Opened(Stream):
     first: object = None
 
 
-class SimOutlet:
+class SimForwardProducer:
     """A producer's stream."""
 
     def __init__(self, stream: Stream, opened: messages.ProducerOpened, rare: RareStates) -> None:

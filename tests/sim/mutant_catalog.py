@@ -526,8 +526,8 @@ CATALOG: tuple[Mutant, ...] = (
         "a dead letter whose fate is unknown is taken for lost, and sent again",
         (
             "broker/forwarding/forward_queue.py",
-            "        if outlet.last_sequence_id >= plan.first_sequence_id + plan.count - 1:\n",
-            "        if outlet.last_sequence_id < 0:\n",
+            "        if producer.last_sequence_id >= plan.first_sequence_id + plan.count - 1:\n",
+            "        if producer.last_sequence_id < 0:\n",
         ),
     ),
     _mutant(
@@ -535,8 +535,9 @@ CATALOG: tuple[Mutant, ...] = (
         "what is given up is acknowledged before the dead-letter topic has it",
         (
             "broker/forwarding/forward_queue.py",
-            "            await outlet.publish(batch)\n",
-            "            await self._acknowledge(plan)\n            await outlet.publish(batch)\n",
+            "            await producer.publish(encoded)\n",
+            "            await self._acknowledge(plan)\n"
+            "            await producer.publish(encoded)\n",
         ),
     ),
     _mutant(
@@ -906,7 +907,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "shared_acks_not_sent_again",
         "G5: acknowledgements on a lost link count as sent",
-        ("broker/replication/sender.py", "self._changes.start_over()", "pass"),
+        ("broker/replication/sender.py", "self._changes.reset()", "pass"),
         workload="sites",
     ),
     _mutant(

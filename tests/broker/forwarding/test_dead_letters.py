@@ -16,7 +16,7 @@ from magnetar.errors import ConnectionFailed, LedgerFenced, TopicTerminated
 from tenants.policies import TopicPolicies
 from tests.broker.dead_lettering import DEAD, EARLIEST, Giver, dead_letters, dead_payloads
 from tests.broker.world import (
-    LANE_LIMITS,
+    QUEUE_LIMITS,
     TOPIC,
     Node,
     Publisher,
@@ -50,7 +50,7 @@ async def test_a_dead_letter_has_all_of_its_message_and_says_where_from_and_why(
         giver = await Giver.open(node)
 
         await giver.give(stored.ledger_id, stored.entry_id, 0b010, reason="no such customer")
-        await giver.told()
+        await giver.wait_done()
 
         [(view, index)] = await dead_letters(node)
         assert (view.payload(index), view.checksum(index)) == (b"two", crc32c(b"two"))
@@ -85,7 +85,7 @@ async def test_what_is_acknowledged_by_its_dead_letter_stays_so_on_the_next_owne
         stored = await publisher.publish(b"bad", b"good")
         giver = await Giver.open(node)
         await giver.give(stored.ledger_id, stored.entry_id)
-        await giver.told()
+        await giver.wait_done()
 
         await made.kill(node)
         second = await made.broker("b2")
@@ -109,7 +109,7 @@ async def test_messages_out_of_a_compressed_batch_keep_their_checksums() -> None
         giver = await Giver.open(node)
 
         await giver.give(stored.ledger_id, stored.entry_id, 0b10_0000_0001)
-        await giver.told()
+        await giver.wait_done()
 
         found = await dead_letters(node)
         assert [view.payload(index) for view, index in found] == [payloads[0], payloads[9]]
@@ -138,7 +138,7 @@ async def test_what_cannot_go_out_waits_unacknowledged_says_why_and_goes_in_orde
         assert node.broker.forwarding.counters.forward_failures >= 2
 
         made.forwarder.failure = None
-        await giver.told(5)
+        await giver.wait_done(5)
 
         assert await dead_payloads(node) == [b"0", b"1", b"2", b"3", b"4"]
         assert (
@@ -149,7 +149,7 @@ async def test_what_cannot_go_out_waits_unacknowledged_says_why_and_goes_in_orde
 
 async def test_waiting_dead_letters_keep_no_more_bytes_than_they_may() -> None:
     async with world() as made:
-        node = await made.broker(queue_limits=replace(LANE_LIMITS, kept_bytes=1_500))
+        node = await made.broker(queue_limits=replace(QUEUE_LIMITS, kept_bytes=1_500))
         publisher = await Publisher.open(node, "p")
         stored = [await publisher.publish(b"%d" % number * 500) for number in range(6)]
         giver = await Giver.open(node)
@@ -157,12 +157,12 @@ async def test_waiting_dead_letters_keep_no_more_bytes_than_they_may() -> None:
 
         for one in stored:
             await giver.give(one.ledger_id, one.entry_id)
-        assert 0 < giver.lane._kept_bytes <= 1_500
+        assert 0 < giver.queue._kept_bytes <= 1_500
 
         made.forwarder.failure = None
-        await giver.told(6)
+        await giver.wait_done(6)
         assert await dead_payloads(node) == [b"%d" % number * 500 for number in range(6)]
-        assert giver.lane._kept_bytes == 0
+        assert giver.queue._kept_bytes == 0
 
 
 async def test_one_that_is_too_large_holds_back_its_key_only_until_the_limit_is_raised() -> None:
@@ -188,14 +188,14 @@ async def test_one_that_is_too_large_holds_back_its_key_only_until_the_limit_is_
         await until(lambda: giver.subscription.backlog_messages == 3)
 
         assert await dead_payloads(node) == [b"other", b"no key"]
-        assert giver.lane.messages_aside == 3
+        assert giver.queue.messages_aside == 3
         await until(
             lambda: "max_message_size_bytes" in giver.topic.forward_queues.problems.get("s", "")
         )
         assert giver.done == []
 
         (await node.topic(DEAD)).policies = TopicPolicies(max_message_size_bytes=8_000)
-        await giver.told()
+        await giver.wait_done()
 
         assert (await dead_payloads(node))[2:] == [b"large " * 1_000, b"k after", b"k last"]
         assert giver.topic.forward_queues.problems == {}
@@ -213,13 +213,13 @@ async def test_one_that_does_not_read_is_set_aside_and_others_go_on() -> None:
 
         await giver.give(bad.ledger_id, bad.entry_id)
         await giver.give(good.ledger_id, good.entry_id)
-        await giver.told()
+        await giver.wait_done()
 
         assert await dead_payloads(node) == [b"good"]
         await until(lambda: "checksum" in giver.topic.forward_queues.problems.get("s", ""))
 
         entry.body = whole
-        await giver.told(2)
+        await giver.wait_done(2)
         assert await dead_payloads(node) == [b"good", b"bad"]
 
 
@@ -237,7 +237,7 @@ async def test_what_others_acknowledged_meanwhile_is_not_sent() -> None:
         )
         await until(lambda: giver.subscription.backlog_messages == 1)
         made.forwarder.failure = None
-        await giver.told()
+        await giver.wait_done()
 
         assert await dead_payloads(node) == [b"1"]
 
@@ -295,7 +295,7 @@ async def test_an_owner_killed_before_the_dead_letter_was_stored_loses_nothing()
         giver = Giver(second, topic)
         entry = (await topic.log.read(await topic.log.before_ordinal(0), 1, 1))[0]
         await giver.give(entry.ledger_id, entry.entry_id)
-        await giver.told()
+        await giver.wait_done()
         assert await dead_payloads(second) == [b"bad"]
 
 
@@ -309,7 +309,7 @@ async def test_a_lost_answer_is_looked_up_not_sent_again() -> None:
 
         for one in stored:
             await giver.give(one.ledger_id, one.entry_id)
-        await giver.told(3)
+        await giver.wait_done(3)
 
         assert await dead_payloads(node) == [b"0", b"1", b"2"]
 
@@ -344,9 +344,9 @@ async def test_what_waits_follows_the_subscription_to_another_dead_letter_topic(
         await until(lambda: made.forwarder.openings >= 2)
 
         giver.subscription.options.dead_letter_topic = "other"
-        await giver.told(2)
+        await giver.wait_done(2)
         await giver.give(stored[2].ledger_id, stored[2].entry_id)
-        await giver.told(3)
+        await giver.wait_done(3)
 
         other = "persistent://public/default/other"
         assert await dead_payloads(node, other) == [b"0", b"1", b"2"]

@@ -37,7 +37,7 @@ def batch(name: str, first: int, *payloads: bytes) -> bytes:
     return encode_batch(name, first, list(payloads), publish_time_ms=1)
 
 
-async def test_batches_reach_a_topic_of_another_broker_under_the_outlets_name() -> None:
+async def test_batches_reach_a_topic_of_another_broker_under_the_producers_name() -> None:
     async with (
         world() as made,
         served(made, "b1") as here,
@@ -46,17 +46,17 @@ async def test_batches_reach_a_topic_of_another_broker_under_the_outlets_name() 
     ):
         topic = await there.node.topic(ELSEWHERE)
 
-        outlet = await forwarder.open(ELSEWHERE, "me", fresh=True)
-        assert outlet.last_sequence_id == -1
-        await outlet.publish(batch("me", 0, b"a", b"b"))
-        await outlet.publish(batch("me", 2, b"c"))
+        producer = await forwarder.open(ELSEWHERE, "me", fresh=True)
+        assert producer.last_sequence_id == -1
+        await producer.publish(batch("me", 0, b"a", b"b"))
+        await producer.publish(batch("me", 2, b"c"))
 
-        assert outlet.last_sequence_id == 2
-        assert outlet.max_batch_bytes == topic.policies.max_message_size_bytes
+        assert producer.last_sequence_id == 2
+        assert producer.max_batch_bytes == topic.policies.max_message_size_bytes
         assert topic.log.end_ordinal == 3
 
 
-async def test_a_fresh_outlet_takes_the_name_over_and_knows_where_it_stands() -> None:
+async def test_a_fresh_producer_takes_the_name_over_and_knows_where_it_stands() -> None:
     async with world() as made, served(made) as broker, forwarder_of(broker) as forwarder:
         first = await forwarder.open(ELSEWHERE, "me", fresh=True)
         await first.publish(batch("me", 0, b"a"))
@@ -70,7 +70,7 @@ async def test_a_fresh_outlet_takes_the_name_over_and_knows_where_it_stands() ->
         assert (await broker.node.topic(ELSEWHERE)).log.end_ordinal == 2
 
 
-async def test_a_released_outlet_is_used_again_unless_a_fresh_one_is_wanted() -> None:
+async def test_a_released_producer_is_used_again_unless_a_fresh_one_is_wanted() -> None:
     async with world() as made, served(made) as broker, forwarder_of(broker) as forwarder:
         first = await forwarder.open(ELSEWHERE, "me", fresh=True)
         await first.publish(batch("me", 0, b"a"))
@@ -87,7 +87,7 @@ async def test_a_released_outlet_is_used_again_unless_a_fresh_one_is_wanted() ->
         assert producers["me"].producer_epoch > epoch
 
 
-async def test_outlets_are_bounded_and_those_at_rest_make_room() -> None:
+async def test_producers_are_bounded_and_those_at_rest_make_room() -> None:
     limits = ForwarderLimits(max_producers=2)
     async with world() as made, served(made) as broker, forwarder_of(broker, limits) as forwarder:
         busy = await forwarder.open(ELSEWHERE, "one", fresh=True)
@@ -105,13 +105,13 @@ async def test_outlets_are_bounded_and_those_at_rest_make_room() -> None:
         third.release()
 
 
-async def test_an_outlet_at_rest_for_long_is_closed() -> None:
+async def test_a_producer_at_rest_for_long_is_closed() -> None:
     limits = ForwarderLimits(idle_timeout_s=0.02)
     async with world() as made, served(made) as broker, forwarder_of(broker, limits) as forwarder:
-        outlet = await forwarder.open(ELSEWHERE, "me", fresh=True)
+        producer = await forwarder.open(ELSEWHERE, "me", fresh=True)
         assert forwarder.open_producers == 1
 
-        outlet.release()
+        producer.release()
 
         await until(lambda: forwarder.open_producers == 0)
 
@@ -142,7 +142,7 @@ async def test_dead_letters_go_to_another_broker_by_the_sdk() -> None:
         giver = await Giver.open(here.node)
 
         await giver.give(stored.ledger_id, stored.entry_id)
-        await giver.told()
+        await giver.wait_done()
 
         assert await dead_payloads(there.node) == [b"bad"]
         assert giver.subscription.backlog_messages == 1

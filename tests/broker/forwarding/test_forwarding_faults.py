@@ -11,39 +11,39 @@ import pytest
 from broker.forwarding.redrive import Redrive
 from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
 from tests.broker.dead_lettering import DEAD, Giver, dead_payloads
-from tests.broker.memory_forwarder import MemoryForwarder, MemoryOutlet
+from tests.broker.memory_forwarder import MemoryForwarder, MemoryForwardProducer
 from tests.broker.redriving import REQUEST, payloads
-from tests.broker.world import LANE_LIMITS, TOPIC, Node, Publisher, World, until, world
+from tests.broker.world import QUEUE_LIMITS, TOPIC, Node, Publisher, World, until, world
 
 MESSAGES = [b"%d" % number for number in range(60)]
 
 
-class FaultyOutlet:
+class FaultyForwardProducer:
     """Loses batches before they are stored, and answers after."""
 
-    def __init__(self, outlet: MemoryOutlet, chance: random.Random) -> None:
-        self._outlet = outlet
+    def __init__(self, producer: MemoryForwardProducer, chance: random.Random) -> None:
+        self._producer = producer
         self._chance = chance
-        self.release, self.discard = outlet.release, outlet.discard
+        self.release, self.discard = producer.release, producer.discard
 
     @property
     def last_sequence_id(self) -> int:
-        return self._outlet.last_sequence_id
+        return self._producer.last_sequence_id
 
     @property
     def max_batch_bytes(self) -> int:
-        return self._outlet.max_batch_bytes
+        return self._producer.max_batch_bytes
 
     @property
     def publish_rate(self) -> tuple[int, int]:
-        return self._outlet.publish_rate
+        return self._producer.publish_rate
 
     async def publish(self, batch: bytes) -> None:
         fate = self._chance.random()
         if fate < 0.15:
             raise OperationTimeout("the batch was lost on its way")
         await asyncio.sleep(self._chance.random() * 0.002)
-        await self._outlet.publish(batch)
+        await self._producer.publish(batch)
         if fate < 0.4:
             raise ConnectionFailed("the answer was lost on its way")
 
@@ -53,11 +53,11 @@ class FaultyForwarder(MemoryForwarder):
 
     async def open(  # type: ignore[override]
         self, topic: str, producer_name: str, *, fresh: bool
-    ) -> FaultyOutlet:
+    ) -> FaultyForwardProducer:
         if self.chance.random() < 0.1:
             raise ConnectionFailed("nobody answered")
-        outlet = await super().open(topic, producer_name, fresh=fresh)
-        return FaultyOutlet(outlet, self.chance)
+        producer = await super().open(topic, producer_name, fresh=fresh)
+        return FaultyForwardProducer(producer, self.chance)
 
 
 def faulty(made: World, chance: random.Random) -> None:
@@ -70,7 +70,7 @@ async def next_owner(made: World, number: int) -> Node:
     """Every topic's owner dies; this one comes after."""
     for node in list(made.nodes):
         await made.kill(node)
-    return await made.broker(f"b{number}", queue_limits=replace(LANE_LIMITS, max_batch_messages=7))
+    return await made.broker(f"b{number}", queue_limits=replace(QUEUE_LIMITS, max_batch_messages=7))
 
 
 async def give_all_up(node: Node) -> Giver:

@@ -15,7 +15,7 @@ from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
 from tests.broker.dead_lettering import DEAD, dead_payloads
 from tests.broker.redriving import REQUEST, given_up, messages, payloads
-from tests.broker.world import LANE_LIMITS, TOPIC, Node, Publisher, World, until, world
+from tests.broker.world import QUEUE_LIMITS, TOPIC, Node, Publisher, World, until, world
 
 OTHER = "persistent://public/default/other"
 
@@ -66,7 +66,7 @@ async def test_a_second_run_finds_nothing_and_a_message_that_fails_again_is_coun
 
         again = (await giver.topic.log.read(await giver.topic.log.before_ordinal(1), 1, 1))[0]
         await giver.give(again.ledger_id, again.entry_id)
-        await giver.told(2)
+        await giver.wait_done(2)
         assert (await redrive(node)).moved == 1
         view, index = (await messages(node))[2]
         assert view.properties(index)["redriven.count"] == "2"
@@ -228,7 +228,7 @@ async def test_dead_letters_are_kept_for_a_redrive_though_others_acknowledge_the
 
 async def test_a_large_run_goes_in_order_within_bounds() -> None:
     async with world() as made:
-        node = await made.broker(queue_limits=replace(LANE_LIMITS, max_batch_messages=64))
+        node = await made.broker(queue_limits=replace(QUEUE_LIMITS, max_batch_messages=64))
         expected = [b"%d" % number for number in range(9_000)]
         publisher = await Publisher.open(node, "p", topic=DEAD)
         for start in range(0, 9_000, 500):
@@ -241,7 +241,7 @@ async def test_a_large_run_goes_in_order_within_bounds() -> None:
         assert await dead_payloads(node) == expected
 
 
-async def test_a_topic_with_messages_on_their_way_is_in_use_and_lanes_are_not_kept() -> None:
+async def test_a_topic_with_messages_on_their_way_is_in_use_and_queues_are_not_kept() -> None:
     async with world() as made:
         node = await made.broker()
         await given_up(node, b"a")

@@ -122,7 +122,7 @@ async def test_a_broker_writes_pages_once_all_brokers_read_them(level: int) -> N
             await publisher.publish(b"%d" % number)
             await (await node.topic(name)).log.managed.roll()
 
-        record = await made.ground.topics.look(name)
+        record = await made.ground.topics.peek(name)
 
         assert bool(record.pages) == (level == LEVEL)
         assert len((await made.ground.topics.get(name))[0].ledgers) == 4

@@ -17,7 +17,7 @@ NEVER_BY_ITSELF = BrokerLimits(schedule_scan_interval_s=3_600.0, idle_unload_s=0
 
 async def marks(made: World) -> dict[str, list[LedgerId]]:
     found: dict[str, list[LedgerId]] = {}
-    async for part in ScheduledTopics(made.ground.session).in_parts():
+    async for part in ScheduledTopics(made.ground.session).by_bucket():
         found |= part
     return found
 

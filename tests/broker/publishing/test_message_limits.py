@@ -37,7 +37,7 @@ async def test_copies_of_compressed_messages_are_compressed():
         giver = await Giver.open(node)
 
         await giver.give(stored.ledger_id, stored.entry_id)
-        await giver.told()
+        await giver.wait_done()
 
         [(view, index)] = await dead_letters(node)
         assert view.payload(index) == bytes(1 << 20) and view.header.stored_bytes < 1_000

@@ -24,7 +24,7 @@ from tests.client.runtime.peer import Peer
 
 @pytest.fixture
 async def admin_port(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Address]:
-    monkeypatch.setattr(serverlib.http_server._one_line, "_strangers", LogThrottle())
+    monkeypatch.setattr(serverlib.http_server._one_line, "_throttle", LogThrottle())
     runner = web.AppRunner(web.Application(), access_log=None)
     yield await open_admin_port(runner, Address("127.0.0.1", 0))
     await runner.cleanup()

@@ -70,7 +70,7 @@ async def test_in_memory_nothing_suspends_and_no_thread_starts() -> None:
     assert threading.active_count() == threads_before
 
 
-def test_the_room_is_importable_without_its_heavy_libraries() -> None:
+def test_the_package_is_importable_without_its_heavy_libraries() -> None:
     program = (
         "import sys, metadata.embedded.store, metadata.served.client, metadata.open,"
         " metadata.cluster,"
@@ -217,7 +217,7 @@ async def test_a_failed_write_fails_everything_after_it() -> None:
 
 
 class FullBackend(GatedBackend):
-    """Has no room until told."""
+    """Has no free space until the test frees it."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -231,7 +231,7 @@ class FullBackend(GatedBackend):
 
 
 async def test_a_full_disk_is_told_and_heals(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(embedded, "WRITE_AGAIN_S", 0.001)
+    monkeypatch.setattr(embedded, "WRITE_RETRY_S", 0.001)
     backend, fatal = FullBackend(), list[BaseException]()
     store = EmbeddedStore(backend, SystemClock(), fatal.append)
     session, watcher = store.open_session(), Signal()

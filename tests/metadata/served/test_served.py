@@ -44,7 +44,7 @@ from metadata.served.wire import (
 )
 from metadata.store import Guard, SessionState
 from tests.metadata.memory_network import MemoryNetwork
-from tests.metadata.waiting import PATIENCE_S, Signal, States
+from tests.metadata.waiting import TIMEOUT_S, Signal, States
 
 CONNECTED, SUSPENDED, LOST = SessionState.CONNECTED, SessionState.SUSPENDED, SessionState.LOST
 ADDRESS = Address("memory", 7)
@@ -298,7 +298,7 @@ async def test_a_session_speaks_through_its_newest_link_only(served: Served) -> 
     await newer.until_said()
 
     assert newer.replies[-1].session_id == session_id
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         await older.closed.wait()
     assert not newer.closed.is_set()
 
@@ -376,7 +376,7 @@ async def test_a_link_without_a_hello_is_dropped(served: Served) -> None:
     closed = Signal()
     replies: list[Reply] = []
     await served.network.connect(
-        ADDRESS, lambda frame: replies.append(decode_reply(frame)), closed, PATIENCE_S
+        ADDRESS, lambda frame: replies.append(decode_reply(frame)), closed, TIMEOUT_S
     )
     await closed.fired()
     assert "HELLO" in str(error_of(replies[0]))
@@ -384,7 +384,7 @@ async def test_a_link_without_a_hello_is_dropped(served: Served) -> None:
 
 async def test_two_hellos_at_once_open_no_second_session(served: Served) -> None:
     closed = Signal()
-    link = await served.network.connect(ADDRESS, lambda _: None, closed, PATIENCE_S)
+    link = await served.network.connect(ADDRESS, lambda _: None, closed, TIMEOUT_S)
     for request_id in (1, 2):
         hello = Request(
             RequestKind.HELLO, request_id, value=MAGIC, version=PROTOCOL_VERSION, timeout_ms=60_000
