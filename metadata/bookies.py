@@ -158,11 +158,6 @@ class BookieRepository:
         path = paths.bookie_cookie(bookie_id)
         return await put_settled(self._store, path, cookie, version)
 
-    async def delete_cookie(self, bookie_id: BookieId, version: int) -> None:
-        """Delete the identity of a bookie that is permanently removed. Raises BadVersion,
-        NotFound."""
-        await delete_settled(self._store, paths.bookie_cookie(bookie_id), version)
-
     async def known(self) -> tuple[BookieId, ...]:
         """All bookies that ever joined, alive or not, sorted."""
         return await self._ids_in(paths.BOOKIE_COOKIES)

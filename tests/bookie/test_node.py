@@ -19,6 +19,7 @@ from magnetar.errors import NotFound
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
+from metadata import paths
 from metadata.cluster import initialize_cluster
 from metadata.ledgers import LedgerRepository
 from tests.bookie.memory_disk import MemoryDisk
@@ -175,7 +176,7 @@ async def test_R19_metadata_begun_anew_under_a_running_bookie_delete_nothing(pla
     node = await place.node()
     assert await add(node, 1) is Status.OK
     cookie, version = await place.bookies.get_cookie(BOOKIE)
-    await place.bookies.delete_cookie(BOOKIE, version)
+    await place.session.delete(paths.bookie_cookie(BOOKIE), version)
     result = await node.garbage.collect()
     assert (result.deleted_ledgers, result.complete) == (0, False)
     await place.bookies.create_cookie(BOOKIE, b"of another disk")

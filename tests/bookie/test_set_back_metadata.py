@@ -137,7 +137,7 @@ async def test_a_bookie_that_was_taken_out_of_service_stays_out(place: Place) ->
     assert await add(node, (await allocate(place, 1))[0]) is Status.OK
     await place.nodes.pop().stop()
     _, version = await place.bookies.get_cookie(BOOKIE)
-    await place.bookies.delete_cookie(BOOKIE, version)
+    await place.session.delete(paths.bookie_cookie(BOOKIE), version)
 
     with pytest.raises(WrongIdentity, match="taken out of service"):
         await place.node()

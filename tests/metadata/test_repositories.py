@@ -346,7 +346,6 @@ async def test_cookies_change_by_compare_and_set(faulty: FaultyStore) -> None:
         await bookies.create_cookie(bookie_id, b"other")
     assert await bookies.update_cookie(bookie_id, b"two", 0) == 1
     assert await bookies.get_cookie(bookie_id) == (b"two", 1)
-    await bookies.delete_cookie(bookie_id, 1)
 
 
 async def test_a_bookie_directory_follows(embedded: EmbeddedStore) -> None:

@@ -60,7 +60,7 @@ def test_what_is_no_address_is_refused_with_the_option() -> None:
 
 
 @pytest.mark.parametrize(
-    ("expected", "metadata_url", "is_said"),
+    ("address", "metadata_url", "is_said"),
     [
         (Address("127.0.0.1", 3181), "zk://zk1:2181,zk2/chroot", True),
         (Address("::1", 3181), "served://[2001:db8::1]:2180", True),
@@ -69,9 +69,9 @@ def test_what_is_no_address_is_refused_with_the_option() -> None:
     ],
 )
 def test_a_server_that_others_cannot_reach_says_so_where_there_are_others(
-    expected: Address, metadata_url: str, is_said: bool, caplog: pytest.LogCaptureFixture
+    address: Address, metadata_url: str, is_said: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    warn_if_loopback(expected, metadata_url)
+    warn_if_loopback(address, metadata_url)
     assert ("only this machine reaches" in caplog.text) == is_said
 
 
