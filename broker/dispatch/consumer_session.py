@@ -1,4 +1,4 @@
-"""One consumer or reader, as its stream sees it."""
+"""The broker's side of one connected consumer or reader."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from broker.dispatch.dispatcher import Dispatcher
 
 SPARE_BEGUN = 64
-"""`begun` is pruned when it exceeds twice the number of held entries by this much."""
+"""Number of stale items tolerated in `begun`, beyond twice the number of held entries."""
 
 
 class ConsumerHost(Protocol):
-    """What a consumer needs of its subscription."""
+    """The interface of a subscription that its consumers use."""
 
     name: str
     dispatcher: Dispatcher
@@ -79,10 +79,11 @@ class ConsumerHost(Protocol):
 
 
 class ConsumerSession:
-    """Takes permits, acknowledgements and seeks; hands out deliveries.
+    """A connected consumer: receives its permits, acknowledgements and seeks, and sends it
+    messages.
 
-    `backlog_bytes` tells how much the stream has not yet sent; above the limit dispatch waits
-    until `resume()` is called.
+    `backlog_bytes` returns the number of bytes that the stream has not sent yet. Above the limit,
+    dispatch to this consumer waits until `resume()` is called.
     """
 
     __slots__ = (
@@ -135,29 +136,41 @@ class ConsumerSession:
         self._outgoing_bytes = 0
         self.permits = 0
         self.exact = False
-        """Whether batches are cut so that the consumer never exceeds its permits."""
+        """Whether batches are split so that the consumer never gets more messages than it has
+        permits.
+        """
         self.delivered_messages = 0
         self.unacknowledged = 0
-        """Number of its unacknowledged messages, whose entries are in `held`. Both are maintained
-        by `broker.dispatch.in_flight`."""
+        """Number of messages in flight to this consumer.
+
+        Their entries are in `held`. `broker.dispatch.in_flight` maintains both.
+        """
         self.held: dict[tuple[int, int], None] = {}
         self.reports_begun = False
-        """See `OpenConsumer`. Such a consumer may reconnect with its `return_token`."""
+        """Whether the client reports when its application starts to process a suspect message.
+
+        Such a consumer may reconnect with its `return_token`.
+        """
         self.return_token = ""
         self.lost_access = False
-        """Its credentials or its permission ended, which is no failure of its messages."""
+        """Whether the session ended because its credentials or permissions were no longer valid.
+
+        Its messages then do not count as failed.
+        """
         self.begun: dict[tuple[int, int], int] = {}
-        """By entry, the messages that the client reported as handed to its application."""
+        """The masks of the messages that the application has started to process, by entry."""
         self.parked = False
-        """Whether it left the rotation for lack of room; set by `broker.dispatch.picker`."""
+        """Whether the picker removed this consumer from the rotation because it had no capacity."""
         self.skipped_messages = self.missed_messages = 0
-        """If it created its subscription: the stored messages before the start."""
+        """Number of stored messages before the start position, if this consumer created the
+        subscription.
+        """
         self.end_notified = False
         self.closed = False
 
     @property
     def topic(self) -> str:
-        """The full name."""
+        """The topic's full name."""
         return self._subscription.topic_name
 
     @property
@@ -171,13 +184,16 @@ class ConsumerSession:
 
     @property
     def max_deliveries(self) -> int:
-        """Deliveries before a message is dead-lettered; 0 for no limit."""
+        """Number of deliveries before a message is dead-lettered, or 0 for no limit."""
         return self._subscription.max_deliveries
 
     @property
     def acknowledgements_may_wait(self) -> bool:
-        """Whether the client may group acknowledgements until it gets ACKNOWLEDGE_AT_ONCE. With key
-        ordering it may not, since later messages often wait for them."""
+        """Whether the client may delay acknowledgements to send them in groups.
+
+        ACKNOWLEDGE_AT_ONCE ends the delay. With key ordering there is none, since later messages
+        often wait for the acknowledgement of earlier ones.
+        """
         return not self._subscription.dispatcher.mode.ordered
 
     @property
@@ -185,7 +201,7 @@ class ConsumerSession:
         return self._outgoing_bytes
 
     def add_permits(self, messages: int) -> None:
-        """Allow this many more messages."""
+        """Allow the broker to send this many more messages."""
         if not self.closed:
             self.permits += messages
             self._subscription.dispatcher.offer(self)
@@ -201,9 +217,9 @@ class ConsumerSession:
         cumulative: MessagePosition | None,
         on_done: OnDone,
     ) -> None:
-        """Acknowledge messages; done when the state ledger has it on Qa bookies."""
+        """Acknowledge messages. `on_done` is called once the acknowledgement is durable."""
         if self.closed:
-            on_done(AlreadyClosed("the consumer's session ended; it will get the messages again"))
+            on_done(AlreadyClosed("the consumer is closed; its messages will be redelivered"))
             return
         self._subscription.acknowledge(individual, cumulative, on_done)
 
@@ -215,16 +231,21 @@ class ConsumerSession:
         *,
         counted: bool = True,
     ) -> None:
-        """Redeliver these messages after `delay_ms`. With `counted` this is a failure with the
-        given reason; otherwise they were unused and keep their place in the order."""
+        """Negatively acknowledge messages, so that they are redelivered after `delay_ms`.
+
+        If `counted` is true, this counts as a failure with the given reason. Otherwise the messages
+        count as unused, and keep their position in the order.
+        """
         if positions and not self.closed:
             self._subscription.negative(
                 self, positions, delay_ms=delay_ms, reason=reason, counted=counted
             )
 
     def begin(self, positions: Sequence[MessagePosition]) -> None:
-        """Record that the application gets these messages; they count as delivered if it
-        crashes."""
+        """Record that the application has started to process these messages.
+
+        If the consumer then crashes, they count as delivered.
+        """
         if len(self.begun) > 2 * len(self.held) + SPARE_BEGUN:
             self.begun = {key: mask for key, mask in self.begun.items() if key in self.held}
         for key, mask in in_hand_of(positions).items():
@@ -246,17 +267,20 @@ class ConsumerSession:
         *,
         inclusive: bool = True,
     ) -> int:
-        """Seek to (or past) a message, a time, or an end; returns the new delivery epoch."""
+        """Seek to a message, a publish time or an end of the topic.
+
+        Return the new delivery epoch.
+        """
         return await self._subscription.seek(
             position, initial_position, publish_time_ms, inclusive=inclusive
         )
 
     async def last_message(self) -> MessagePosition | None:
-        """The newest message of the topic; None when it has none."""
+        """Return the position of the topic's newest message, or None if it is empty."""
         return await self._subscription.last_message()
 
     async def unsubscribe(self) -> None:
-        """Delete the subscription with its cursor; raises ConsumerBusy if others use it."""
+        """Delete the subscription and its cursor. Raises ConsumerBusy if it has other consumers."""
         await self._subscription.unsubscribe(self)
 
     def offer(self, delivery: Delivery) -> None:
@@ -267,20 +291,22 @@ class ConsumerSession:
             self.flush()
 
     def flush(self) -> None:
-        """Hand the collected deliveries to the stream."""
+        """Pass the collected deliveries to the stream."""
         if self._outgoing:
             outgoing, self._outgoing, self._outgoing_bytes = self._outgoing, [], 0
             self._deliver(outgoing)
 
     def notify(self, event: Notification) -> None:
-        """Send an event, after all earlier deliveries."""
+        """Send an event to the consumer, after all earlier deliveries."""
         if not self.closed:
             self.flush()
             self._on_event(event)
 
     def close(self, in_progress: Sequence[MessagePosition] = ()) -> None:
-        """Close at the client's request; unacknowledged messages are redelivered. With
-        `reports_begun`, only those `in_progress` count as delivered."""
+        """Close the session at the client's request, and redeliver its unacknowledged messages.
+
+        If `reports_begun` is set, only the messages in `in_progress` count as delivered.
+        """
         if not self.closed:
             self.closed = True
             self._outgoing.clear()
@@ -291,20 +317,20 @@ class ConsumerSession:
             self._subscription.detach(self)
 
     def connection_lost(self) -> None:
-        """Handle a broken connection: the client may have crashed, or may reconnect."""
+        """Handle a broken connection. The client may have crashed, or may reconnect."""
         if not self.closed:
             self.closed = True
             self._outgoing.clear()
             self._subscription.connection_lost(self)
 
     def replaced(self) -> None:
-        """End this session, because the client reconnected before its loss was noticed."""
+        """End this session, because the client has reconnected before the old connection failed."""
         if not self.closed:
             self.connection_lost()
             self._ended(ConnectionFailed("the consumer reconnected"))
 
     def end(self, error: MagnetarError) -> None:
-        """End the session from the broker's side."""
+        """End the session from the broker's side with an error."""
         if not self.closed:
             self.closed = True
             self._outgoing.clear()

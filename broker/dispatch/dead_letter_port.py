@@ -10,7 +10,7 @@ from magnetar.errors import MagnetarError
 
 
 class DeadLetters(Protocol):
-    """Puts messages into the dead-letter topic of their subscription, and acknowledges them."""
+    """Moves messages to their subscription's dead-letter topic, and then acknowledges them."""
 
     def forward(
         self,
@@ -21,9 +21,9 @@ class DeadLetters(Protocol):
         reason: str,
         done: Callable[[MagnetarError | None], None],
     ) -> None:
-        """Dead-letter the messages `mask` of an entry, each delivered `attempts` times.
+        """Dead-letter the entry's messages in `mask`, each of which was delivered `attempts` times.
 
-        They are acknowledged only after they are durable in the dead-letter topic; `done` is called
-        once that acknowledgement is durable too. Failures are retried as long as this broker serves
+        They are acknowledged only after they are durable in the dead-letter topic. `done` is called
+        once that acknowledgement is durable too. Failures are retried as long as this broker owns
         the topic.
         """

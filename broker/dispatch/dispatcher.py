@@ -37,16 +37,19 @@ TURN_BYTES = 1 << 20
 
 
 class DispatchHost(SenderHost, OutcomeHost, FilterHost, Protocol):
-    """What a dispatcher and its parts need of their subscription."""
+    """The interface of a subscription that the dispatcher and its parts use."""
 
     def may_dispatch(self) -> bool: ...
 
     def turn_ended(self) -> None:
-        """Called when nothing more can be delivered for now."""
+        """Handle the end of a turn after which nothing more can be delivered for now."""
 
 
 class Dispatcher:
-    """`tracked` is false for readers, which have no acknowledgements or redeliveries."""
+    """Delivers one subscription's messages.
+
+    `tracked` is false for readers, which have no acknowledgements or redeliveries.
+    """
 
     def __init__(
         self,
@@ -95,7 +98,7 @@ class Dispatcher:
         )
         self.paused = True
         self.restarts = 0
-        """Number of restarts."""
+        """Number of calls to `restart`."""
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self.mode = mode
@@ -118,7 +121,7 @@ class Dispatcher:
         )
 
     def change_mode(self, mode: Mode) -> None:
-        """Requires that no consumer is attached; call `restart` afterwards."""
+        """Switch to another mode. No consumer may be attached. Call `restart` afterwards."""
         self.outcomes.clear()
         self._configure(mode)
 
@@ -126,34 +129,35 @@ class Dispatcher:
 
     @property
     def has_untracked(self) -> bool:
-        """Whether some messages in flight are untracked; they are redelivered if the consumer
-        leaves."""
+        """Whether some messages in flight are no longer tracked.
+
+        They are redelivered when the consumer leaves.
+        """
         return self.sender.has_untracked
 
     @property
     def waiting_entries(self) -> int:
-        """How many entries wait to be delivered, again or for the first time."""
+        """Number of entries that wait for their first delivery or for redelivery."""
         return len(self.waiting)
 
     @property
     def problem(self) -> str | None:
-        """Why reading is stuck, or None."""
+        """The error that keeps reads of the log from succeeding, or None."""
         return self.reader.problem or self._cache.problem
 
     @property
     def switching(self) -> bool:
-        """Whether delivery is paused until the outgoing active consumer has settled its
-        messages."""
+        """Whether a failover is waiting for the old active consumer to settle its messages."""
         return self.sender.picker.switching
 
     @property
     def throttled_by(self) -> Limit | None:
-        """The dispatch rate that holds messages back now."""
+        """The rate limit that currently delays delivery, or None."""
         limit = self.throttle.held_by
         return limit if limit and self.consumers and not self.delivered_everything else None
 
     def is_active(self, consumer: ConsumerSession) -> bool:
-        """Whether the consumer is active rather than on standby."""
+        """Return whether the consumer is active rather than on standby."""
         return self.sender.picker.is_active(consumer)
 
     @property
@@ -182,8 +186,10 @@ class Dispatcher:
         self.remove_absent(consumer, self.outcomes.take_all_back)
 
     def suspend(self, consumer: ConsumerSession) -> None:
-        """Stop delivering to a consumer; it keeps its messages until `remove_absent` or
-        `reconnect`."""
+        """Stop delivering to a disconnected consumer.
+
+        It keeps its messages until `remove_absent` or `reconnect` is called.
+        """
         self.consumers.remove(consumer)
         consumer.permits = 0
         if self.order is not None:
@@ -196,7 +202,7 @@ class Dispatcher:
     def remove_absent(
         self, consumer: ConsumerSession, take_back: Callable[[ConsumerSession], None]
     ) -> None:
-        """Remove a consumer that did not reconnect after `suspend`."""
+        """Remove a suspended consumer that did not reconnect, and take its messages back."""
         take_back(consumer)
         self.sender.leave(consumer)
         self.schedule()
@@ -204,8 +210,10 @@ class Dispatcher:
     def reconnect(
         self, consumer: ConsumerSession, successor: ConsumerSession, in_progress: Mapping[Key, int]
     ) -> None:
-        """Replace a consumer with its reconnected `successor`, which keeps the messages
-        `in_progress`."""
+        """Replace a suspended consumer with its new session, `successor`.
+
+        The new session keeps the messages in `in_progress`, and the others are redelivered.
+        """
         self.consumers.append(successor)
         if self.order is not None:
             self.order.join(successor)
@@ -215,12 +223,12 @@ class Dispatcher:
         self.schedule()
 
     def offer(self, consumer: ConsumerSession) -> None:
-        """Reconsider a consumer that may have room for more messages."""
+        """Schedule a turn, because this consumer may have capacity for more messages."""
         self.sender.picker.offer(consumer)
         self.schedule()
 
     def offer_all(self) -> None:
-        """Reconsider all consumers after their limits changed."""
+        """Make all consumers eligible again after their limits changed, and schedule a turn."""
         for consumer in self.consumers:
             self.sender.picker.offer(consumer)
         self.schedule()

@@ -20,9 +20,11 @@ RUN_ENTRIES = 100
 
 
 class EntryCache:
-    """Holds at most `read_ahead_bytes`, or one entry. Calls `wake` after a read, and
-    `on_trimmed` for an
-    entry that no longer exists."""
+    """A cache of the log entries that wait for delivery.
+
+    It holds at most `read_ahead_bytes`, but always at least one entry. It calls `wake` after each
+    read, and `on_trimmed` for an entry that is no longer in the log.
+    """
 
     def __init__(
         self,
@@ -43,18 +45,20 @@ class EntryCache:
         self._size_bytes = 0
         self._task: asyncio.Task[None] | None = None
         self.problem: str | None = None
-        """Why reading is stuck, or None."""
+        """The error that keeps reads from succeeding, or None."""
 
     def get(self, key: Key) -> StoredEntry | None:
-        """Return the entry if it is cached. Otherwise start reading it, unless a read is
-        running."""
+        """Return the cached entry, or None on a miss.
+
+        A miss starts a read in the background, unless one is already running.
+        """
         entry = self._entries.get(key) or self._log.cached(*key)
         if entry is None and self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._read(key))
         return entry
 
     def put(self, entry: StoredEntry) -> None:
-        """Cache an entry that will be needed."""
+        """Cache an entry, and evict the oldest ones if the cache is full."""
         key = (entry.ledger_id, entry.entry_id)
         if key in self._entries:
             return

@@ -1,9 +1,9 @@
 """Expires a subscription's messages when they are about to be delivered.
 
-A message expires after its own time to live or the topic's, whichever is shorter, counted from its
-append. It is then skipped and durably acknowledged; with `dead_letter_expired` it is dead-lettered
-first. Messages in flight are checked only if they come back. Those that failed too often always
-reach the dead-letter topic. Readers get everything that is stored.
+A message expires after its own time to live or the topic's, whichever is shorter, counted from when
+it was appended. It is then skipped and durably acknowledged. With the policy `dead_letter_expired`,
+it is dead-lettered first. Messages in flight are checked only if they are redelivered. Messages
+that reached `max_deliveries` always go to the dead-letter topic. Readers get every stored message.
 
 Append times never decrease, so setting a clock back makes messages expire late, never early.
 """
@@ -23,13 +23,13 @@ from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
 
 MAX_DEAD_LETTERING_ENTRIES = 1_000
-"""Dispatch pauses while this many expired entries wait for the dead-letter topic."""
+"""Number of expired entries waiting for the dead-letter topic at which dispatch pauses."""
 EXPIRED = "expired"
-"""The reason recorded in the dead letter."""
+"""The failure reason stored with an expired message in the dead-letter topic."""
 
 
 class ExpiryHost(Protocol):
-    """What expiry needs of its subscription."""
+    """The interface of a subscription that `Expiry` uses."""
 
     name: str
     durable: bool
@@ -45,7 +45,7 @@ class ExpiryHost(Protocol):
 
     @property
     def max_deliveries(self) -> int:
-        """Deliveries before a message is dead-lettered; 0 for no limit."""
+        """Number of deliveries before a message is dead-lettered, or 0 for no limit."""
 
     def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
         """Acknowledge messages without delivering them."""
@@ -63,11 +63,11 @@ class Expiry:
         self._dead_letters: DeadLetters | None = None
         self._dead_lettering: dict[int, int] = {}
         self.expired_messages = 0
-        """Counted since the topic was loaded."""
+        """Number of messages that expired since the topic was loaded."""
 
     @property
     def full(self) -> bool:
-        """Whether dispatch must wait for the dead-letter topic."""
+        """Whether dispatch must pause until more expired entries have been dead-lettered."""
         return len(self._dead_lettering) >= MAX_DEAD_LETTERING_ENTRIES
 
     @property
@@ -76,18 +76,17 @@ class Expiry:
         return sum(mask.bit_count() for mask in self._dead_lettering.values())
 
     def dead_lettering_masks(self) -> Iterable[tuple[int, int]]:
-        """The expired messages being dead-lettered, as (first ordinal of the entry, mask)."""
+        """Return (first ordinal, mask) for the expired messages being dead-lettered."""
         return self._dead_lettering.items()
 
     def exhausted_masks(self) -> Iterable[tuple[int, int]]:
-        """Messages that failed too often and must still be dead-lettered, as (first ordinal of the
-        entry, mask)."""
+        """Yield (first ordinal, mask) for the messages that reached `max_deliveries`."""
         times, counts = self._host.max_deliveries, self._host.counts
         for first in counts.delivered_at_least(times) if times else ():
             yield first, counts.mask_delivered(first, times)
 
     def exhausted(self, entry: StoredEntry) -> int:
-        """Like `exhausted_masks`, for one entry."""
+        """Return the mask of the entry's messages that reached `max_deliveries`."""
         times = self._host.max_deliveries
         return self._host.counts.mask_delivered(entry.first_ordinal, times) if times else 0
 
@@ -101,7 +100,10 @@ class Expiry:
         )
 
     def live(self, entry: StoredEntry, mask: int) -> int:
-        """Dispose of the expired messages in an unacknowledged `mask`, and return the others."""
+        """Expire the overdue messages in `mask`, and return the mask of the others.
+
+        The messages in `mask` must be unacknowledged.
+        """
         if not self._host.name:
             return mask
         if self._dead_lettering:
@@ -112,7 +114,7 @@ class Expiry:
         return mask & ~expired
 
     def expired_of(self, entry: StoredEntry, mask: int) -> int:
-        """The messages of `mask` that had expired when the turn began."""
+        """Return the messages in `mask` that had expired when the turn began."""
         age_ms = self._now_ms - entry.append_time_ms
         if self._ttl_ms and age_ms >= self._ttl_ms:
             expired = mask
@@ -129,7 +131,7 @@ class Expiry:
         return expired
 
     def due_ms(self, entry: StoredEntry, mask: int) -> int | None:
-        """The wall-clock time at which the first of these messages expires, if any does."""
+        """Return the wall-clock time when the first of these messages expires, or None."""
         ttls_ms = [ttl_ms for ttl_ms in (self._ttl_ms,) if ttl_ms]
         if entry.expires:
             ttls_ms += [
@@ -171,19 +173,22 @@ class Expiry:
         dead_letters.forward(self._host.name, entry, mask, deliveries, EXPIRED, done)
 
     def forget_below(self, floor: int) -> None:
-        """Stop waiting for the entries below the cursor's floor."""
+        """Stop tracking the dead-lettering of entries below the cursor's floor."""
         for first, mask in list(self._dead_lettering.items()):
             if first + mask.bit_length() <= floor:
                 del self._dead_lettering[first]
 
     def reset(self) -> None:
-        """After a seek, forget which messages were being dead-lettered."""
+        """Forget which messages were being dead-lettered. Call this after a seek."""
         self._dead_lettering.clear()
 
 
 def ttls_ms_of(entry: StoredEntry) -> list[int]:
-    """Each message's own time to live, or 0. An undecodable entry gets all zeros, so that it is
-    delivered and the consumer sees the error."""
+    """Return each message's own time to live, with 0 for none.
+
+    An entry that cannot be decoded gets all zeros, so that it is delivered and the consumer sees
+    the error.
+    """
     try:
         _, batch = parse_prefix(entry.body)
         view = EntryView(batch, verify=False)

@@ -9,12 +9,12 @@ C = TypeVar("C", bound=Hashable)
 
 
 class Failover(Generic[C]):
-    """One member is active, and the others are on standby.
+    """A group of consumers of which one is active and the others are on standby.
 
-    On an unpartitioned topic the active member stays until it leaves, and the oldest member
-    follows. On a partition it is chosen from the members sorted by name, by partition number modulo
-    their count, which spreads the partitions. If that choice changes, the old member gets no more
-    messages, but stays active until `switch()`.
+    On an unpartitioned topic, the active member stays active until it leaves, and then the oldest
+    member takes over. On a partition, the members are sorted by name, and the partition number
+    modulo their count selects the active one. That spreads the partitions over the members. If the
+    selection changes, the old member gets no more messages, but stays active until `switch()`.
     """
 
     def __init__(self, partition: int = -1) -> None:
@@ -30,11 +30,11 @@ class Failover(Generic[C]):
 
     @property
     def served(self) -> C | None:
-        """The member that may get new messages; None during a switch."""
+        """The member that may get new messages, or None during a switch."""
         return self.active if self.successor is None else None
 
     def join(self, consumer: C, name: str) -> None:
-        """Add a member. Those with the same name are ordered by when they joined."""
+        """Add a member. Members with the same name are ordered by when they joined."""
         self._joins += 1
         self._members[consumer] = (name, self._joins)
         self._choose()
@@ -47,7 +47,7 @@ class Failover(Generic[C]):
         self._choose()
 
     def replace(self, consumer: C, successor: C) -> None:
-        """Give a reconnected member the place of its old session."""
+        """Replace a member with its new session after a reconnect, keeping its rank and role."""
         self._members = {
             successor if one is consumer else one: known for one, known in self._members.items()
         }
@@ -57,7 +57,7 @@ class Failover(Generic[C]):
             self.successor = successor
 
     def switch(self) -> None:
-        """Activate the successor; call this when the active member has no messages left."""
+        """Activate the successor. Call this when the active member has no messages left."""
         if self.successor is not None:
             self.active, self.successor = self.successor, None
 

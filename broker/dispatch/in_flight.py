@@ -14,14 +14,14 @@ from broker.log.stored_entry import StoredEntry
 from broker.state.cursor import full_mask
 
 Key = tuple[int, int]
-"""(ledger id, entry id)"""
+"""Identifies a log entry as (ledger id, entry id)."""
 
 LATE_SPARE = 64
-"""The heap of late entries is rebuilt when it exceeds twice the entries in flight by this much."""
+"""Number of stale items tolerated in the out-of-order heap, beyond twice the entries in flight."""
 
 
 class Part:
-    """Messages of one entry (`mask`) that are with one consumer."""
+    """The messages of one entry that are in flight to one consumer."""
 
     __slots__ = ("consumer", "mask", "reason", "redelivered")
 
@@ -32,7 +32,7 @@ class Part:
         self.mask = mask
         self.redelivered = redelivered
         self.reason = reason
-        """Why they failed the last time."""
+        """The reason for the last failure of these messages."""
 
 
 class InFlightEntry:
@@ -50,8 +50,10 @@ class InFlightEntry:
 
 
 class InFlightEntries:
-    """One subscription's entries in flight. Calls `on_capacity` when a parked consumer gains
-    room."""
+    """One subscription's entries in flight.
+
+    `on_capacity` is called when messages of a parked consumer are settled.
+    """
 
     def __init__(self, on_capacity: Callable[[ConsumerSession], None]) -> None:
         self._on_capacity = on_capacity
@@ -74,7 +76,7 @@ class InFlightEntries:
         return self.entries.values()
 
     def masks(self) -> dict[int, int]:
-        """The masks of the messages in flight, by the first ordinal of their entry."""
+        """Return the masks of the messages in flight, by the first ordinal of their entry."""
         found: dict[int, int] = {}
         for sent in self.entries.values():
             for part in sent.parts:
@@ -111,7 +113,7 @@ class InFlightEntries:
             heapify(self._late)
 
     def settle(self, key: Key, mask: int) -> int:
-        """Remove acknowledged messages; returns the mask of those that were in flight."""
+        """Remove acknowledged messages. Return the mask of those that were in flight."""
         sent = self.entries.get(key)
         return 0 if sent is None else self._remove(key, sent, mask)
 
@@ -138,8 +140,10 @@ class InFlightEntries:
         return key not in self.entries
 
     def take(self, key: Key, consumer: ConsumerSession, mask: int) -> list[tuple[int, int, str]]:
-        """Take these messages from a consumer; returns (mask, redelivery count, last failure
-        reason) for those that it had."""
+        """Remove these messages from a consumer.
+
+        Return (mask, redelivery count, last failure reason) for each group of them that it had.
+        """
         sent = self.entries.get(key)
         taken: list[tuple[int, int, str]] = []
         if sent is not None:
@@ -195,13 +199,13 @@ class InFlightEntries:
         if len(kept) != len(sent.parts):
             sent.parts = kept
             for part in kept:
-                part.consumer.held[key] = None  # another part of the same consumer was cut away
+                part.consumer.held[key] = None  # another part of the same consumer was removed
         if not kept:
             del self.entries[key]
         return removed
 
     def _remove_from_only_part(self, key: Key, part: Part, mask: int) -> int:
-        """The fast path of `_remove` for an entry with one part."""
+        """Remove messages from an entry with a single part. This is the fast path of `_remove`."""
         hit = part.mask & mask
         if hit:
             consumer, messages = part.consumer, hit.bit_count()

@@ -1,12 +1,14 @@
 """Keeps the messages of each key in order, and each key at one consumer at a time.
 
-    sticky   a key goes to whoever owns its slot; when that changes, the key's later messages wait
-             until what the former owner has of it is settled (`broker.dispatch.key_phase`)
-    hold     later messages of a key wait while an earlier one has failed and is not settled
+There are two independent rules:
 
-State is kept per key, so two keys of one slot never block each other, and only for keys with
-in-flight, waiting or failed messages. There is no I/O: the caller reports events and asks where
-messages may go.
+- `sticky`: a key goes to the consumer that owns its slot. When the owner changes, later messages of
+  the key wait until the former owner has settled the earlier ones (see `key_phase`).
+- `hold`: later messages of a key wait while an earlier one has failed and is not settled.
+
+State is kept per key, so two keys of one slot never block each other. It is kept only for keys with
+in-flight, waiting or failed messages. This module does no I/O. The caller reports events and asks
+where messages may go.
 """
 
 from __future__ import annotations
@@ -56,22 +58,22 @@ class KeyState(Generic[C, T]):
         """The version of the slot assignment that `phase` reflects."""
         self.in_flight = 0
         self.waiting: list[tuple[int, bool, T]] = []
-        """A heap of (ordinal, never delivered, the caller's token)."""
+        """The key's waiting messages, as a heap of (ordinal, never delivered, caller's token)."""
         self.failed: set[int] = set()
         self.failed_order: list[int] = []
 
     def first_failed(self) -> int | None:
-        """The lowest ordinal that has failed and is not settled."""
+        """Return the lowest ordinal that has failed and is not settled, or None."""
         while self.failed_order and self.failed_order[0] not in self.failed:
             heappop(self.failed_order)
         return self.failed_order[0] if self.failed_order else None
 
 
 class Routed(NamedTuple, Generic[C]):
-    """Where the fresh messages of an entry go, as masks."""
+    """The result of routing an entry's new messages, as masks."""
 
     sent: dict[C, int]
-    """These count as sent to their consumer."""
+    """The messages assigned to each consumer. They already count as in flight."""
     unrestricted: int
     """Messages that any consumer may get."""
     aside: int
@@ -79,7 +81,10 @@ class Routed(NamedTuple, Generic[C]):
 
 
 class KeyOrder(Generic[C, T]):
-    """The keys of one subscription. `C` is a consumer, `T` the caller's token for a message."""
+    """The ordering state of one subscription's keys.
+
+    `C` is the type of a consumer, and `T` that of the token that the caller attaches to a message.
+    """
 
     def __init__(self, *, sticky: bool, hold: bool) -> None:
         self.sticky = sticky
@@ -89,13 +94,13 @@ class KeyOrder(Generic[C, T]):
         self._ready: dict[C | None, list[tuple[bool, int, KeyState[C, T]]]] = {}
         self._backed_up: dict[KeyState[C, T], None] = {}
         self._withdrawn: set[int] = set()
-        """Withdrawn ordinals that are still in their keys' heaps."""
+        """Ordinals that no longer need delivery, but are still in their keys' heaps."""
         self._moved = False
         self.held_keys = 0
         """Number of keys with an unsettled failed message."""
 
     def __len__(self) -> int:
-        """Number of tracked keys."""
+        """Return the number of tracked keys."""
         return len(self._states)
 
     # --- consumers
@@ -107,7 +112,7 @@ class KeyOrder(Generic[C, T]):
             self._moved = True
 
     def leave(self, consumer: C) -> None:
-        """Reassign a consumer's keys; the caller must still return or settle its messages."""
+        """Reassign a consumer's keys. The caller must still take back or settle its messages."""
         if self.sticky:
             self._slots.leave(consumer)
             self._moved = True
@@ -115,9 +120,9 @@ class KeyOrder(Generic[C, T]):
     # --- sending
 
     def route(self, keys: Keys, mask: int, capacity: Callable[[C], int]) -> Routed[C]:
-        """Route the never-delivered messages `mask` of the next entry in the log.
+        """Route the messages in `mask` of the log's next entry, which were never delivered.
 
-        `capacity` says how many messages a consumer may be given now, and is asked once for each.
+        `capacity` returns how many messages a consumer may get now. It is called once per consumer.
         """
         return (
             self._route_sticky(keys, mask, capacity)
@@ -175,15 +180,18 @@ class KeyOrder(Generic[C, T]):
         return Routed(sent, unrestricted, aside)
 
     def set_aside(self, first: int, keys: Keys, mask: int, token: T, *, fresh: bool) -> None:
-        """Queue messages under their keys: new ones, or those whose delay has ended."""
+        """Queue messages under their keys. They are new, or their redelivery delay has ended."""
         for index in set_bits(mask):
             key = keys[index]
             if key is not None:
                 self._wait(self._state(key), first + index, token, fresh=fresh)
 
     def first(self, consumer: C | None) -> KeyState[C, T] | None:
-        """The next key with a waiting message that this consumer may get: redeliveries first, then
-        in log order. Pass None as the consumer if keys are not sticky."""
+        """Return the next key with a waiting message that this consumer may get.
+
+        Redeliveries come first, then new messages in log order. Pass None as the consumer if keys
+        are not sticky.
+        """
         if self._moved:
             self._rebuild_ready()
         ready = self._ready.get(consumer)
@@ -196,13 +204,16 @@ class KeyOrder(Generic[C, T]):
         return None
 
     def owners_waited_for(self) -> list[C | None]:
-        """The consumers for which `first` may return a key."""
+        """Return the consumers that may have messages ready to be sent to them."""
         if self._moved:
             self._rebuild_ready()
         return list(self._ready)
 
     def first_of_all(self) -> KeyState[C, T] | None:
-        """Like `first`, across all owners; used to take keys from idle ones."""
+        """Return the next key with a sendable message, whichever consumer owns it.
+
+        This is used to bypass idle owners.
+        """
         firsts = [
             state
             for consumer in self.owners_waited_for()
@@ -211,8 +222,9 @@ class KeyOrder(Generic[C, T]):
         return min(firsts, key=_rank) if firsts else None
 
     def send(self, state: KeyState[C, T], consumer: C) -> int:
-        """Record that the key's first waiting message goes to this consumer; returns its
-        ordinal."""
+        """Record that the key's first waiting message goes to this consumer, and return its
+        ordinal.
+        """
         ordinal = heappop(state.waiting)[0]
         if self.sticky:
             owner = self._slots.owner(state.slot)
@@ -246,8 +258,12 @@ class KeyOrder(Generic[C, T]):
     def returned(
         self, first: int, keys: Keys, mask: int, token: T, *, failed: bool, now: bool
     ) -> None:
-        """Take back messages in flight, to redeliver them `now` or after a later `set_aside`. If
-        they `failed` and `hold` is on, later messages of their keys wait for them."""
+        """Take back messages that were in flight.
+
+        If `now` is true, they are queued for redelivery at once. Otherwise the caller queues them
+        later with `set_aside`. If they `failed` and `hold` is on, later messages of their keys wait
+        for them.
+        """
         for index in set_bits(mask):
             key = keys[index]
             if key is None:
@@ -258,15 +274,20 @@ class KeyOrder(Generic[C, T]):
             self._put_back(state, first + index, token, failed=failed, now=now)
 
     def kept(self, first: int, keys: Keys, mask: int, token: T, *, failed: bool, now: bool) -> None:
-        """Like `returned`, for messages that were not in flight."""
+        """Register messages for redelivery that were not in flight.
+
+        The arguments are as in `returned`.
+        """
         for index in set_bits(mask):
             key = keys[index]
             if key is not None:
                 self._put_back(self._state(key), first + index, token, failed=failed, now=now)
 
     def withdrawn(self, first: int, keys: Keys, mask: int, *, waits: bool) -> None:
-        """Drop messages that are not in flight and no longer need delivery. `waits` says that they
-        are queued under their keys."""
+        """Drop messages that are not in flight and no longer need delivery.
+
+        `waits` is true if they are queued under their keys.
+        """
         for index in set_bits(mask):
             key = keys[index]
             state = self._states.get(key) if key is not None else None
@@ -288,7 +309,7 @@ class KeyOrder(Generic[C, T]):
     # --- statistics
 
     def backed_up(self) -> Iterator[tuple[KeyState[C, T], bool]]:
-        """Keys with messages that wait, and whether a failed one holds them."""
+        """Yield each key with waiting messages, and whether a failed message blocks them."""
         if self._moved:
             self._rebuild_ready()
         for state in self._backed_up:
@@ -296,7 +317,7 @@ class KeyOrder(Generic[C, T]):
             yield state, failed is not None and failed < state.waiting[0][0]
 
     def owner(self, state: KeyState[C, T]) -> C | None:
-        """Who owns the key's slot."""
+        """Return the consumer that owns the key's slot."""
         return self._slots.owner(state.slot)
 
     # --- internals
@@ -327,9 +348,9 @@ class KeyOrder(Generic[C, T]):
             self._mark_ready(state)
 
     def _decrement_in_flight(self, state: KeyState[C, T]) -> bool:
-        """Count one message less in flight; returns whether it was the key's last."""
+        """Decrement the key's count of messages in flight. Return whether none is left."""
         state.in_flight -= 1
-        assert state.in_flight >= 0, f"more of {state.key!r} came back than went out"
+        assert state.in_flight >= 0, f"negative in-flight count for key {state.key!r}"
         if state.in_flight:
             return False
         state.phase = TRANSITIONS[state.phase, Step.LAST_SETTLED]
@@ -343,7 +364,9 @@ class KeyOrder(Generic[C, T]):
                 self.held_keys -= 1
 
     def _refresh(self, state: KeyState[C, T]) -> None:
-        """After a change, recheck the key's first waiting message, or forget an idle key."""
+        """Check whether the key's first waiting message can be sent now, and forget the key if it
+        is idle.
+        """
         while state.waiting and state.waiting[0][0] in self._withdrawn:
             self._withdrawn.discard(heappop(state.waiting)[0])
         if state.waiting:
@@ -363,7 +386,10 @@ class KeyOrder(Generic[C, T]):
                 heappush(ready, entry)
 
     def _target(self, state: KeyState[C, T]) -> C | _Nowhere | None:
-        """Where the key's first waiting message may go; None: to anybody."""
+        """Return the consumer that may get the key's first waiting message.
+
+        None means any consumer, and NOWHERE means that the message is blocked.
+        """
         failed = state.first_failed() if state.failed else None
         if failed is not None and failed < state.waiting[0][0]:
             return NOWHERE
@@ -383,7 +409,7 @@ class KeyOrder(Generic[C, T]):
         )
 
     def _update_phase(self, state: KeyState[C, T]) -> None:
-        """Bring the phase up to date with who owns the slot."""
+        """Update the key's phase if the owner of its slot has changed."""
         if state.version == self._slots.version:
             return
         state.version = self._slots.version
@@ -402,6 +428,6 @@ class KeyOrder(Generic[C, T]):
 
 
 def _rank(state: KeyState[C, T]) -> tuple[bool, int]:
-    """The sort key of the ready heaps: redeliveries first, then log order."""
+    """Return the sort key of the ready heaps: redeliveries first, then log order."""
     ordinal, fresh, _ = state.waiting[0]
     return fresh, ordinal

@@ -8,19 +8,22 @@ from enum import IntEnum, auto
 
 class Phase(IntEnum):
     IDLE = auto()
-    """No message is in flight; the next goes to the owner of the key's slot."""
+    """No message of the key is in flight. The next one goes to the owner of the key's slot."""
     FLOWING = auto()
-    """The owner has messages in flight, and gets the next ones too."""
+    """The slot's owner has messages of the key in flight, and gets the next ones too."""
     DRAINING = auto()
-    """Another consumer has messages in flight; the next ones wait until those are settled."""
+    """A consumer other than the slot's owner has messages of the key in flight.
+
+    The next ones wait until those are settled.
+    """
 
 
 class Step(IntEnum):
-    """What happens to a key."""
+    """An event that changes a key's phase."""
 
     SENT_TO_OWNER = auto()
     SENT_TO_ANOTHER = auto()
-    """Sent to another consumer, because an idle owner has stalled the subscription."""
+    """A message was sent to another consumer, because an idle owner stalled the subscription."""
     LAST_SETTLED = auto()
     """The last message in flight was acknowledged or taken back."""
     MOVED_AWAY = auto()
@@ -38,4 +41,4 @@ TRANSITIONS: Mapping[tuple[Phase, Step], Phase] = {
     (Phase.DRAINING, Step.LAST_SETTLED): Phase.IDLE,
     (Phase.DRAINING, Step.MOVED_BACK): Phase.FLOWING,
 }
-"""Other transitions are bugs, and raise KeyError."""
+"""The next phase for each phase and event. Any other combination is a bug, and raises KeyError."""

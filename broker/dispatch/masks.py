@@ -8,11 +8,14 @@ from heapq import heapify, heappop, heappush
 from magnetar.entry import indexes_of
 
 SPARSE = 16
-"""If at most one bit in this many is set, `set_bits` extracts the bits one by one."""
+"""A mask is sparse if at most one bit in this many is set.
+
+`set_bits` then finds them one by one.
+"""
 
 
 def set_bits(mask: int) -> Sequence[int]:
-    """The indexes of the set bits, ascending."""
+    """Return the indexes of the set bits, ascending."""
     count, length = mask.bit_count(), mask.bit_length()
     if count == length:
         return range(count)
@@ -27,8 +30,11 @@ def set_bits(mask: int) -> Sequence[int]:
 
 
 def in_order(masks: Iterable[int]) -> list[tuple[int, int]]:
-    """Merge disjoint masks into message order, as (index of the mask, part of it). A mask is split
-    wherever a message of another comes between."""
+    """Merge disjoint masks into message order.
+
+    Return a list of (index of the mask, part of the mask). A mask is split wherever a message of
+    another mask comes between two of its own.
+    """
     heap = [(mask & -mask, place, mask) for place, mask in enumerate(masks) if mask]
     heapify(heap)
     runs = []

@@ -1,4 +1,7 @@
-"""How a subscription distributes messages. The mode changes only while it has no consumers."""
+"""The rules by which a subscription distributes messages.
+
+The mode changes only while the subscription has no consumers.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +15,11 @@ SINGLE_CONSUMER = (SubscriptionKind.EXCLUSIVE, SubscriptionKind.BROADCAST)
 
 @dataclass(frozen=True, slots=True)
 class Mode:
-    """With `hold`, a failed message blocks later ones of its key. `partition` is -1 if the topic is
-    not a partition."""
+    """A subscription's type, and the delivery rules that follow from it.
+
+    With `hold`, a failed message blocks later messages with the same key. `partition` is -1 if the
+    topic is not a partition.
+    """
 
     kind: SubscriptionKind
     hold: bool = False
@@ -46,7 +52,9 @@ class Mode:
 
     @property
     def waits_for_absent(self) -> bool:
-        """Whether a disconnected consumer stays active until it reconnects or is given up."""
+        """Whether a disconnected consumer stays active until it reconnects or its grace period
+        ends.
+        """
         return self.kind is SubscriptionKind.FAILOVER
 
     @property
@@ -56,5 +64,5 @@ class Mode:
 
     @property
     def guarded(self) -> bool:
-        """Whether two owners of the topic must be kept from dispatching at the same time."""
+        """Whether an old and a new owner of the topic must never dispatch at the same time."""
         return self.kind is not SubscriptionKind.SHARED

@@ -1,4 +1,4 @@
-"""A dispatch turn with key ordering: routes message by message, and sends by entry."""
+"""A dispatch turn with key ordering. It routes single messages, and sends them grouped by entry."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ Keys = Sequence[str | None]
 
 
 class Unrouted(NamedTuple):
-    """The rest of an entry that a limit kept from being routed."""
+    """The messages of an entry that could not be routed yet because of a limit."""
 
     entry: StoredEntry
     mask: int
 
 
 class OrderedTurn:
-    """Sends waiting messages first, then those without a key, then new ones. Blocked messages are
-    set aside, up to `look_ahead_messages`, so that other keys can pass.
+    """Sends waiting messages first, then messages without a key, then new messages.
 
-    If nothing is in flight and a key's owner accepts nothing for `idle_owner_s`, other consumers
-    get its messages. `wake_in` wakes the dispatcher after the given seconds.
+    Up to `look_ahead_messages` blocked messages are set aside, so that other keys can pass them. If
+    nothing is in flight and a key's owner accepts nothing for `idle_owner_s`, other consumers get
+    its messages. `wake_in` schedules a turn after the given number of seconds.
     """
 
     def __init__(
@@ -54,11 +54,11 @@ class OrderedTurn:
 
     @property
     def all_routed(self) -> bool:
-        """Whether everything that was read has been routed."""
+        """Whether all messages read from the log have been routed."""
         return self._unrouted is None
 
     def run(self, now_s: float) -> None:
-        """Send until the budget, the consumers' room or the messages run out."""
+        """Send messages until the budget, the consumers' capacity or the backlog runs out."""
         sender = self._sender
         if sender.unsent:
             self._reroute_unsent()
@@ -91,13 +91,15 @@ class OrderedTurn:
                 sender.picker.served(consumer)
 
     def _serve_owner(self, owner: ConsumerSession) -> None:
-        """Send a consumer the waiting messages of its keys, as far as it has room."""
+        """Send a consumer the waiting messages of its keys, up to its capacity."""
         while self._sender.budget > 0 and self._serve_entry(owner, owner):
             pass
 
     def _serve_entry(self, owner: ConsumerSession | None, consumer: ConsumerSession) -> bool:
-        """Send messages of one entry that share a failure history; returns False if there was no
-        progress."""
+        """Send waiting messages of one entry that share a failure history.
+
+        Return whether any progress was made.
+        """
         sender, order = self._sender, self._order
         state = order.first(owner)
         capacity = sender.capacity(consumer) if state is not None else 0
@@ -115,7 +117,7 @@ class OrderedTurn:
             if holder is not entry:
                 break
             part = sender.waiting.part_of(entry, bit)
-            assert part is not None, "what waits in the order of keys waits here as well"
+            assert part is not None, "a message queued in KeyOrder is missing from Waiting"
             if run and (part.redelivered, part.reason, fresh) != history:
                 break
             if fresh and sender.fresh_capacity() <= run.bit_count():
@@ -136,7 +138,10 @@ class OrderedTurn:
         return run > 0 or withdrawn
 
     def _bypass_idle_owners(self, now_s: float) -> None:
-        """If idle owners have stalled the subscription, give their messages to another consumer."""
+        """Send waiting messages to another consumer if the owners of their keys are idle.
+
+        This prevents idle owners from stalling the subscription.
+        """
         sender, order = self._sender, self._order
         if sender.in_flight.messages or order.first_of_all() is None:
             self._stalled_since_s = None
@@ -161,7 +166,7 @@ class OrderedTurn:
                 break
             bit = 1 << (ordinal - entry.first_ordinal)
             part = sender.waiting.part_of(entry, bit)
-            assert part is not None, "what waits in the order of keys waits here as well"
+            assert part is not None, "a message queued in KeyOrder is missing from Waiting"
             if not sender.deliverable(body, bit):
                 self._outcomes.withdraw(entry.key, bit)
                 continue
@@ -172,7 +177,7 @@ class OrderedTurn:
     # --- new messages
 
     def _read(self) -> bool:
-        """Route the log's next messages; returns False if there are none, or there is no room."""
+        """Route the log's next messages. Return False if there are none or there is no capacity."""
         sender = self._sender
         if sender.picker.first(sender.has_capacity) is None:
             return False
@@ -223,8 +228,11 @@ class OrderedTurn:
             self._set_aside(entry, keys, found.aside, NEVER_FAILED)
 
     def _keys_of(self, entry: StoredEntry) -> Keys | None:
-        """Each message's key. None if there are no keys, or if the entry is undecodable: it is then
-        delivered, so that the consumer sees the error."""
+        """Return the key of each message in the entry, or None if it has no keys.
+
+        An entry that cannot be decoded also gives None. It is then delivered, so that the consumer
+        sees the error.
+        """
         try:
             return self._sender.opened.view(entry).keys()
         except InvalidFrame:
@@ -233,8 +241,10 @@ class OrderedTurn:
     def _route_redelivered(
         self, entry: StoredEntry, keys: Keys | None, mask: int, history: History
     ) -> Piece | None:
-        """Route messages that failed under an earlier owner or mode; returns those that any
-        consumer may get."""
+        """Route messages that failed under an earlier owner or mode.
+
+        Return those that any consumer may get.
+        """
         if self._outcomes.defer_if_needed(entry, mask, keys, history):
             return None
         keyed = keyed_of(keys, mask) if keys is not None else 0
@@ -264,7 +274,9 @@ class OrderedTurn:
         sender.cache.put(entry)
 
     def _reroute_unsent(self) -> None:
-        """Route the spare messages again, since their keys may have failed meanwhile."""
+        """Route the unsent messages again, since a message with the same key may have failed
+        meanwhile.
+        """
         if self._order.sticky or not len(self._order):
             return
         sender = self._sender

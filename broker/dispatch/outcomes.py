@@ -29,9 +29,12 @@ Order = KeyOrder[ConsumerSession, WaitingEntry]
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Why messages come back. `counted` raises their redelivery count. With `holds`, later messages
-    of their keys wait, if the subscription's options say so. `suspect` means that one may have
-    crashed its consumer; see `broker.state.suspects`."""
+    """Describes why messages were not acknowledged, and how to redeliver them.
+
+    `counted` raises their redelivery count. With `holds`, later messages of their keys wait for
+    them, if the subscription's options allow that. `suspect` means that one of them may have
+    crashed its consumer (see `broker.state.suspects`).
+    """
 
     counted: bool = True
     delay_s: float = 0.0
@@ -41,15 +44,15 @@ class Failure:
 
 
 LEFT = Failure(holds=False)
-"""The consumer left: this counts as a failure, but does not block the keys."""
+"""The consumer left. Its messages count as failed, but do not block their keys."""
 LOST = Failure(counted=False, holds=False, suspect=True)
-"""Their consumer was lost, and nobody knows whether its application had them."""
+"""The consumer was lost, and it is unknown whether its application had received the messages."""
 UNUSED = Failure(counted=False, holds=False)
-"""The messages were only prefetched."""
+"""The messages were only prefetched, so they do not count as failed."""
 
 
 class OutcomeHost(Protocol):
-    """What `OutcomeHandler` needs of its subscription."""
+    """The interface of a subscription that `OutcomeHandler` uses."""
 
     name: str
     epoch: int
@@ -63,7 +66,10 @@ class OutcomeHost(Protocol):
 
 
 class OutcomeHandler:
-    """Calls `wake` when messages become ready for redelivery."""
+    """Settles, redelivers or dead-letters a subscription's delivered messages.
+
+    `wake` is called when messages become ready for redelivery.
+    """
 
     def __init__(
         self,
@@ -85,13 +91,16 @@ class OutcomeHandler:
         self._timer_due_s = 0.0
         self._exhausted: deque[Key] = deque()
         self._dead_lettering: dict[Key, int] = {}
-        """Messages being dead-lettered; this survives a restart of the dispatcher."""
+        """The masks of the messages being dead-lettered, by entry.
+
+        A restart of the dispatcher keeps them.
+        """
         self._closed = False
 
     # --- redelivery
 
     def take_back(self, consumer: ConsumerSession, key: Key, mask: int, failure: Failure) -> bool:
-        """Take messages back from a consumer; returns False if the entry is not in flight."""
+        """Take messages back from a consumer. Return False if the entry is not in flight."""
         sent = self._in_flight.get(key)
         if sent is None:
             return False
@@ -117,15 +126,21 @@ class OutcomeHandler:
             self.take_back(consumer, key, -1, UNUSED if consumer.lost_access else LEFT)
 
     def take_back_late(self, consumer: ConsumerSession) -> None:
-        """Take back messages after a failover's drain timeout; most may only be prefetched."""
+        """Take back a consumer's messages after the drain timeout of a failover.
+
+        Many of them may only have been prefetched.
+        """
         if consumer.reports_begun:
             self.take_back_lost(consumer)
         else:
             self.take_all_back(consumer)
 
     def take_back_lost(self, consumer: ConsumerSession) -> None:
-        """Take back the messages of a lost or slow consumer. Suspects that its application had
-        begun count as failed; all other messages become suspects."""
+        """Take back the messages of a lost or slow consumer.
+
+        Suspect messages that its application had started to process count as failed. All other
+        messages become suspects.
+        """
         if consumer.lost_access:
             self.take_all_back(consumer)
             return
@@ -137,14 +152,14 @@ class OutcomeHandler:
             self.take_back(consumer, key, -1, LOST)
 
     def take_back_unused(self, consumer: ConsumerSession, in_progress: Mapping[Key, int]) -> None:
-        """Take back the messages that were only prefetched."""
+        """Take back a consumer's messages except `in_progress`, without counting a failure."""
         for key in list(consumer.held):
             self.take_back(consumer, key, ~in_progress.get(key, 0), UNUSED)
 
     def transfer(
         self, source: ConsumerSession, target: ConsumerSession, in_progress: Mapping[Key, int]
     ) -> None:
-        """After a reconnect, transfer the messages `in_progress` and redeliver the rest."""
+        """Move the messages `in_progress` to a consumer's new session, and redeliver the rest."""
         for key in list(source.held):
             self._in_flight.transfer(key, in_progress.get(key, 0), source, target)
             self.take_back(source, key, -1, UNUSED)
@@ -152,7 +167,7 @@ class OutcomeHandler:
     def take_back_untracked(
         self, entry: StoredEntry, mask: int, before: History, failure: Failure
     ) -> None:
-        """Like `take_back`, for delivered messages that are no longer tracked."""
+        """Take back messages that were delivered, but are no longer tracked as in flight."""
         self._requeue(
             (entry.ledger_id, entry.entry_id),
             entry.first_ordinal,
@@ -168,8 +183,10 @@ class OutcomeHandler:
     def defer_if_needed(
         self, entry: StoredEntry, mask: int, keys: Sequence[str | None] | None, history: History
     ) -> bool:
-        """Check messages read from the log that had failed before. If they are still delayed or
-        must be dead-lettered, queue them for that and return True."""
+        """Defer previously failed messages that are still delayed or must be dead-lettered.
+
+        Return True if they were deferred, and False if they can be delivered now.
+        """
         delay_s = history.left_s(self._clock.wall_ms()) if history.due_ms else 0.0
         if not delay_s and not 0 < self._host.max_deliveries <= history.count:
             return False
@@ -314,7 +331,7 @@ class OutcomeHandler:
             if exhausted:
                 body = self._cache.get(key)
                 if body is None:
-                    return  # called again once it could be read
+                    return  # called again when the entry has been read
                 for part in exhausted:
                     part.dead_lettering = True
                     self.dead_letter(body, part.mask, part.redelivered, part.reason)
@@ -344,18 +361,18 @@ class OutcomeHandler:
         )
 
     def forget_dead_lettering(self) -> None:
-        """After a seek, forget which messages were being dead-lettered."""
+        """Forget which messages were being dead-lettered. Call this after a seek."""
         self._dead_lettering.clear()
 
     # --- settling
 
     def span_of(self, key: Key) -> tuple[int, int] | None:
-        """The first ordinal and message count of an entry that is in flight or waiting."""
+        """Return the first ordinal and message count of an in-flight or waiting entry, or None."""
         known = self._in_flight.entries.get(key) or self._waiting.entries.get(key)
         return None if known is None else (known.first_ordinal, known.count)
 
     def tracked_mask(self, key: Key) -> int:
-        """The mask of an entry's messages that are in flight or waiting."""
+        """Return the mask of an entry's messages that are in flight or waiting."""
         known = 0
         for holder in (self._in_flight.entries.get(key), self._waiting.entries.get(key)):
             for part in holder.parts if holder is not None else ():
@@ -382,12 +399,12 @@ class OutcomeHandler:
             self._withdraw(self._waiting.settle_below(floor))
 
     def settle_range(self, first: int, end: int) -> None:
-        """Drop the waiting messages with ordinals first..end-1; those in flight stay."""
+        """Drop the waiting messages with ordinals first..end-1. Messages in flight are kept."""
         if self._waiting.entries:
             self._withdraw(self._waiting.settle_range(first, end))
 
     def settle_acknowledged(self, cursor: Cursor) -> None:
-        """Stop tracking whatever the cursor has; this is a full scan."""
+        """Stop tracking all messages that the cursor has acknowledged. This scans all entries."""
         for key in [*self._in_flight.entries, *self._waiting.entries]:
             if (span := self.span_of(key)) and (mask := cursor.mask(*span)):
                 self.settle(key, mask)
@@ -426,7 +443,7 @@ class OutcomeHandler:
 
 
 def keyed_of(keys: Sequence[str | None], mask: int) -> int:
-    """The messages of `mask` that have a key."""
+    """Return the messages of `mask` that have a key."""
     if None not in keys:
         return mask & full_mask(len(keys))
     for index, key in enumerate(keys):

@@ -1,4 +1,4 @@
-"""Whom to serve next: the only consumer, the next in turn, or the active one."""
+"""Picks the consumer that gets a subscription's next messages."""
 
 from __future__ import annotations
 
@@ -16,26 +16,26 @@ HasCapacity = Callable[[ConsumerSession], bool]
 
 
 class ConsumerPicker(Protocol):
-    """Chooses among the consumers of one subscription."""
+    """A strategy for picking among the consumers of one subscription."""
 
     def join(self, consumer: ConsumerSession) -> None: ...
 
     def leave(self, consumer: ConsumerSession) -> None: ...
 
     def offer(self, consumer: ConsumerSession) -> None:
-        """Reconsider a consumer that may have room for more messages."""
+        """Make a consumer eligible again, because it may have capacity for more messages."""
 
     def first(self, has_capacity: HasCapacity) -> ConsumerSession | None:
-        """The next consumer to serve among those that are `has_capacity`, if any."""
+        """Return the next consumer to serve among those that have capacity, or None."""
 
     def replace(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
         """Replace a consumer with its new session after a reconnect."""
 
     def served(self, consumer: ConsumerSession) -> None:
-        """Record that the consumer had its turn."""
+        """Record that the consumer was sent messages."""
 
     def is_active(self, consumer: ConsumerSession) -> bool:
-        """Whether the consumer is active rather than on standby."""
+        """Return whether the consumer is active rather than on standby."""
 
     @property
     def switching(self) -> bool:
@@ -45,7 +45,7 @@ class ConsumerPicker(Protocol):
 
 
 class SinglePicker:
-    """For subscriptions with at most one consumer."""
+    """The picker for subscriptions with at most one consumer."""
 
     switching = False
 
@@ -80,7 +80,7 @@ class SinglePicker:
 
 
 class RoundRobinPicker:
-    """Round-robin; see `Ring`."""
+    """The picker for shared subscriptions, whose consumers take turns."""
 
     switching = False
 
@@ -121,8 +121,11 @@ class RoundRobinPicker:
 
 
 class FailoverPicker:
-    """Serves the active member of a `Failover` group, and notifies members when that changes. A
-    switch waits up to `drain_s` for unacknowledged messages, then calls `take_back` and `wake`."""
+    """Picks the active consumer of a failover subscription, and notifies consumers of changes.
+
+    Before a switch, the active consumer has `drain_s` seconds to acknowledge its messages. After
+    that, the picker calls `take_back` and `wake`.
+    """
 
     def __init__(
         self,
@@ -198,7 +201,7 @@ class FailoverPicker:
                 self._announced.notify(ConsumerEvent.BECAME_ACTIVE)
 
     def _force_switch(self) -> None:
-        """Force the switch after `drain_s`."""
+        """Take back the active consumer's messages and switch, after the drain timeout."""
         self._timer = None
         if self.switching and self._group.active is not None:
             self._take_back(self._group.active)

@@ -16,7 +16,7 @@ class PlainTurn:
         self._outcomes = outcomes
 
     def run(self) -> None:
-        """Send until the budget, the consumers' room or the messages run out."""
+        """Send messages until the budget, the consumers' capacity or the backlog runs out."""
         sender = self._sender
         while sender.budget > 0:
             pieces = sender.next_queue()
@@ -27,7 +27,7 @@ class PlainTurn:
                 return
 
     def _serve_fresh(self) -> bool:
-        """Send the log's next messages; returns False if there are none, or there is no room."""
+        """Send the log's next messages. Return False if there are none or there is no capacity."""
         sender = self._sender
         consumer = sender.picker.first(sender.has_capacity)
         capacity = sender.fresh_capacity() if consumer is not None else 0
@@ -50,7 +50,7 @@ class PlainTurn:
         return True
 
     def _queue_redelivered(self, entry: StoredEntry, mask: int) -> None:
-        """Queue an entry in which some messages failed under an earlier owner."""
+        """Queue an entry in which some messages failed under an earlier owner of the topic."""
         sender, found = self._sender, []
         for part, history in sender.host.counts.split(entry.first_ordinal, mask) if mask else ():
             if not self._outcomes.defer_if_needed(entry, part, None, history):

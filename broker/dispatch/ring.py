@@ -10,10 +10,11 @@ C = TypeVar("C", bound=Hashable)
 
 
 class Ring(Generic[C]):
-    """The consumers that may have room, in the order of their turns.
+    """The consumers that may have capacity, in round-robin order.
 
-    A consumer without room is dropped when its turn comes, so idle ones cost nothing. It rejoins at
-    the back through `offer`. The others keep their order, so each gets a turn before any gets two.
+    A consumer without capacity is removed when its turn comes, so idle consumers cost nothing. It
+    rejoins at the back through `offer`. The others keep their order, so each gets a turn before any
+    gets two.
     """
 
     __slots__ = ("_turns",)
@@ -33,7 +34,7 @@ class Ring(Generic[C]):
         self._turns.pop(consumer, None)
 
     def first(self, has_capacity: Callable[[C], bool]) -> C | None:
-        """The first consumer that is `has_capacity`; those before it are dropped."""
+        """Return the first consumer that has capacity, and remove those before it from the ring."""
         turns = self._turns
         while turns:
             consumer = next(iter(turns))

@@ -38,7 +38,10 @@ NO_BOUND = 1 << 62
 
 
 class Piece(NamedTuple):
-    """Messages of one entry that any consumer may get. `fresh` ones come straight from the log."""
+    """Messages of one entry that any consumer may get.
+
+    `fresh` is true if they come straight from the log, and false if they waited for redelivery.
+    """
 
     entry: StoredEntry
     mask: int
@@ -58,11 +61,11 @@ class Piece(NamedTuple):
 
 
 EXPIRED_COST_BYTES = 1_000
-"""What skipping an entry's expired messages takes from a turn's budget."""
+"""The amount charged to a turn's budget for skipping an entry's expired messages."""
 
 
 class SenderHost(Protocol):
-    """What a sender needs of its subscription."""
+    """The interface of a subscription that a sender uses."""
 
     cursor: Cursor
     epoch: int
@@ -75,11 +78,14 @@ class SenderHost(Protocol):
 
     @property
     def max_deliveries(self) -> int:
-        """Deliveries before a message is dead-lettered; 0 for no limit."""
+        """Number of deliveries before a message is dead-lettered, or 0 for no limit."""
 
 
 class Sender:
-    """Shared by both kinds of turn. Unless `tracked`, sent messages are not remembered."""
+    """Sends messages to consumers for both kinds of turn.
+
+    If `tracked` is false, sent messages are not recorded as in flight.
+    """
 
     def __init__(
         self,
@@ -115,19 +121,25 @@ class Sender:
         self.budget = 0
         self._served: dict[int, ConsumerSession] = {}
         self.last_capacity = 0
-        """The room of the consumer last passed to `has_capacity`."""
+        """The capacity of the consumer that was last passed to `has_capacity`."""
         self.opened = OpenedEntry()
         self.reading = False
         """Whether the next entry to send is still being read."""
         self._consumer_bound = NO_BOUND
         self._subscription_bound = NO_BOUND
         self._found_at_bound: dict[ConsumerSession, None] = {}
-        """Consumers that were at their limit on their turn; some may have room again."""
+        """Consumers that were skipped for having too many unacknowledged messages.
+
+        Some may have capacity again.
+        """
 
     # --- turns
 
     def begin_turn(self, budget: int) -> None:
-        """Start a turn that may send `budget` bytes, or do equivalent work."""
+        """Start a turn with a budget in bytes.
+
+        Sending, cutting and skipping entries all use it up.
+        """
         policies = self.host.policies
         self._consumer_bound = _bound(policies.max_unacked_messages_per_consumer)
         self._subscription_bound = _bound(policies.max_unacked_messages_per_subscription)
@@ -140,7 +152,7 @@ class Sender:
         served, self._served = self._served, {}
         for consumer in served.values():
             consumer.flush()
-            if consumer.parked:  # the flush may have made room
+            if consumer.parked:  # the flush may have freed capacity
                 self.picker.offer(consumer)
 
     def leave(self, consumer: ConsumerSession, successor: ConsumerSession | None = None) -> None:
@@ -154,12 +166,12 @@ class Sender:
     # --- limits
 
     def has_capacity(self, consumer: ConsumerSession) -> bool:
-        """Whether the consumer has room for a message."""
+        """Return whether the consumer may get at least one message now."""
         self.last_capacity = capacity = self.capacity(consumer)
         return capacity > 0
 
     def capacity(self, consumer: ConsumerSession) -> int:
-        """How many messages the consumer may get now."""
+        """Return how many messages the consumer may get now."""
         if consumer.permits <= 0 or not self.is_writable(consumer):
             return 0
         capacity = self._consumer_bound - consumer.unacknowledged
@@ -171,16 +183,18 @@ class Sender:
         return capacity
 
     def is_writable(self, consumer: ConsumerSession) -> bool:
-        """Whether the consumer's connection accepts more bytes."""
+        """Return whether the consumer's connection accepts more bytes."""
         backlog_bytes = consumer.outgoing_bytes + consumer.backlog_bytes()
         return backlog_bytes < self.limits.consumer_backlog_bytes
 
     def at_consumer_bound(self, consumer: ConsumerSession) -> bool:
-        """Whether the consumer has reached its limit of unacknowledged messages."""
+        """Return whether the consumer has reached its limit of unacknowledged messages."""
         return consumer.unacknowledged >= self._consumer_bound
 
     def consumer_bound_met(self) -> bool:
-        """Whether a consumer that was skipped for its limit is still at that limit."""
+        """Return whether a consumer that was skipped for having too many unacknowledged messages
+        still has too many.
+        """
         found = self._found_at_bound
         while found:
             consumer = next(reversed(found))
@@ -190,7 +204,7 @@ class Sender:
         return False
 
     def bounds_met(self) -> list[Block]:
-        """The subscription-wide limits that block new messages now."""
+        """Return the subscription-wide limits that block new messages now."""
         met = []
         if self.fresh_capacity() <= 0:
             met.append(Block.FLIGHT_BOUND if self._at_flight_bound() else Block.SUBSCRIPTION_BOUND)
@@ -199,7 +213,7 @@ class Sender:
         return met
 
     def fresh_capacity(self) -> int:
-        """How many new messages the subscription's limits allow."""
+        """Return how many never-delivered messages the subscription's limits allow now."""
         if not self.tracked:
             return NO_BOUND
         if self._at_flight_bound():
@@ -208,18 +222,21 @@ class Sender:
         return capacity - self.waiting.delivered if self.waiting.entries else capacity
 
     def _at_flight_bound(self) -> bool:
-        """Whether the limit on tracked entries, in flight or waiting, is reached."""
+        """Return whether the limit on in-flight and waiting entries is reached."""
         entries = len(self.in_flight.entries) + len(self.waiting.entries)
         return entries >= self.limits.in_flight_entries and not self._may_untrack
 
     def at_look_ahead_bound(self) -> bool:
-        """Whether the limit on messages set aside is reached."""
+        """Return whether the limit on messages set aside for busy keys is reached."""
         return self.waiting.messages[Wait.KEY] >= self.limits.look_ahead_messages
 
     @property
     def _may_untrack(self) -> bool:
-        """Whether the oldest entries in flight may be forgotten. That is safe for a single consumer
-        without a limit, since dispatch restarts from the cursor when it leaves."""
+        """Whether the oldest entries in flight may be forgotten to save memory.
+
+        That is safe for a single consumer without a limit on unacknowledged messages, since
+        dispatch restarts from the cursor when that consumer leaves.
+        """
         return (
             self._consumer_bound == NO_BOUND and self.mode.single_consumer and not self.mode.ordered
         )
@@ -227,7 +244,7 @@ class Sender:
     # --- messages
 
     def deliverable(self, entry: StoredEntry, mask: int) -> int:
-        """The messages of `mask` that are neither acknowledged nor expired."""
+        """Return the messages in `mask` that are neither acknowledged nor expired."""
         mask &= ~self.host.cursor.mask(entry.first_ordinal, entry.count)
         if not mask:
             self.budget -= ENTRY_COST_BYTES
@@ -238,9 +255,11 @@ class Sender:
         return live
 
     def next_queue(self) -> deque[Piece] | None:
-        """The queue with the next piece that any consumer may get; None if there is none, or it is
-        being read. In-order modes get the lowest ordinal, as cumulative acknowledgement
-        requires."""
+        """Return the queue that holds the next piece to send.
+
+        Return None if there is no piece, or if its entry is still being read. In-order modes get
+        the piece with the lowest ordinal, as cumulative acknowledgement requires.
+        """
         pieces = self.redeliveries or self.unsent or None
         entry = self.waiting.first_in_turn() if self.waiting.entries else None
         if pieces is not None and self.mode.in_order:
@@ -265,15 +284,17 @@ class Sender:
         return self.redeliveries
 
     def in_message_order(self, pieces: list[Piece]) -> list[Piece]:
-        """For in-order modes, split and sort the pieces of one entry into message order."""
+        """Split and sort the pieces of one entry into message order, if the mode requires it."""
         if not self.mode.in_order or len(pieces) < 2:
             return pieces
         runs = in_order([piece.mask for piece in pieces])
         return [pieces[place]._replace(mask=run) for place, run in runs]
 
     def serve(self, pieces: deque[Piece]) -> bool:
-        """Send as much of the first piece as fits to the next consumer; False if there is no
-        room."""
+        """Send as much of the first piece as the next consumer can take.
+
+        Return False if there is no capacity.
+        """
         consumer = self.picker.first(self.has_capacity)
         if consumer is None:
             return False
@@ -308,7 +329,7 @@ class Sender:
         reason: str,
         keys: Sequence[str | None] | None,
     ) -> None:
-        """Send these messages to this consumer, and account for them."""
+        """Send these messages to the consumer, and update permits, tracking and metrics."""
         messages = mask.bit_count()
         consumer.permits -= messages
         consumer.delivered_messages += messages
@@ -351,7 +372,7 @@ class Sender:
         consumer.offer(delivery)
 
     def _should_cut(self, consumer: ConsumerSession, entry: StoredEntry, mask: int) -> bool:
-        """Whether the consumer is sent only these messages, rather than the whole entry."""
+        """Return whether to send only the messages in `mask` rather than the whole entry."""
         return (
             self.reader.filter is not None
             or consumer.exact

@@ -14,24 +14,28 @@ from zlib import crc32
 
 SLOTS = 1 << 16
 GOLDEN = 0x9E3779B1
-"""2**32 divided by the golden ratio; spreads the similar CRC32 values of similar keys."""
+"""2**32 divided by the golden ratio. Multiplying by it spreads the CRC32 values of similar keys."""
 
 C = TypeVar("C", bound=Hashable)
 
 
 def slot_of(key: str) -> int:
-    """The slot of a key; stable across processes and releases."""
+    """Return the slot of a key. The result is stable across processes and releases."""
     return (crc32(key.encode()) * GOLDEN & 0xFFFFFFFF) >> 16
 
 
 class StickySlots(Generic[C]):
-    """Uses 256 KiB while there are members; a join or leave takes `SLOTS` / members steps."""
+    """The assignment of slots to consumers.
+
+    It uses 256 KiB while it has members. The cost of a join or leave is proportional to `SLOTS`
+    divided by the number of members.
+    """
 
     __slots__ = ("_by_size", "_free", "_members", "_numbers", "_owned", "_owner", "version")
 
     def __init__(self) -> None:
         self.version = 0
-        """Incremented whenever owners change."""
+        """A counter that is incremented whenever slots change owners."""
         self._owner = array("H")
         self._members: list[C | None] = []
         self._free: list[int] = []
@@ -46,14 +50,14 @@ class StickySlots(Generic[C]):
         return consumer in self._numbers
 
     def owner(self, slot: int) -> C | None:
-        """The slot's owner; None if there are no members."""
+        """Return the slot's owner, or None if there are no members."""
         return self._members[self._owner[slot]] if self._numbers else None
 
     def owned_by(self, consumer: C) -> frozenset[int]:
         return frozenset(self._owned[self._numbers[consumer]])
 
     def join(self, consumer: C) -> None:
-        """Give a consumer its share, unless it is already a member."""
+        """Assign a consumer its share of the slots, unless it is already a member."""
         if consumer in self._numbers:
             return
         self.version += 1
@@ -82,7 +86,10 @@ class StickySlots(Generic[C]):
         return taken
 
     def _resize(self, size: int, new_size: int) -> int:
-        """Refile the member that has had `size` slots longest under `new_size`, and return it."""
+        """Move the member that has had `size` slots longest to `new_size` in the index by size.
+
+        Return the member's number.
+        """
         numbers = self._by_size[size]
         number = next(iter(numbers))
         del numbers[number]
@@ -92,7 +99,7 @@ class StickySlots(Generic[C]):
         return number
 
     def leave(self, consumer: C) -> None:
-        """Give a consumer's slots to the others; does nothing if it is not a member."""
+        """Give a consumer's slots to the other members. Do nothing if it is not a member."""
         number = self._numbers.pop(consumer, None)
         if number is None:
             return

@@ -1,4 +1,4 @@
-"""What a subscription is doing, and what it waits for, at one moment."""
+"""A snapshot of a subscription's statistics, and the reasons why delivery is blocked."""
 
 from __future__ import annotations
 
@@ -9,11 +9,15 @@ from broker.api import SubscriptionKind
 
 
 class Block(Enum):
-    """Why messages are not being delivered; the values are shown to operators."""
+    """A reason why messages are not being delivered.
+
+    The values are shown to operators. The member names appear in the admin API and in metric
+    labels.
+    """
 
     NO_CONSUMERS = "no consumer is connected"
     NO_PERMITS = "consumers have not asked for more"
-    CONSUMER_CROWDED = "a consumer's connection does not take more now"
+    CONSUMER_CROWDED = "a consumer's connection is congested"
     CONSUMER_BOUND = "a consumer has reached its limit of unacknowledged messages"
     SUBSCRIPTION_BOUND = "the subscription has reached its limit of unacknowledged messages"
     FLIGHT_BOUND = "the subscription has reached its limit of unacknowledged entries"
@@ -42,7 +46,7 @@ class Block(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Blocked:
-    """A reason, with details for operators."""
+    """A reason why delivery is blocked, with a description for operators."""
 
     reason: Block
     text: str
@@ -50,7 +54,10 @@ class Blocked:
 
 @dataclass(frozen=True, slots=True)
 class ConsumerSnapshot:
-    """`active` is false only for the standby consumers of a failover subscription."""
+    """Statistics of one consumer.
+
+    `active` is false only for the standby consumers of a failover subscription.
+    """
 
     name: str
     consumer_id: int
@@ -62,11 +69,11 @@ class ConsumerSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class SubscriptionStats:
-    """Counts are in messages unless the name says otherwise.
+    """Statistics of one subscription. Counts are in messages unless the name says otherwise.
 
-    `backlog` is the exact number not yet acknowledged. Of these, `unacknowledged` are with
-    consumers, `set_aside` wait for a busy key or consumer, and `waiting` came back from consumers.
-    The last include `delayed` and `dead_lettering`.
+    `backlog` is the exact number of messages not yet acknowledged. Of these, `unacknowledged` are
+    in flight to consumers, `set_aside` wait for a busy key or consumer, and `waiting` were
+    delivered before and are no longer in flight. `waiting` includes `delayed` and `dead_lettering`.
     """
 
     name: str
@@ -84,10 +91,10 @@ class SubscriptionStats:
     tags: str
     hold_failed_keys: bool
     max_deliveries: int
-    """0 for no limit."""
+    """Number of deliveries before a message is dead-lettered, or 0 for no limit."""
     dead_letter_topic: str
     consumers: tuple[ConsumerSnapshot, ...]
     blocked: tuple[Blocked, ...]
     group: str = ""
-    """The broadcast group whose member this is."""
+    """The broadcast group that this subscription belongs to, or empty."""
     member: str = ""

@@ -1,4 +1,4 @@
-"""Holds a dispatcher to the dispatch rates of its subscription and its topic."""
+"""Limits a dispatcher to the dispatch rates of its subscription and its topic."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ def _subscription_limit(policies: TopicPolicies) -> Limit:
 
 
 class DispatchThrottle:
-    """`turn` runs the dispatcher when it has waited long enough."""
+    """Applies the rate limits of a subscription and its topic to one dispatcher.
+
+    `turn` is called to resume dispatch after a wait.
+    """
 
     __slots__ = ("_of_subscription", "_of_topic", "_turn", "queues")
 
@@ -39,32 +42,34 @@ class DispatchThrottle:
         self._of_subscription = RateQueue(_subscription_limit(policies), clock)
         self._turn = turn
         self.queues: list[RateQueue] = []
-        """Those that have a limit."""
+        """The rate queues that have a limit set."""
         self.follow(policies)
 
     def follow(self, policies: TopicPolicies) -> None:
-        """Call it after the topic's queue has followed the same policies."""
+        """Apply new policies. Call this after the topic's rate queue has applied them."""
         self._of_subscription.follow(_subscription_limit(policies))
         self.queues = [one for one in (self._of_subscription, self._of_topic) if one.rate.limit]
 
     @property
     def held_by(self) -> Limit | None:
-        """The limit that the dispatcher waits for."""
+        """The limit that the dispatcher is waiting for, or None."""
         return next((one.rate.limit for one in self.queues if self._turn in one), None)
 
     def admits(self) -> bool:
-        """Whether a turn may begin."""
+        """Return whether the rate limits allow a turn to begin."""
         return all(queue.admits(self._turn) for queue in self.queues)
 
     def affordable(self, entry: StoredEntry, messages: int) -> int:
-        """How many of these messages of the entry may go now. At least one does, so that a message
-        larger than the byte rate is delivered too."""
+        """Return how many of the entry's `messages` the rate limits allow now.
+
+        The result is at least 1, so that a message larger than the byte rate is delivered too.
+        """
         for queue in self.queues:
             messages = max(1, queue.rate.affordable(messages, len(entry.body) / entry.count))
         return messages
 
     def spend(self, messages: int, size_bytes: int) -> bool:
-        """Count a delivery against every limit. False: the turn must end."""
+        """Charge a delivery to every limit. Return False if the turn must end."""
         left = [queue.spend(self._turn, messages, size_bytes) for queue in self.queues]
         return all(left)
 

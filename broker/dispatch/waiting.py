@@ -10,25 +10,28 @@ from broker.dispatch.in_flight import Key
 from broker.state.cursor import full_mask
 
 SPARE = 64
-"""A heap is rebuilt when it exceeds twice its live items by this much."""
+"""Number of stale items tolerated in a heap, beyond twice the number of live ones."""
 
 
 class Wait(IntEnum):
-    """What messages wait for."""
+    """The reason why messages are waiting."""
 
     TURN = 0
-    """Redelivery, as soon as a consumer has room."""
+    """The messages are redelivered as soon as a consumer has capacity."""
     TIME = 1
-    """The end of a redelivery delay."""
+    """The messages wait for their redelivery delay to end."""
     KEY = 2
-    """First delivery: their key or its consumer is busy."""
+    """The messages were never delivered, because their key or its consumer is busy."""
     DEAD_LETTER = 3
-    """The dead-letter topic."""
+    """The messages wait to be moved to the dead-letter topic."""
 
 
 class WaitingPart:
-    """Messages of one entry with the same failure history. They are `ordered` if `KeyOrder` decides
-    when they go, and `dead_lettering` once dead-lettering has begun."""
+    """Waiting messages of one entry that have the same failure history.
+
+    `ordered` is true if `KeyOrder` decides when they are sent. `dead_lettering` is true once
+    dead-lettering has begun.
+    """
 
     __slots__ = ("dead_lettering", "due_s", "mask", "ordered", "reason", "redelivered", "wait")
 
@@ -45,7 +48,7 @@ class WaitingPart:
 
 
 class WaitingEntry:
-    """An entry with waiting messages. See `InFlightEntry` for `keys`."""
+    """An entry with waiting messages. With key ordering, `keys` has each message's key."""
 
     __slots__ = ("count", "first_ordinal", "key", "keys", "parts")
 
@@ -60,12 +63,18 @@ class WaitingEntry:
 
     @property
     def has_turn(self) -> bool:
-        """Whether it has unordered messages that are ready for redelivery."""
+        """Whether the entry has messages that are ready for redelivery and not subject to key
+        order.
+        """
         return any(part.wait is Wait.TURN and not part.ordered for part in self.parts)
 
     @property
     def turn_ordinal(self) -> int:
-        """The ordinal of the first unordered message that is ready. Requires `has_turn`."""
+        """The ordinal of the first message that is ready for redelivery and not subject to key
+        order.
+
+        Requires `has_turn`.
+        """
         lowest = min(
             part.mask & -part.mask
             for part in self.parts
@@ -75,7 +84,10 @@ class WaitingEntry:
 
 
 class Waiting:
-    """One subscription's waiting messages. Counts are exact; the heaps are cleaned lazily."""
+    """One subscription's waiting messages.
+
+    The counts are exact, but the heaps are cleaned lazily.
+    """
 
     def __init__(self) -> None:
         self.entries: dict[Key, WaitingEntry] = {}
@@ -100,14 +112,17 @@ class Waiting:
 
     @property
     def delivered(self) -> int:
-        """Messages that were delivered before and are not acknowledged."""
+        """Number of waiting messages that were delivered before."""
         counts = self.messages
         return counts[Wait.TURN] + counts[Wait.TIME] + counts[Wait.DEAD_LETTER]
 
     def entry(
         self, key: Key, first_ordinal: int, count: int, keys: Sequence[str | None] | None
     ) -> WaitingEntry:
-        """Get or create an entry; the caller must then add messages to it."""
+        """Return the entry with this key, creating it if needed.
+
+        The caller must add messages to it.
+        """
         found = self.entries.get(key)
         if found is None:
             found = self.entries[key] = WaitingEntry(key, first_ordinal, count, keys)
@@ -140,7 +155,7 @@ class Waiting:
             self._join(entry, part)
 
     def _join(self, entry: WaitingEntry, part: WaitingPart) -> None:
-        """Add a part, merging it with one of the same history if possible."""
+        """Add a part, merging it with another that has the same failure history if possible."""
         for one in entry.parts:
             if (
                 one.wait is part.wait
@@ -160,7 +175,10 @@ class Waiting:
     # --- turns
 
     def first_in_turn(self) -> WaitingEntry | None:
-        """The first entry in log order that `has_turn`."""
+        """Return the first entry in log order with messages ready for redelivery, or None.
+
+        Messages subject to key order are not considered.
+        """
         while self._turns:
             entry = self.entries.get(self._turns[0])
             if entry is not None and entry.has_turn:
@@ -169,7 +187,9 @@ class Waiting:
         return None
 
     def take_turn(self, entry: WaitingEntry) -> list[WaitingPart]:
-        """Remove and return the entry's unordered parts that are ready for redelivery."""
+        """Remove and return the entry's parts that are ready for redelivery and not subject to key
+        order.
+        """
         taken: list[WaitingPart] = []
         kept: list[WaitingPart] = []
         for part in entry.parts:
@@ -180,7 +200,7 @@ class Waiting:
         return sorted(taken, key=lambda part: part.mask & -part.mask)
 
     def part_of(self, entry: WaitingEntry, bit: int) -> WaitingPart | None:
-        """The part with this ordered message, if it waits for TURN or PATH."""
+        """Return the part that contains this message, if the message is queued under its key."""
         for part in entry.parts:
             if part.mask & bit and part.ordered and part.wait in (Wait.TURN, Wait.KEY):
                 return part
@@ -197,13 +217,13 @@ class Waiting:
     # --- delays
 
     def next_due_s(self) -> float | None:
-        """When the next delay ends, if there is one."""
+        """Return the time when the next redelivery delay ends, or None."""
         while self._times and not self._times[0][3].mask:
             heappop(self._times)
         return self._times[0][0] if self._times else None
 
     def due(self, now_s: float) -> list[tuple[WaitingEntry, int, bool]]:
-        """Mark messages whose delay has ended as ready; returns them as (entry, mask, ordered)."""
+        """Mark messages whose delay has ended as ready. Return them as (entry, mask, ordered)."""
         found = []
         while (due_s := self.next_due_s()) is not None and due_s <= now_s:
             _, _, entry, part = heappop(self._times)
@@ -223,12 +243,12 @@ class Waiting:
     # --- settling
 
     def settle(self, key: Key, mask: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
-        """Remove acknowledged messages; returns (entry, part, mask) for those that were waiting."""
+        """Remove acknowledged messages. Return (entry, part, mask) for those that were waiting."""
         entry = self.entries.get(key)
         return [] if entry is None else self._remove(entry, mask)
 
     def settle_range(self, first: int, end: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
-        """Like `settle`, for the ordinals first..end-1. Scans all entries."""
+        """Remove and return the messages with ordinals first..end-1. This scans all entries."""
         settled = []
         for entry in list(self.entries.values()):
             low, high = first - entry.first_ordinal, end - entry.first_ordinal
@@ -238,7 +258,7 @@ class Waiting:
         return settled
 
     def settle_below(self, floor: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
-        """Like `settle`, for all ordinals below `floor`."""
+        """Remove and return the messages with ordinals below `floor`."""
         settled = []
         while self._order:
             entry = self.entries.get(self._order[0])

@@ -1,4 +1,4 @@
-"""Subscription types on the wire: opening, failing, and what consumers are told."""
+"""Subscription types on the wire: opening, failing, and the events that consumers get."""
 
 from __future__ import annotations
 

@@ -130,7 +130,7 @@ async def test_a_key_that_moves_is_drained_first() -> None:
         assert new.payloads == []
         assert stats.draining_keys == stats.set_aside == moved > 10
         texts = [one.text for one in stats.blocked if one.reason is Block.DRAINING_KEY]
-        assert texts == [f"{moved} keys wait for what old has of them"]
+        assert texts == [f"{moved} keys wait for unacknowledged messages of old"]
 
         await old.acknowledge(*positions_of(old.deliveries[:1]))
 
