@@ -1,7 +1,8 @@
-"""A pull consumer: it has permits only while a call is waiting, and leases the messages it returns.
+"""One pull consumer, which has permits only while a call is waiting.
 
-When a lease expires, its messages count as failed and are redelivered to any consumer. Messages
-collected for a cancelled call are redelivered without counting as failed.
+The messages that a call returns are leased. When a lease expires, its messages count as failed and
+are redelivered to any consumer. Messages collected for a cancelled call are redelivered without
+counting as failed.
 """
 
 from __future__ import annotations
@@ -29,8 +30,7 @@ FULL_BACKLOG_BYTES = 1 << 62
 LEASE_OVER = "not settled within its lease"
 
 READING_S = 0.05
-"""Even a call without a wait time waits up to this long for a backlog to be read from the
-bookies."""
+"""Minimum wait of a call while there is a backlog, so that it can be read from the bookies."""
 
 
 @dataclass(slots=True)
@@ -42,7 +42,10 @@ class Lease:
 
 
 class PullSession:
-    """`leased` is called for each new lease, with the entry's key and the expiry time."""
+    """The state of one pull consumer.
+
+    `leased` is called for each new lease, with the entry's key and the expiry time.
+    """
 
     def __init__(self, clock: Clock, leased: Callable[[PullSession, Key, float], None]) -> None:
         self._clock = clock
@@ -68,7 +71,7 @@ class PullSession:
         self._consumer = consumer
 
     def deliver(self, deliveries: list[Delivery]) -> None:
-        """Take messages from the dispatcher."""
+        """Collect messages from the dispatcher for the waiting call."""
         if deliveries[-1].epoch != self._epoch:
             # A seek invalidates all earlier deliveries and leases.
             self._epoch = deliveries[-1].epoch
@@ -79,14 +82,14 @@ class PullSession:
         self._wake_caller(None)
 
     def backlog_bytes(self) -> int:
-        """`FULL_BACKLOG_BYTES` once the answer is full, otherwise 0."""
+        """Return `FULL_BACKLOG_BYTES` if the response is full, and otherwise 0."""
         outgoing_bytes = 0 if self._consumer is None else self._consumer.outgoing_bytes
         return (
             FULL_BACKLOG_BYTES if self._collected_bytes + outgoing_bytes >= self._max_bytes else 0
         )
 
     def ended(self, error: MagnetarError) -> None:
-        """The topic closed on this broker, or the subscription was deleted."""
+        """End the session, because the topic closed or the subscription was deleted."""
         self._ended = error
         self._leases.clear()
         self._wake_caller(error)
@@ -109,27 +112,27 @@ class PullSession:
 
     @property
     def leased_entries(self) -> int:
-        """Entries with leased messages."""
+        """Number of entries with leased messages."""
         return len(self._leases)
 
     def holds(self, key: Key, ends_s: float) -> bool:
-        """Whether this entry still has a lease that ends at `ends_s`."""
+        """Return whether this entry still has a lease that ends at `ends_s`."""
         return any(lease.ends_s == ends_s for lease in self._leases.get(key, ()))
 
     def close(self) -> None:
-        """The client is done: leased messages are redelivered without counting as failed."""
+        """Close the session, and redeliver its leased messages without counting a failure."""
         if self._ended is not None:
             return
         consumer = self._attached()
         for key, leases in self._leases.items():
             consumer.give_back([position_of(key, lease.mask) for lease in leases])
-        self.ended(AlreadyClosed("the puller's session ended; pull again to begin another"))
+        self.ended(AlreadyClosed("the pull session is closed; pull again to start a new one"))
         consumer.close()
 
     def _attached(self) -> ConsumerSession:
         if self._ended is not None:
             raise self._ended
-        assert self._consumer is not None, "used before it was attached"
+        assert self._consumer is not None, "the session has no consumer yet"
         return self._consumer
 
     # --- called for the client
@@ -186,8 +189,10 @@ class PullSession:
         return taken
 
     def undelivered(self, deliveries: Sequence[Delivery]) -> None:
-        """The answer did not reach the client: its messages are redelivered without counting as
-        failed."""
+        """Redeliver the messages of a response that did not reach the client.
+
+        They do not count as failed.
+        """
         if self._ended is None:
             positions = [delivered_position(one) for one in deliveries]
             self.settled(positions)
@@ -196,7 +201,6 @@ class PullSession:
     # --- leases
 
     def _lease(self, key: Key, mask: int, lease_s: float) -> None:
-        """Lease these messages."""
         ends_s = self._clock.monotonic_s() + lease_s
         self._leases.setdefault(key, []).append(Lease(mask, ends_s))
         self._leased(self, key, ends_s)
@@ -241,7 +245,10 @@ class PullSession:
         )
 
     def extend(self, positions: Sequence[MessagePosition], lease_s: float) -> None:
-        """Renew these leases. If one has ended, raises InvalidArgument and renews none."""
+        """Renew the leases of these messages.
+
+        If one has expired, raises InvalidArgument and renews none.
+        """
         self.last_used_s = self._clock.monotonic_s()
         for position in positions:
             held = 0
@@ -250,15 +257,15 @@ class PullSession:
             wanted = bits_of(position)
             if not held or (wanted != -1 and wanted & ~held):
                 raise InvalidArgument(
-                    f"{position.ledger_id}:{position.entry_id}: the lease is over; the message is"
-                    " delivered again"
+                    f"the lease of message {position.ledger_id}:{position.entry_id} has expired;"
+                    " the message will be redelivered"
                 )
         for position in positions:
             key = (position.ledger_id, position.entry_id)
             self._lease(key, self._end_leases(key, bits_of(position)), lease_s)
 
     def _end_leases(self, key: Key, mask: int) -> int:
-        """End the leases of these messages; returns the mask of those that had one."""
+        """End the leases of these messages. Return the mask of those that had a lease."""
         ended, kept = 0, []
         for lease in self._leases.get(key, ()):
             ended |= lease.mask & mask
@@ -272,7 +279,7 @@ class PullSession:
         return ended
 
     def expire(self, key: Key, now_s: float) -> None:
-        """Redeliver messages whose lease ended."""
+        """Redeliver the entry's messages whose lease has expired."""
         over = [lease for lease in self._leases.get(key, ()) if lease.ends_s <= now_s]
         if over and self._ended is None:
             self.last_used_s = now_s
@@ -282,12 +289,12 @@ class PullSession:
 
 
 def position_of(key: Key, mask: int) -> MessagePosition:
-    """Messages `mask` of an entry."""
+    """Return the position that selects the messages in `mask` of this entry."""
     return MessagePosition(*key, batch_mask=mask)
 
 
 def bits_of(position: MessagePosition) -> int:
-    """The position's message mask; -1 for the whole entry."""
+    """Return the position's message mask, or -1 if it selects the whole entry."""
     if position.batch_mask:
         return position.batch_mask
     return -1 if position.batch_index < 0 else 1 << position.batch_index

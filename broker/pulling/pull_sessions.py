@@ -1,7 +1,7 @@
-"""The pull consumers of one topic: one session per subscription and consumer name.
+"""The pull consumers of one topic, with one session per subscription and consumer name.
 
 A session begins with its first call, and ends after some idle time without leases. Its messages can
-still be acknowledged afterwards, also at the next owner.
+still be acknowledged afterwards, even if the topic has moved to another broker.
 """
 
 from __future__ import annotations
@@ -31,20 +31,20 @@ MIN_DEADLINES = 1_000
 
 @dataclass(frozen=True, slots=True)
 class PullResult:
-    """The result of a pull. With `end_of_topic`, no more messages will ever come."""
+    """The result of a pull. If `end_of_topic` is true, no more messages will ever arrive."""
 
     session: PullSession | None
     deliveries: list[Delivery]
     end_of_topic: bool
 
     def undelivered(self) -> None:
-        """Give the messages back, because the answer did not reach the client."""
+        """Redeliver the messages, because the response did not reach the client."""
         if self.session is not None:
             self.session.undelivered(self.deliveries)
 
 
 class PullHost(Protocol):
-    """What pullers need of their topic."""
+    """The interface of a topic that its pull sessions use."""
 
     @property
     def name(self) -> str: ...
@@ -54,7 +54,7 @@ class PullHost(Protocol):
         """Whether the topic is terminated."""
 
     def refuse_if_closing(self) -> None:
-        """Raises NotOwner."""
+        """Raise NotOwner if the topic is closing."""
 
     async def open_consumer(
         self,
@@ -90,13 +90,14 @@ class PullSessions:
 
     @property
     def leased_entries(self) -> int:
-        """Entries with leased messages, in all sessions."""
+        """Number of entries with leased messages, in all sessions."""
         return sum(session.leased_entries for _, session in self._sessions.values())
 
     async def receive(self, opening: OpenConsumer, request: PullRequest) -> PullResult:
-        """Pull messages, waiting up to the requested time for the first.
+        """Pull messages, waiting up to the requested time for the first one.
 
-        Raises InvalidArgument, ConsumerBusy at a limit, and the errors of opening a consumer.
+        Raises InvalidArgument for an invalid request, ConsumerBusy if a limit is reached, and any
+        error of opening a consumer.
         """
         self._host.refuse_if_closing()
         self._check(opening, request)
@@ -125,15 +126,18 @@ class PullSessions:
         return PullResult(session, deliveries, not deliveries and self._at_end(opening))
 
     def _at_end(self, opening: OpenConsumer) -> bool:
-        """Whether the topic is terminated and all its messages are acknowledged."""
+        """Return whether the topic is terminated and all its messages are acknowledged."""
         subscription = self._host.subscription_named(opening.subscription, opening.consumer_name)
         return self._host.terminated and (
             subscription is not None and not subscription.backlog_messages
         )
 
     async def settle(self, settlement: Settlement) -> None:
-        """Acknowledge, fail or extend; returns once the acknowledgements are durable. These need no
-        session. Raises SubscriptionNotFound, InvalidArgument or a write error."""
+        """Acknowledge or fail messages, or extend their leases.
+
+        Returns once the acknowledgements are durable. Acknowledging works without a session. Raises
+        SubscriptionNotFound, InvalidArgument or a write error.
+        """
         self._host.refuse_if_closing()
         subscription = self._host.subscription_named(
             settlement.subscription, settlement.consumer_name
@@ -144,14 +148,14 @@ class PullSessions:
             )
         if settlement.lease_s > self.limits.longest_lease_s:
             raise InvalidArgument(
-                f"a lease can last at most {self.limits.longest_lease_s:g} s (setting"
+                f"the lease is too long: the limit is {self.limits.longest_lease_s:g} s (setting"
                 " pull.longest_lease_s)"
             )
         found = self._sessions.get((settlement.subscription, settlement.consumer_name))
         session = None if found is None or found[1].closed else found[1]
         if settlement.extend:
             if session is None:
-                raise InvalidArgument("the leases are over; the messages are delivered again")
+                raise InvalidArgument("the leases have expired; the messages will be redelivered")
             session.extend(settlement.extend, settlement.lease_s or self.limits.lease_s)
         if session is not None:
             for failed in settlement.negative:
@@ -182,14 +186,16 @@ class PullSessions:
 
     def _check(self, opening: OpenConsumer, request: PullRequest) -> None:
         if not opening.subscription:
-            raise InvalidArgument("a pull needs a subscription; to read without one use a reader")
+            raise InvalidArgument(
+                "a pull requires a subscription name; use a reader to read without one"
+            )
         if not opening.consumer_name or len(opening.consumer_name.encode()) > MAX_NAME_BYTES:
             raise InvalidArgument(f"the consumer name must have 1 to {MAX_NAME_BYTES:,} bytes")
         if request.max_messages < 1 and not request.subscribe_only:
             raise InvalidArgument("a pull must ask for at least one message")
         if request.lease_s > self.limits.longest_lease_s:
             raise InvalidArgument(
-                f"a lease can last at most {self.limits.longest_lease_s:g} s (setting"
+                f"the lease is too long: the limit is {self.limits.longest_lease_s:g} s (setting"
                 " pull.longest_lease_s)"
             )
 
@@ -199,8 +205,9 @@ class PullSessions:
         if found is not None and not found[1].closed:
             if (found[0].kind, found[0].filter) != (opening.kind, opening.filter):
                 raise ConsumerBusy(
-                    f"{opening.consumer_name!r} pulls from {opening.subscription!r} with another"
-                    " type or filter; let its leases end, or take another name"
+                    f"consumer {opening.consumer_name!r} already pulls from"
+                    f" {opening.subscription!r} with another type or filter; wait until its"
+                    " session ends, or use another consumer name"
                 )
             return found[1]
         task = self._opening.get(name)

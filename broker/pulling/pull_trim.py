@@ -11,7 +11,7 @@ from magnetar.errors import InvalidFrame, NotSupported
 
 
 def delivered_mask(delivery: Delivery) -> int:
-    """The mask of the delivered messages within their entry."""
+    """Return the mask of the delivered messages within their entry."""
     if delivery.picked:
         return int.from_bytes(delivery.picked, "little")
     count = parse_header(parse_prefix(delivery.entry)[1]).count
@@ -19,7 +19,7 @@ def delivered_mask(delivery: Delivery) -> int:
 
 
 def delivered_position(delivery: Delivery) -> MessagePosition:
-    """`delivered_mask` as a message position."""
+    """Return the position that selects the delivered messages of an entry."""
     return MessagePosition(
         delivery.ledger_id, delivery.entry_id, batch_mask=delivered_mask(delivery)
     )
@@ -28,7 +28,10 @@ def delivered_position(delivery: Delivery) -> MessagePosition:
 def trim_to_bytes(
     deliveries: Sequence[Delivery], max_bytes: int
 ) -> tuple[list[Delivery], list[MessagePosition]]:
-    """Split into the deliveries that fit (at least one message) and the messages to give back."""
+    """Split deliveries into those that fit in `max_bytes` and the positions of the rest.
+
+    At least one message is always kept.
+    """
     left = max_bytes
     for number, delivery in enumerate(deliveries):
         if len(delivery.entry) > left:
@@ -42,8 +45,11 @@ def trim_to_bytes(
 def isolate_last_attempt(
     deliveries: Sequence[Delivery], max_deliveries: int
 ) -> tuple[list[Delivery], list[MessagePosition]]:
-    """Split into deliveries to send and messages to give back, so that a failed message on its last
-    attempt goes alone. If it crashes the worker, no other message is dead-lettered with it."""
+    """Trim deliveries so that a failed message on its last attempt is sent alone.
+
+    If it then crashes the worker, no other message is dead-lettered with it. Return the deliveries
+    to send and the positions of the rest.
+    """
     for number, delivery in enumerate(deliveries):
         if delivery.redelivery_count > 0 and 0 < max_deliveries <= delivery.redelivery_count + 1:
             later = [*map(delivered_position, deliveries[number + 1 :])]

@@ -1,4 +1,4 @@
-"""Pullers that end with messages in hand."""
+"""Pull consumers that end with leased messages."""
 
 from __future__ import annotations
 

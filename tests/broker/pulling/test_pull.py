@@ -154,10 +154,10 @@ async def test_a_lease_is_extended_for_as_long_as_it_lasts() -> None:
         await puller.time_passes(8)
         assert await puller.pull(2) == numbered(1)
 
-        with pytest.raises(InvalidArgument, match="the lease is over"):
+        with pytest.raises(InvalidArgument, match=r"the lease of message .* has expired"):
             await puller.settle(extend=[replace(second, entry_id=99)], lease_s=10.0)
         await puller.time_passes(3)
-        with pytest.raises(InvalidArgument, match="the lease is over"):
+        with pytest.raises(InvalidArgument, match=r"the lease of message .* has expired"):
             await puller.settle(extend=[first], lease_s=10.0)
 
 
@@ -475,7 +475,7 @@ async def test_bounds_and_bad_requests_are_told() -> None:
             await puller.settle(individual=[MessagePosition(1, 0)])
         with pytest.raises(InvalidArgument, match="at least one message"):
             await puller.pull(0)
-        with pytest.raises(InvalidArgument, match="a lease can last"):
+        with pytest.raises(InvalidArgument, match="the lease is too long"):
             await puller.pull(1, lease_s=1e6)
         with pytest.raises(InvalidArgument, match="consumer name"):
             await Puller(node, "").pull(1)

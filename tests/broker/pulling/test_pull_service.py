@@ -97,7 +97,7 @@ async def test_leases_end_and_are_extended() -> None:
         topic.pulls.expire()
 
         assert contents(await puller.pull(2)) == [b"b"]
-        with pytest.raises(InvalidArgument, match="the lease is over"):
+        with pytest.raises(InvalidArgument, match=r"the lease of message .* has expired"):
             await puller.extend_lease([second, MessageId(-1, 9_999, 0, 0)])
 
 
