@@ -1,7 +1,15 @@
 """Message filters: tags and property expressions, evaluated by the broker.
 
-Parsing is bounded, and errors point at the mistake. Evaluation never raises, and its cost is
-bounded by the size of the expression. Start reading at `message_filter`, then `expression`.
+The size of a filter is limited, and syntax errors show their position. Evaluation never raises, and
+its cost is bounded by the size of the expression.
+
+- `message_filter`: a consumer's complete filter.
+- `tags`: parses a list of tags.
+- `expression`: the syntax tree of an expression.
+- `lexer`: splits an expression into tokens.
+- `parser`: builds the syntax tree and checks types.
+- `evaluation`: compiles the tree to a function.
+- `like`: matches LIKE patterns.
 """
 
 from broker.selector.lexer import FilterSyntaxError

@@ -1,13 +1,14 @@
 """Compiles an expression to a function of a message, with SQL's three-valued logic.
 
-An open value (a property or a string field) is converted according to the other operand:
+An *open* value (a property or a string field) is converted according to the other operand:
 
-- beside a number and in arithmetic: as a decimal number, else unknown
-- beside TRUE or FALSE, and where a condition stands: as `true` or `false` in any case, else unknown
-- beside a string, IN strings and LIKE: as text, ordered by code point
-- beside another open value: both as numbers if both are, else both as text
+- Compared with a number, or in arithmetic, it is parsed as a decimal number.
+- Compared with TRUE or FALSE, or used as a condition, it is parsed as `true` or `false`, ignoring
+  case.
+- Compared with a string, or used with IN strings or LIKE, it is text, ordered by code point.
+- Compared with another open value, both are numbers if both can be parsed, and otherwise text.
 
-Missing values, results that depend on them, and division by zero are unknown.
+The result is unknown if a value is missing or cannot be parsed, and after a division by zero.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ Truth = bool | None
 
 
 class Fields(Protocol):
-    """Access to a message's properties and fields; None if one is missing."""
+    """Access to a message's properties and fields. Both methods return None for a missing value."""
 
     def property(self, name: str) -> str | None: ...
 
@@ -77,7 +78,7 @@ _CALCULATE: dict[Arithmetic, Callable[[Any, Any], Number]] = {
 
 
 def number_of(text: str) -> Number | None:
-    """Parse a number literal with an optional sign; None if the text is not one."""
+    """Parse a number with an optional sign. Return None if the text is not a valid number."""
     if len(text) > MAX_NUMBER_CHARACTERS or not _NUMBER.fullmatch(text):
         return None
     if text.lstrip("+-").isdigit():
@@ -87,12 +88,12 @@ def number_of(text: str) -> Number | None:
 
 
 def truth_of(text: str) -> Truth:
-    """Parse `true` or `false` in any case; None for other text."""
+    """Parse `true` or `false`, ignoring case. Return None for any other text."""
     return _TRUTHS.get(text.lower()) if len(text) <= len("false") else None
 
 
 def condition_of(expression: Expression) -> Condition:
-    """The condition as a function that never raises."""
+    """Compile a condition to a function that never raises."""
     match expression:
         case And(operands=operands):
             return _all([condition_of(one) for one in operands])
@@ -228,7 +229,7 @@ def _like(expression: Like) -> Condition:
 
 
 def _converted(expression: Expression, kind: ValueKind) -> Evaluate:
-    """Compile a value, converting an open one to `kind`."""
+    """Compile an expression, and convert its result to `kind` if its type is OPEN."""
     value = _value(expression)
     if kind_of(expression) is not ValueKind.OPEN or kind is ValueKind.TEXT:
         return value

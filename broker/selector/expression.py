@@ -11,8 +11,11 @@ from enum import Enum
 
 
 class ValueKind(Enum):
-    """The static type of a value. OPEN is a string that is converted to a number or a boolean where
-    one is needed; all properties are OPEN."""
+    """The static type of a value.
+
+    OPEN is a string that is converted to a number or a boolean where needed. All properties are
+    OPEN.
+    """
 
     TEXT = "a string"
     NUMBER = "a number"
@@ -59,7 +62,7 @@ class Literal:
 
 @dataclass(frozen=True, slots=True)
 class TruthLiteral:
-    """Separate from `Literal`, since 1 equals True in Python."""
+    """TRUE or FALSE. It is separate from `Literal`, since 1 equals True in Python."""
 
     value: bool
 
@@ -154,7 +157,7 @@ Expression = (
 
 
 def kind_of(expression: Expression) -> ValueKind:
-    """The static type of an expression."""
+    """Return the static type of an expression."""
     match expression:
         case Literal(value=value):
             return ValueKind.TEXT if isinstance(value, str) else ValueKind.NUMBER
@@ -168,7 +171,7 @@ def kind_of(expression: Expression) -> ValueKind:
 
 
 def parts_of(expression: Expression) -> tuple[Expression, ...]:
-    """The direct children of a node."""
+    """Return the direct children of a node."""
     match expression:
         case Negative(operand=operand) | Not(operand=operand) | IsNull(operand=operand):
             return (operand,)
@@ -191,17 +194,20 @@ def _levels(expression: Expression) -> Iterator[list[Expression]]:
 
 
 def height_of(expression: Expression) -> int:
-    """The height of the tree."""
+    """Return the height of the tree."""
     return sum(1 for _ in _levels(expression))
 
 
 def size_of(expression: Expression) -> int:
-    """The number of nodes, not counting the options of IN."""
+    """Return the number of nodes, not counting the options of IN."""
     return sum(map(len, _levels(expression)))
 
 
 def wildcards_of(expression: Expression) -> int:
-    """The total length of the LIKE patterns with `_`; matching costs up to this per character."""
+    """Return the total length of the LIKE patterns that contain `_`.
+
+    This bounds the cost of matching, per character of the text.
+    """
     return sum(
         len(one.pattern)
         for level in _levels(expression)

@@ -1,4 +1,4 @@
-"""Splits a filter into tokens; errors point at the mistake."""
+"""Splits a filter expression into tokens."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from magnetar.errors import InvalidArgument
 MAX_FILTER_CHARACTERS = 4_096
 MAX_NUMBER_CHARACTERS = 40
 SHOWN_CHARACTERS = 60
-"""Context shown on each side of a mistake."""
+"""Number of characters shown on each side of a syntax error."""
 
 
 class FilterSyntaxError(InvalidArgument):
@@ -49,9 +49,11 @@ KEYWORDS = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """`text` is the keyword in capitals, the name or string without its quotes, or as written.
+    """One token of a filter expression.
 
-    `quoted`: a name in double quotes, which is a property whatever it is called.
+    `text` has keywords in upper case, and names and strings without their quotes. `quoted` is true
+    for a name in double quotes, which always refers to a property, even if a message field has the
+    same name.
     """
 
     kind: Kind
@@ -72,20 +74,20 @@ _PATTERN = re.compile(
     r"|(?P<sign><>|<=|>=|[=<>+\-*/(),])"
 )
 _ADVICE = {
-    "!": "unequal is written <>",
-    "'": "the string has no end; close it with '",
-    '"': 'the name has no end; close it with "',
-    "&": "write AND",
-    "|": "write OR",
-    ";": "a filter is one condition, without ;",
+    "!": "unexpected '!'; write <> for not equal",
+    "'": "unterminated string; close it with '",
+    '"': 'unterminated name; close it with "',
+    "&": "unexpected '&'; write AND",
+    "|": "unexpected '|'; write OR",
+    ";": "unexpected ';': a filter must be a single condition",
 }
 
 
 def tokens_of(text: str) -> list[Token]:
-    """All tokens, followed by END. Raises FilterSyntaxError."""
+    """Return the tokens of `text`, followed by END. Raises FilterSyntaxError."""
     if len(text) > MAX_FILTER_CHARACTERS:
         raise FilterSyntaxError(
-            f"{len(text)} characters; a filter has at most {MAX_FILTER_CHARACTERS}",
+            f"the filter is too long: {len(text)} characters, at most {MAX_FILTER_CHARACTERS}",
             text,
             MAX_FILTER_CHARACTERS,
         )
@@ -94,7 +96,7 @@ def tokens_of(text: str) -> list[Token]:
     while at < len(text):
         match = _PATTERN.match(text, at)
         if match is None:
-            advice = _ADVICE.get(text[at], f"{text[at]!r} has no meaning here")
+            advice = _ADVICE.get(text[at], f"unexpected character {text[at]!r}")
             raise FilterSyntaxError(advice, text, at)
         token = _token(match, text, at)
         if token is not None:
@@ -112,10 +114,10 @@ def _token(match: re.Match[str], text: str, at: int) -> Token | None:
         case "number":
             if len(word) > MAX_NUMBER_CHARACTERS:
                 raise FilterSyntaxError(
-                    f"a number has at most {MAX_NUMBER_CHARACTERS} characters", text, at
+                    f"the number is longer than {MAX_NUMBER_CHARACTERS} characters", text, at
                 )
             if match.end() < len(text) and (text[match.end()].isalnum()):
-                raise FilterSyntaxError("a number ends within a word", text, match.end())
+                raise FilterSyntaxError("unexpected letter after a number", text, match.end())
             return Token(Kind.NUMBER, word, at)
         case "name":
             upper = word.upper()
@@ -127,8 +129,8 @@ def _token(match: re.Match[str], text: str, at: int) -> Token | None:
         case "quoted":
             name = word[1:-1].replace('""', '"')
             if not name:
-                raise FilterSyntaxError("an empty name", text, at)
+                raise FilterSyntaxError("a quoted name must not be empty", text, at)
             return Token(Kind.NAME, name, at, quoted=True)
     if word == "=" and text[at : at + 2] == "==":
-        raise FilterSyntaxError("equal is written =", text, at)
+        raise FilterSyntaxError("unexpected '=='; write = for equal", text, at)
     return Token(Kind.SIGN, word, at)

@@ -1,4 +1,7 @@
-"""LIKE without backtracking: the pieces between % are found from left to right, once each."""
+"""Matches LIKE patterns without backtracking.
+
+The pieces between the % signs are searched from left to right, once each.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +9,12 @@ import re
 from dataclasses import dataclass
 
 MAX_WILDCARD_TEXT = 8_192
-"""Longest text that is matched against a pattern with _; for longer ones the result is unknown."""
+"""Maximum length of a text matched against a pattern with `_`. Longer texts give unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Piece:
-    """Text without %, of a fixed length; `pattern` when it has _ in it."""
+    """A fixed-length part of a LIKE pattern, without %. `pattern` is set if it contains `_`."""
 
     text: str
     length: int
@@ -25,7 +28,7 @@ class _Piece:
         return self.pattern.match(text, start) is not None
 
     def find(self, text: str, start: int, end: int) -> int:
-        """The end of the first match, or -1."""
+        """Return the end of the first match in text[start:end], or -1."""
         if self.pattern is None:
             at = text.find(self.text, start, end)
             return -1 if at < 0 else at + self.length
@@ -34,7 +37,7 @@ class _Piece:
 
 
 class LikePattern:
-    """% matches any text and _ any one character, unless they follow the escape character."""
+    """A compiled LIKE pattern. Unless escaped, % matches any text and `_` any one character."""
 
     __slots__ = ("_pieces", "_wildcards")
 
@@ -43,7 +46,9 @@ class LikePattern:
         self._wildcards = any(piece.pattern is not None for piece in self._pieces)
 
     def matches(self, text: str) -> bool | None:
-        """None (unknown) if the text is too long for a pattern with _."""
+        """Return whether the text matches, or None (unknown) if it is too long for a pattern with
+        `_`.
+        """
         if self._wildcards and len(text) > MAX_WILDCARD_TEXT:
             return None
         first, last = self._pieces[0], self._pieces[-1]
@@ -61,7 +66,7 @@ class LikePattern:
 
 
 def _split(pattern: str, escape: str) -> list[list[str | None]]:
-    """Split at % into lists of characters, with None for _."""
+    """Split a pattern at each % into lists of characters, in which None stands for `_`."""
     pieces: list[list[str | None]] = [[]]
     at = 0
     while at < len(pattern):

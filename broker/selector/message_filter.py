@@ -13,10 +13,10 @@ from magnetar.entry import EntryView
 
 @dataclass(frozen=True, slots=True)
 class MessageFilter:
-    """Filters compare equal regardless of formatting.
+    """A parsed filter. Two filters that differ only in formatting compare equal.
 
-    A message matches if its tag is in `tags` (None allows any tag or none) and the expression is
-    true. Unknown counts as false.
+    A message matches if its tag is in `tags` and the expression is true. If `tags` is None, the tag
+    is not checked. An unknown result counts as false.
     """
 
     tags: frozenset[str] | None
@@ -25,9 +25,9 @@ class MessageFilter:
     expression_text: str = field(compare=False)
     condition: Condition | None = field(compare=False, repr=False)
     steps: int = field(compare=False)
-    """The maximum cost per message, not counting the length of its strings."""
+    """The maximum number of evaluation steps per message, ignoring the length of its strings."""
     wildcards: int = field(compare=False)
-    """See `wildcards_of`."""
+    """The total length of the LIKE patterns that contain `_`."""
 
     def __str__(self) -> str:
         parts = []
@@ -38,14 +38,17 @@ class MessageFilter:
         return " and ".join(parts)
 
     def wants(self, view: EntryView, index: int) -> bool:
-        """Whether message `index` matches. Raises InvalidFrame if it cannot be decoded."""
+        """Return whether message `index` matches. Raises InvalidFrame if it cannot be decoded."""
         if self.tags is not None and view.tag(index) not in self.tags:
             return False
         return self.condition is None or self.condition(_MessageFields(view, index)) is True
 
 
 def parse_filter(tags: str, expression: str) -> MessageFilter | None:
-    """Returns None if there is no filter. Raises FilterSyntaxError."""
+    """Parse tags and an expression into a filter.
+
+    Return None if neither restricts the messages. Raises FilterSyntaxError.
+    """
     wanted = parse_tags(tags)
     parsed = parse_expression(expression) if expression.strip() else None
     if wanted is None and parsed is None:
@@ -62,7 +65,7 @@ def parse_filter(tags: str, expression: str) -> MessageFilter | None:
 
 
 class _MessageFields:
-    """One message's properties, read when first asked for."""
+    """One message's fields and properties. The properties are decoded on first use."""
 
     __slots__ = ("_index", "_properties", "_view")
 

@@ -1,8 +1,8 @@
-"""Tokens to an expression: precedence climbing, bounded in depth and in size.
+"""Parses tokens into an expression by precedence climbing, with limits on depth and size.
 
-From loose to tight: OR, AND, NOT, one comparison (= <> < <= > >= IN LIKE BETWEEN IS), + -, * /,
-sign. Types that can be known are checked here, so that `price > 'a' + 1` is an error at
-subscribe and not a filter that silently matches nothing.
+The operators, from lowest to highest precedence, are OR, AND, NOT, comparisons (`= <> < <= > >= IN
+LIKE BETWEEN IS`), `+ -`, `* /` and the unary sign. Static types are checked here, so that `price >
+'a' + 1` fails when the consumer subscribes instead of silently matching nothing.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ Node = TypeVar("Node")
 
 
 def parse_expression(text: str) -> Expression:
-    """The condition in `text`; raises FilterSyntaxError, and nothing else."""
+    """Parse a filter expression. Raises only FilterSyntaxError."""
     return _Parser(text).parse()
 
 
@@ -74,7 +74,7 @@ class _Parser:
         if self._peek().kind is not Kind.END:
             self._fail(f"expected AND, OR or the end, found {self._peek()}")
         if height_of(found) > MAX_DEPTH:
-            self._fail(f"calculates more than {MAX_DEPTH} deep", start)
+            self._fail(f"operators are nested more than {MAX_DEPTH} deep", start)
         return found
 
     # --- tokens
@@ -110,12 +110,14 @@ class _Parser:
     ) -> None:
         kind = kind_of(found)
         if kind not in kinds:
-            self._fail(f"{what} is {kinds[0].value}, this is {kind.value}", token)
+            self._fail(f"{what} must be {kinds[0].value}, not {kind.value}", token)
 
     def _node(self, node: Node, token: Token) -> Node:
         self._nodes += 1
         if self._nodes > MAX_NODES:
-            self._fail(f"too large: more than {MAX_NODES} values and operators", token)
+            self._fail(
+                f"the filter is too large: more than {MAX_NODES} values and operators", token
+            )
         return node
 
     # --- precedence
@@ -123,7 +125,7 @@ class _Parser:
     def _climb(self, min_precedence: int) -> Expression:
         self._depth += 1
         if self._depth > MAX_DEPTH:
-            self._fail(f"nested more than {MAX_DEPTH} deep")
+            self._fail(f"the filter is nested more than {MAX_DEPTH} deep")
         start = self._peek()
         left = self._prefix()
         while (precedence := self._precedence()) >= min_precedence:
@@ -146,11 +148,11 @@ class _Parser:
         token = self._next()
         if token.kind is Kind.KEYWORD and token.text == "NOT":
             operand = self._climb(_NOT)
-            self._check_kind(operand, _CONDITION, token, "what NOT turns round")
+            self._check_kind(operand, _CONDITION, token, "the operand of NOT")
             return self._node(Not(operand), token)
         if token.kind is Kind.SIGN and token.text in "+-":
             operand = self._climb(_SIGN)
-            self._check_kind(operand, _NUMBER, token, "what has a sign")
+            self._check_kind(operand, _NUMBER, token, "the operand of a sign")
             return self._node(
                 Negative(operand)
                 if token.text == "-"
@@ -183,11 +185,11 @@ class _Parser:
         elif token.kind is Kind.NUMBER:
             value = int(token.text) if token.text.isdigit() else float(token.text)
             if not math.isfinite(value):
-                self._fail("a number beyond what can be held", token)
+                self._fail("the number is out of range", token)
         elif token.kind is Kind.KEYWORD and token.text in ("TRUE", "FALSE"):
             return self._node(TruthLiteral(token.text == "TRUE"), token)
         elif token.kind is Kind.KEYWORD and token.text == "NULL":
-            self._fail("NULL is not a value to compare with; write IS NULL", token)
+            self._fail("cannot compare with NULL; write IS NULL", token)
         else:
             self._fail(f"expected a property, a value or (, found {token}", token)
         return self._node(Literal(value), token)
@@ -201,26 +203,28 @@ class _Parser:
         if precedence == _COMPARE:
             found = self._comparison(left, start)
             if self._precedence() == _COMPARE:
-                self._fail("comparisons do not follow each other; join them with AND")
+                self._fail("comparisons cannot be chained; join them with AND")
             return found
         self._next()
         right_start = self._peek()
         right = self._climb(precedence + 1)
         for operand, place in ((left, start), (right, right_start)):
-            self._check_kind(operand, _NUMBER, place, "what is calculated with")
+            self._check_kind(operand, _NUMBER, place, "an arithmetic operand")
         signs = _SUMS if precedence == _SUM else _PRODUCTS
         return self._node(Calculate(signs[token.text], left, right), token)
 
     def _chain(self, first: Expression, start: Token, precedence: int) -> Expression:
-        """`a AND b AND c` as one node, so that long chains are not deep."""
+        """Parse `a AND b AND c` (or the same with OR) as one node, so that long chains stay
+        shallow.
+        """
         word = "AND" if precedence == _AND else "OR"
         operands = [first]
-        self._check_kind(first, _CONDITION, start, f"what {word} joins")
+        self._check_kind(first, _CONDITION, start, f"an operand of {word}")
         while self._is(word):
             token = self._next()
             place = self._peek()
             operand = self._climb(precedence + 1)
-            self._check_kind(operand, _CONDITION, place, f"what {word} joins")
+            self._check_kind(operand, _CONDITION, place, f"an operand of {word}")
             operands.append(self._node(operand, token))
         return And(tuple(operands)) if precedence == _AND else Or(tuple(operands))
 
@@ -232,7 +236,7 @@ class _Parser:
             negated = self._skip("NOT")
             self._expect("NULL")
             if not isinstance(left, Property | Field):
-                self._fail("only a property can be NULL", start)
+                self._fail("IS NULL applies only to a property or a message field", start)
             return self._negated(self._node(IsNull(left), token), negated)
         negated = token.text == "NOT"
         if negated:
@@ -254,13 +258,13 @@ class _Parser:
         self._check_comparable(left, right, token)
         truth = ValueKind.TRUTH in (kind_of(left), kind_of(right))
         if truth and sign not in (Comparison.EQUAL, Comparison.UNEQUAL):
-            self._fail("TRUE and FALSE are compared with = and <> only", token)
+            self._fail("TRUE and FALSE can only be compared with = and <>", token)
         return self._node(Compare(sign, left, right), token)
 
     def _check_comparable(self, left: Expression, right: Expression, token: Token) -> None:
         kinds = (kind_of(left), kind_of(right))
         if kinds[0] is not kinds[1] and ValueKind.OPEN not in kinds:
-            self._fail(f"{kinds[0].value} is compared with {kinds[1].value}", token)
+            self._fail(f"{kinds[0].value} cannot be compared with {kinds[1].value}", token)
 
     def _between(self, operand: Expression, token: Token) -> Expression:
         lowest = self._climb(_SUM)
@@ -269,7 +273,7 @@ class _Parser:
         for one, other in ((operand, lowest), (operand, highest), (lowest, highest)):
             self._check_comparable(one, other, token)
             if ValueKind.TRUTH in (kind_of(one), kind_of(other)):
-                self._fail("TRUE and FALSE have no order", token)
+                self._fail("BETWEEN cannot be used with TRUE and FALSE, which have no order", token)
         return self._node(Between(operand, lowest, highest), token)
 
     def _in(self, operand: Expression, token: Token) -> Expression:
@@ -281,7 +285,7 @@ class _Parser:
             option = self._literal(self._next() if negative else place)
             if negative:
                 if isinstance(option, TruthLiteral) or isinstance(option.value, str):
-                    self._fail("what has a sign is a number", place)
+                    self._fail("the operand of a sign must be a number", place)
                 option = Literal(-option.value)
             self._check_comparable(operand, option, place)
             options.append(option)
@@ -291,16 +295,16 @@ class _Parser:
         return self._node(In(operand, tuple(options)), token)
 
     def _like(self, operand: Expression, start: Token, token: Token) -> Expression:
-        self._check_kind(operand, _TEXT, start, "what LIKE looks at")
+        self._check_kind(operand, _TEXT, start, "the left operand of LIKE")
         pattern, escape = self._next(), ""
         if pattern.kind is not Kind.TEXT:
-            self._fail(f"expected a pattern in '', found {pattern}", pattern)
+            self._fail(f"expected a pattern in single quotes, found {pattern}", pattern)
         if len(pattern.text) > MAX_PATTERN_CHARACTERS:
-            self._fail(f"a pattern has at most {MAX_PATTERN_CHARACTERS} characters", pattern)
+            self._fail(f"the pattern is longer than {MAX_PATTERN_CHARACTERS} characters", pattern)
         if self._skip("ESCAPE"):
             given = self._next()
             if given.kind is not Kind.TEXT or len(given.text) != 1:
-                self._fail("ESCAPE takes one character in ''", given)
+                self._fail("ESCAPE requires one character in single quotes", given)
             escape = given.text
             self._check_escapes(pattern, escape)
         return self._node(Like(operand, pattern.text, escape), token)
@@ -309,5 +313,7 @@ class _Parser:
         at = 0
         while (at := pattern.text.find(escape, at)) >= 0:
             if pattern.text[at + 1 : at + 2] not in ("%", "_", escape):
-                self._fail(f"{escape} in the pattern stands before %, _ or itself", pattern)
+                self._fail(
+                    f"the escape character {escape} must be followed by %, _ or itself", pattern
+                )
             at += 2

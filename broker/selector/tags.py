@@ -1,4 +1,4 @@
-"""`TagA || TagB`, or `*` for every message."""
+"""Parses a tag filter: `TagA || TagB`, or `*` for every message."""
 
 from __future__ import annotations
 
@@ -8,10 +8,12 @@ MAX_TAGS = 128
 
 
 def parse_tags(text: str) -> frozenset[str] | None:
-    """The tags asked for, None for `*` or nothing; raises FilterSyntaxError."""
+    """Return the tags in `text`, or None if it is `*` or empty. Raises FilterSyntaxError."""
     if len(text) > MAX_FILTER_CHARACTERS:
         raise FilterSyntaxError(
-            f"tags of more than {MAX_FILTER_CHARACTERS} characters", text, MAX_FILTER_CHARACTERS
+            f"the tag filter is longer than {MAX_FILTER_CHARACTERS} characters",
+            text,
+            MAX_FILTER_CHARACTERS,
         )
     if text.strip() in ("", "*"):
         return None
@@ -21,15 +23,19 @@ def parse_tags(text: str) -> frozenset[str] | None:
         tag = part.strip()
         start = at + len(part) - len(part.lstrip())
         if not tag:
-            raise FilterSyntaxError("expected a tag beside ||", text, min(start, len(text)))
+            raise FilterSyntaxError(
+                "expected a tag on each side of ||", text, min(start, len(text))
+            )
         if tag == "*":
-            raise FilterSyntaxError("* stands alone", text, start)
+            raise FilterSyntaxError("* cannot be combined with other tags", text, start)
         if "|" in tag:
-            raise FilterSyntaxError("tags are joined by ||", text, text.index("|", start))
+            raise FilterSyntaxError(
+                "unexpected '|'; join tags with ||", text, text.index("|", start)
+            )
         if any(one.isspace() for one in tag):
-            raise FilterSyntaxError("a tag has no blanks; join tags by ||", text, start)
+            raise FilterSyntaxError("a tag must not contain spaces; join tags with ||", text, start)
         found.add(tag)
         at += len(part) + 2
     if len(found) > MAX_TAGS:
-        raise FilterSyntaxError(f"{len(found)} tags; at most {MAX_TAGS}", text, 0)
+        raise FilterSyntaxError(f"too many tags: {len(found)}, at most {MAX_TAGS}", text, 0)
     return frozenset(found)

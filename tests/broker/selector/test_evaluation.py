@@ -1,4 +1,4 @@
-"""What expressions say of messages, with unknown as the third answer."""
+"""Evaluation of expressions with three-valued logic."""
 
 from __future__ import annotations
 
