@@ -1,8 +1,10 @@
-"""Compacts a schedule: flushes the memtable, merges runs, and deletes spent ones.
+"""Compacts a schedule: flushes the memtable, merges runs, and deletes obsolete runs.
 
-    table in memory ── flush ──▶ run ┐
-                                 run ├─ merge ──▶ run      a run all of which has fired ──▶ gone
-                                 run ┘
+::
+
+    memtable ── flush ──▶ run ┐
+                          run ├─ merge ──▶ run ── all messages fired ──▶ deleted
+                          run ┘
 
 At most one flush and one merge run at a time. Failed writes are retried; the inputs of a run are
 kept until it is complete.
@@ -48,9 +50,12 @@ class Frozen:
 
 
 class Compactor:
-    """Compacts one topic's schedule. `freeze` freezes the memtable and returns the last record it
-    covers, `fired` returns the last mark that is durable in the log, and `oldest_ledger` the
-    schedule's oldest ledger."""
+    """Compacts one topic's schedule.
+
+    `freeze` freezes the memtable and returns the last record that it covers. `fired` returns the
+    last mark that is durable in the log. `oldest_ledger` returns the id of the schedule's oldest
+    ledger.
+    """
 
     def __init__(
         self,
@@ -78,14 +83,17 @@ class Compactor:
         self._flushing: asyncio.Task[None] | None = None
         self._merging: asyncio.Task[None] | None = None
         self._merged: set[LedgerId] = set()
-        """The inputs of the running merge."""
+        """The ledger ids of the runs that are being merged."""
         self._stopped = False
         self.blocked_reason: str | None = None
 
     # --- choosing work
 
     def flush(self) -> asyncio.Task[None]:
-        """Start flushing the memtable unless a flush is running; it retries until it succeeds."""
+        """Start flushing the memtable, unless a flush is running.
+
+        The task retries until it succeeds.
+        """
         if self._flushing is None:
             self._flushing = asyncio.get_running_loop().create_task(
                 self._flush(), name="schedule flush"
@@ -97,7 +105,7 @@ class Compactor:
         return self._flushing is not None
 
     async def compact(self) -> None:
-        """Delete spent runs, and start a merge if it is worthwhile. Raises LedgerFenced."""
+        """Delete obsolete runs, and start a merge if it is worthwhile. Raises LedgerFenced."""
         while deletable := self._deletable():
             self._core.replace_runs(deletable, None)
             await self._store.drop(deletable)
@@ -108,7 +116,7 @@ class Compactor:
                 self.merge(chosen)
 
     def _deletable(self) -> list[LedgerId]:
-        """Runs that nobody needs any more."""
+        """Return the ledger ids of the runs that are no longer needed."""
         core, fired = self._core, self._fired()
         if fired == core.logged:
             every = self._obsolete(core.taken_up_to)
@@ -117,8 +125,11 @@ class Compactor:
         return self._obsolete(fired)
 
     def _obsolete(self, passed: ScheduleMark) -> list[LedgerId]:
-        """Runs that firing has passed, except those with cancellations or moves that override
-        another run or one of the schedule's ledgers."""
+        """Return the ledger ids of the runs whose marks are all at or before `passed`.
+
+        A run is left out if it is being merged, or if its cancellations or moves still override
+        another run or one of the schedule's ledgers.
+        """
         oldest_ledger = self._oldest_ledger()
         obsolete: list[Run] = []
         kept: list[Run] = []
@@ -138,7 +149,7 @@ class Compactor:
 
     def merge(self, runs: Sequence[Run]) -> asyncio.Task[None]:
         """Start merging these runs into one."""
-        assert self._merging is None, "one merge at a time"
+        assert self._merging is None, "a merge is already running"
         self._merged = {run.ledger_id for run in runs}
         self._merging = asyncio.get_running_loop().create_task(
             self._merge(runs), name="schedule merge"
@@ -170,7 +181,7 @@ class Compactor:
         return chosen
 
     def stop(self) -> None:
-        """Cancel the tasks; the next owner deletes unfinished runs."""
+        """Cancel the tasks. The next owner deletes unfinished runs."""
         self._stopped = True
         for task in (self._flushing, self._merging):
             if task is not None:
@@ -182,7 +193,7 @@ class Compactor:
         try:
             covered = await self._freeze()
             table = self._core.frozen
-            assert table is not None, "it was frozen just now"
+            assert table is not None, "no memtable is frozen"
             frozen = Frozen(table, self._core.history.take_fresh(self._is_needed), covered)
             run = None
             if frozen.changes or not table.is_empty:
@@ -212,12 +223,14 @@ class Compactor:
             await _put(writer, builder.end_names())
             return await self._completed(writer, builder, (), frozen.covered)
         except BaseException as error:
-            writer.abandon(f"its run is given up: {error}")
+            writer.abandon(f"writing the run failed: {error}")
             raise
 
     def _names(self, frozen: Frozen) -> Iterator[Name]:
-        """Index entries for the pending messages, and those cancelled or moved since the last
-        flush."""
+        """Return the index entries for a flush, sorted by place.
+
+        They cover the pending messages, and those cancelled or moved since the last flush.
+        """
         changed = {
             place: Name(place, batch.lowest, Status.MOVED)
             for place, batch in frozen.table.moved.items()
@@ -242,8 +255,11 @@ class Compactor:
         return self._core.is_needed(place, self._oldest_ledger())
 
     async def _until_written(self, write: Callable[[], Awaitable[Run]]) -> Run:
-        """Retry also if the run's ledger is fenced, as a bookie that lost its disk does. If the
-        topic has another owner, it closes and cancels this task."""
+        """Call `write` until it succeeds, and return the run.
+
+        A fenced ledger is retried too, because a bookie that lost its disk fences its ledgers. If
+        the topic really has another owner, it closes and cancels this task.
+        """
         while True:
             try:
                 if not self._busy:
@@ -252,7 +268,7 @@ class Compactor:
             except SessionExpired:
                 raise
             except MagnetarError as error:
-                _log.warning("a schedule's run is not written: %s", error)
+                _log.warning("cannot write a run of the schedule: %s", error)
                 self.blocked_reason = f"a run of the schedule cannot be written: {error}"
                 await self._clock.sleep(RETRY_S)
             else:
@@ -261,7 +277,10 @@ class Compactor:
 
     @property
     def _busy(self) -> bool:
-        """Whether both tasks are running, so that an unfinished run may belong to the other."""
+        """Whether both a flush and a merge are running.
+
+        An unfinished run may then belong to either.
+        """
         return self._flushing is not None and self._merging is not None
 
     async def _completed(
@@ -273,11 +292,14 @@ class Compactor:
         return Run(written.ledger_id, written.size_bytes, footer, self._core.taken_up_to)
 
     def _fail_topic(self, task_name: str, error: Exception) -> None:
-        """Close the topic: a memtable may be frozen, and only loading it again recovers that."""
+        """Close the topic after a failed flush or merge.
+
+        A memtable may still be frozen, and only reloading the topic recovers from that.
+        """
         if isinstance(error, SessionExpired | NotOwner):
-            _log.info("a schedule's %s ends with its topic: %s", task_name, error)
+            _log.info("schedule %s stopped because the topic closed: %s", task_name, error)
         else:
-            _log.error("a schedule's %s failed", task_name, exc_info=error)
+            _log.error("schedule %s failed", task_name, exc_info=error)
         self._failed(MagnetarError(f"the schedule's {task_name} failed: {error!r}"))
 
     # --- merging
@@ -294,7 +316,7 @@ class Compactor:
             self._changed()
 
     async def write_merged(self, runs: Sequence[Run]) -> Run:
-        """Write the complete run that replaces these. Read and write errors propagate."""
+        """Merge these runs into a new run, and return it. Read and write errors propagate."""
         fired = self._fired()
         builder = RunBuilder(self._limits.schedule_blocks)
         writer = await self._store.begin()
@@ -315,11 +337,15 @@ class Compactor:
             await _put(writer, builder.end_names())
             return await self._completed(writer, builder, runs, None)
         except BaseException as error:
-            writer.abandon(f"its run is given up: {error}")
+            writer.abandon(f"writing the run failed: {error}")
             raise
 
     async def _kept_names(self, runs: Sequence[Run], fired: ScheduleMark) -> AsyncIterator[Name]:
-        """Index entries of pending messages, and of changes that override other runs or ledgers."""
+        """Yield the index entries that a merge must keep.
+
+        These are the entries of pending messages, and of cancellations and moves that override
+        other runs or ledgers.
+        """
         merged = {run.ledger_id for run in runs}
         others = [
             run.footer.names.every
@@ -347,6 +373,6 @@ async def _put(writer: RunSink, block: bytes | None) -> None:
 
 
 def _live_bytes(run: Run) -> int:
-    """Estimated size of the run's pending messages."""
+    """Estimate the size of the run's pending messages."""
     count = run.footer.messages.count
     return run.footer.message_bytes * run.messages.left // count if count else 0

@@ -10,8 +10,8 @@ file on the bookies, while a second memtable takes new messages. The finished ru
 frozen memtable. Cancelling or moving a message in a run adds a tombstone with its mark, which is
 also kept in the memtable first and in a run later.
 
-A message:
-    admitted ── stored ──▶ WAITING ── take ──▶ HANDED (is in the log, or on its way)
+The states of a message::
+    admitted ── stored ──▶ WAITING ── take ──▶ TAKEN (in the log, or being appended)
                               │  ▲
                      cancel   │  │ move: waits under a new mark
                     (stored)  ▼  │
@@ -41,17 +41,20 @@ from magnetar.entry import Codec, ScheduleMark, SchedulePlace
 from magnetar.runtime.network import Buffer
 
 NOTHING: Final = ScheduleMark(-1, -1)
-"""Lower than every mark."""
+"""A mark that is lower than that of any message."""
 CATCH_UP_MS: Final = 1_000
-"""While firing is held back, new overdue messages queue behind at most this much of the backlog."""
+"""Maximum distance of the floor past the first pending message while a write blocks firing.
+
+New overdue messages therefore queue behind at most this much of the backlog.
+"""
 SWEEP_AT: Final = 1_024
-"""The heap is swept when it exceeds twice the number of live sources by this much."""
+"""Number of exhausted sources tolerated in the heap, beyond twice the number of live ones."""
 
 
 class State(Enum):
     WAITING = "waiting"
     CHANGING = "changing"
-    """Waiting, with a cancellation or a move in flight."""
+    """The message is pending, and a cancellation or a move of it is being written."""
     TAKEN = "taken"
     CANCELLED = "cancelled"
 
@@ -64,18 +67,21 @@ class Known(NamedTuple):
 
 
 class Source(Protocol):
-    """Messages in the order in which they fire."""
+    """A sequence of pending messages in firing order: a batch in memory, or a run."""
 
     @property
     def head(self) -> tuple[int, int] | None:
-        """The next mark, or a lower bound while not `ready`; None at the end."""
+        """The next message's mark, or None at the end.
+
+        It is only a lower bound while not `ready`.
+        """
 
     @property
     def ready(self) -> bool:
         """Whether the next message is loaded."""
 
     def current(self) -> Due:
-        """The next message."""
+        """Return the next message."""
 
     def advance(self) -> None:
         """Move past the next message."""
@@ -83,7 +89,7 @@ class Source(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """Messages for one log entry, and the mark that the schedule reaches with it."""
+    """Due messages for one log entry, and the schedule's mark after that entry."""
 
     messages: list[Due]
     mark: ScheduleMark
@@ -106,22 +112,32 @@ class _Moving:
 
 
 class ScheduleCore:
-    """`take` returns increasing marks; records get increasing sequence numbers."""
+    """The state of one topic's schedule.
+
+    `take` returns increasing marks, and records get increasing sequence numbers.
+    """
 
     def __init__(self) -> None:
         self.taken_up_to = NOTHING
-        """All messages up to this mark were handed to the log, or skipped for a tombstone."""
+        """All messages up to this mark were taken for the log, or skipped because of a tombstone.
+        """
         self.logged = NOTHING
-        """The last mark handed to the log."""
+        """The mark of the last entry that was passed to the log."""
         self.next_sequence = 0
         self.stored_sequence = 0
-        """Messages with lower numbers are stored or never will be; no others are stored yet."""
+        """The first sequence number not stored yet.
+
+        Messages with lower numbers are stored or never will be.
+        """
         self.covered_sequence = 0
-        """Messages with lower numbers are in runs or no longer needed; no others are in runs."""
+        """The first sequence number not covered by a run.
+
+        Messages with lower numbers are in runs or no longer needed.
+        """
         self.count = 0
         """Number of pending messages."""
         self.runs: dict[int, Run] = {}
-        """By ledger id."""
+        """The finished runs, by ledger id."""
         self._heap: list[tuple[int, int, int, Source]] = []
         self._ties = count()
         self._active = Memtable()
@@ -138,13 +154,19 @@ class ScheduleCore:
 
     @property
     def floor_ms(self) -> int:
-        """The earliest due time for new messages. It follows the fired messages, and also rises
-        while a record in flight holds firing back, so that new records cannot do so forever."""
+        """The earliest due time that a new message can get.
+
+        It is at least the due time of the last message taken. It also rises while a record in
+        flight blocks firing, so that new records cannot block firing forever.
+        """
         return max(self.taken_up_to.due_ms, self._held_back_ms, 0)
 
     def floor_for(self, deliver_at_ms: Sequence[int], now_ms: int) -> int:
-        """The floor for a record with these times. If the schedule is ahead of the clock, messages
-        that are not due yet go after the floor, so that they do not block those that are."""
+        """Return the floor for a new record with these delivery times.
+
+        If the floor is ahead of the clock, messages that are not due yet are placed just after it,
+        so that they do not block messages that are due.
+        """
         floor_ms = self.floor_ms
         if floor_ms > now_ms and any(now_ms < due <= floor_ms for due in deliver_at_ms):
             return floor_ms + 1
@@ -153,7 +175,10 @@ class ScheduleCore:
     def admit(
         self, batch: Buffer, deliver_at_ms: Sequence[int], floor_ms: int | None = None
     ) -> PendingBatch:
-        """Number a batch whose record is about to be written; no due time is below the floor."""
+        """Assign marks to a batch whose record is about to be written.
+
+        Due times below the floor are raised to it.
+        """
         floor_ms = self.floor_ms if floor_ms is None else floor_ms
         admitted = self._numbered(batch, deliver_at_ms, floor_ms)
         self._in_flight.push(_Admitted(admitted), admitted.lowest)
@@ -174,8 +199,10 @@ class ScheduleCore:
         return numbered
 
     def look_up(self, place: SchedulePlace, in_runs: ScheduleMark | None = None) -> Known | None:
-        """The state of a message, or None if unknown. `in_runs` is its mark according to the
-        runs."""
+        """Return a message's state and mark, or None if it is unknown.
+
+        `in_runs` is its mark according to the runs.
+        """
         if self.history.was_cancelled(place):
             return Known(State.CANCELLED, NOTHING)
         mark = self.history.moved_to(place)
@@ -193,11 +220,11 @@ class ScheduleCore:
         return Known(State.CHANGING if self.is_changing(place) else State.WAITING, mark)
 
     def is_changing(self, place: SchedulePlace) -> bool:
-        """Whether a cancellation or a move of the message is in flight."""
+        """Return whether a cancellation or a move of the message is in flight."""
         return place in self._changing
 
     def _find(self, place: SchedulePlace) -> tuple[PendingBatch, int] | None:
-        """The batch in memory in which the message waits, or waited last."""
+        """Return the newest batch in memory that contains the message, and its index there."""
         for table in self._tables:
             if (moved := table.moved.get(place)) is not None:
                 return moved, 0
@@ -207,14 +234,14 @@ class ScheduleCore:
         return None
 
     def message(self, place: SchedulePlace) -> Due | None:
-        """The content of a pending message, if it is in memory."""
+        """Return the content of a pending message, if it is in memory."""
         found = self._find(place)
         if found is None or found[0].is_withdrawn(found[1]):
             return None
         return Due(found[0].view, found[1], place)
 
     def cancel(self, targets: tuple[Target, ...]) -> None:
-        """Begin to cancel WAITING messages; the caller writes the record."""
+        """Start cancelling messages in the WAITING state. The caller writes the record."""
         self._changing.update(target.place for target in targets)
         lowest = min(target.mark for target in targets)
         self._in_flight.push(_Cancelling(targets), lowest)
@@ -222,8 +249,10 @@ class ScheduleCore:
     def move(
         self, target: Target, batch: Buffer, deliver_at_ms: int, floor_ms: int | None = None
     ) -> PendingBatch:
-        """Begin to move a WAITING message. `batch` contains only it, and is numbered as in
-        `admit`."""
+        """Start moving a message in the WAITING state to another time.
+
+        `batch` contains only that message, which gets a new mark as in `admit`.
+        """
         self._changing.add(target.place)
         floor_ms = self.floor_ms if floor_ms is None else floor_ms
         moved = self._numbered(batch, (deliver_at_ms,), floor_ms, target.place)
@@ -263,7 +292,7 @@ class ScheduleCore:
             heapq.heappush(self._heap, (*head, next(self._ties), source))
 
     def _withdraw(self, target: Target, record: tuple[int, int]) -> None:
-        """Keep the message from firing under this mark."""
+        """Prevent a cancelled or moved message from firing at its old mark."""
         if target.mark <= self.taken_up_to:
             return  # during replay: the previous owner already skipped it
         found = self._find(target.place)
@@ -297,7 +326,7 @@ class ScheduleCore:
         )
 
     def _drop(self, batch: PendingBatch) -> None:
-        """Free a batch without pending messages; it leaves the heap lazily."""
+        """Free a batch that has no pending messages. It is removed from the heap lazily."""
         if not self._active.drop(batch) and self._frozen is not None:
             return  # it is being written to a run
         batch.release()
@@ -314,8 +343,10 @@ class ScheduleCore:
 
     @property
     def next_due_ms(self) -> int | None:
-        """The first due time, or a lower bound while `wanted` blocks are not loaded; None if the
-        schedule is empty."""
+        """The first due time, or None if the schedule is empty.
+
+        It is only a lower bound while the blocks from `wanted` are not loaded.
+        """
         head = self._head()
         return None if head is None else head[0]
 
@@ -337,13 +368,19 @@ class ScheduleCore:
         return head is not None and barrier is not None and head >= barrier
 
     def fires_ms(self, now_ms: int) -> int | None:
-        """Like `next_due_ms`, but `now_ms` if the first message is already due."""
+        """Return when the first message fires, or None if the schedule is empty.
+
+        The result is `now_ms` if that message is already due.
+        """
         head = self._head()
         return now_ms if head is not None and self._is_due(head, now_ms) else self.next_due_ms
 
     def _is_due(self, head: tuple[int, int], now_ms: int) -> bool:
-        """Whether the first message is due by its mark. If the schedule is ahead of the clock, the
-        mark was raised to the floor, and the requested time decides."""
+        """Return whether the first pending message is due.
+
+        If the floor is ahead of the clock, the message's mark may have been raised to the floor.
+        Its requested time then decides.
+        """
         if head[0] <= now_ms:
             return True
         source = self._heap[0][3]
@@ -353,8 +390,11 @@ class ScheduleCore:
         return not now_ms < due.view.deliver_at_ms(due.batch_index) < head[0]
 
     def blocking(self, now_ms: int) -> Late | None:
-        """The first message, if it is at the floor but no longer due, because the clock went back.
-        All that become due would queue behind it."""
+        """Return the first pending message if it blocks the schedule after the clock was set back.
+
+        Such a message is at the floor but not due yet, so all messages that become due would queue
+        behind it.
+        """
         head = self._head()
         if head is None or not now_ms < head[0] <= self.floor_ms:
             return None
@@ -368,7 +408,7 @@ class ScheduleCore:
         return Late(requested_ms, ScheduleMark(*head), due.name)
 
     def _head(self) -> tuple[int, int] | None:
-        """The lowest pending mark. Updates heap items that have become stale."""
+        """Return the lowest pending mark, and update stale heap items on the way."""
         heap = self._heap
         while heap:
             due_ms, sequence, tie, source = heap[0]
@@ -382,8 +422,11 @@ class ScheduleCore:
         return None
 
     def take(self, now_ms: int, max_messages: int, max_bytes: int) -> Taken | None:
-        """Remove and return due messages for one log entry; the first may exceed `max_bytes`. Stops
-        at a message that is not loaded, or is held back by a record in flight."""
+        """Remove and return due messages for one log entry.
+
+        The first message may exceed `max_bytes`. The result ends before a message that is not
+        loaded, or that must wait for a record in flight.
+        """
         barrier = self._in_flight.barrier
         messages: list[Due] = []
         size_bytes, codec = 0, Codec.NONE
@@ -423,7 +466,7 @@ class ScheduleCore:
         return Taken(messages, self.taken_up_to)
 
     def _find_tombstone(self, mark: tuple[int, int]) -> bool | None:
-        """Whether this mark has a tombstone; None if a block must be loaded to tell."""
+        """Return whether this mark has a tombstone, or None if a block must be loaded first."""
         return self.has_tombstone(mark) or self._tombstones.holds(mark)
 
     # --- flushing to runs
@@ -443,9 +486,12 @@ class ScheduleCore:
         return self._frozen
 
     def freeze(self) -> Memtable:
-        """Freeze the memtable for a flush. All fired messages must be durable in the log, or a
-        crash could leave them in neither the log nor the run."""
-        assert self._frozen is None, "one run at a time is made of the table"
+        """Freeze the memtable for a flush.
+
+        All fired messages must be durable in the log, or a crash could leave them in neither the
+        log nor the run.
+        """
+        assert self._frozen is None, "a memtable is already frozen"
         self._frozen, self._active = self._active, Memtable()
         self._frozen.take_snapshot()
         self._frozen.drop_tombstones(self.logged)
@@ -453,8 +499,11 @@ class ScheduleCore:
         return self._frozen
 
     def finish_flush(self, run: Run | None) -> None:
-        """Replace the frozen memtable with its finished run; None if there was nothing to write."""
-        assert self._frozen is not None, "freeze comes first"
+        """Replace the frozen memtable with its finished run.
+
+        `run` is None if there was nothing to write.
+        """
+        assert self._frozen is not None, "no memtable is frozen"
         frozen, self._frozen = self._frozen, None
         if run is not None:
             self.covered_sequence = self._frozen_sequence
@@ -464,28 +513,34 @@ class ScheduleCore:
         self._sweep()
 
     def drop_tombstones(self, fired: ScheduleMark) -> None:
-        """Drop tombstones up to `fired`, which is durable in the log, or up to `taken_up_to`
-        if there
-        are no runs."""
+        """Drop the memtable's tombstones that are no longer needed.
+
+        These are the ones up to `fired`, which is durable in the log. If there are no runs and no
+        flush, they are the ones up to `taken_up_to`.
+        """
         unneeded = fired if self.runs or self._frozen is not None else self.taken_up_to
         self._active.drop_tombstones(unneeded)
 
     def has_tombstone_after(self, fired: ScheduleMark) -> bool:
-        """Whether a memtable has a tombstone after this mark. A new owner would recover it, and
-        expect to find its message in a run."""
+        """Return whether a memtable has a tombstone after this mark.
+
+        A new owner would recover such a tombstone, and expect to find its message in a run.
+        """
         return any(mark > fired for table in self._tables for mark in table.tombstones)
 
     def is_needed(self, place: SchedulePlace, oldest_ledger: int) -> bool:
-        """Whether a cancellation or move must be remembered, because a run or a ledger from
-        `oldest_ledger` on may still show the message's old state."""
+        """Return whether a message's cancellation or move must still be remembered.
+
+        That is the case while a run, or a ledger from `oldest_ledger` on, may show its old state.
+        """
         if place.ledger_id >= oldest_ledger:
             return True
         if self._frozen is not None and place in self._frozen.moved:
-            return True  # the run that is being written will name it
+            return True  # the run that is being written will list it in its index
         return any(run.footer.names.every.holds(place) for run in self.runs.values())
 
     def replace_runs(self, retired_ids: Iterable[int], run: Run | None) -> None:
-        """Retire the runs in `retired_ids`, and add `run`."""
+        """Remove the runs with these ledger ids, and add `run` unless it is None."""
         for ledger_id in retired_ids:
             retired = self.runs.pop(ledger_id, None)
             if retired is not None:
@@ -496,7 +551,9 @@ class ScheduleCore:
         self._tombstones.follow(self.runs.values())
 
     def wanted(self, until_ms: int) -> Iterator[tuple[Run, bool, int]]:
-        """The blocks needed to fire until `until_ms`, as (run, holds tombstones, block number)."""
+        """Yield the blocks needed to fire until `until_ms`, as (run, is a tombstone block, block
+        number).
+        """
         for run in self.runs.values():
             for number in run.messages.wanted(until_ms):
                 yield run, False, number
@@ -506,7 +563,10 @@ class ScheduleCore:
     # --- recovery
 
     def resume(self, taken_up_to: ScheduleMark, next_sequence: int, covered_sequence: int) -> None:
-        """Restore the progress recorded in log, state and runs. Call this first."""
+        """Restore the progress recorded in the log, the topic's state and the runs.
+
+        Call this first during recovery.
+        """
         self.taken_up_to = self.logged = max(self.taken_up_to, taken_up_to)
         self.covered_sequence = max(self.covered_sequence, covered_sequence)
         self.next_sequence = self.stored_sequence = max(
@@ -521,8 +581,11 @@ class ScheduleCore:
     def replay(
         self, ledger_id: int, entry_id: int, record: ScheduleRecord, deliver_at_ms: Sequence[int]
     ) -> None:
-        """Apply the next of an earlier owner's records that no run covers. `deliver_at_ms` are the
-        times in its batch, if it has one."""
+        """Apply a record of an earlier owner that no run covers.
+
+        Records must be replayed in order. `deliver_at_ms` are the delivery times in the record's
+        batch, if it has one.
+        """
         place = ledger_id, entry_id
         match record:
             case BatchScheduled(head, batch):
@@ -552,21 +615,21 @@ class ScheduleCore:
 
     @property
     def oldest(self) -> tuple[int, int] | None:
-        """The oldest record that a memtable depends on, if any."""
+        """The position of the oldest record that a memtable depends on, or None."""
         found = [table.oldest for table in self._tables]
         return min((one for one in found if one is not None), default=None)
 
     def oldest_needed(self, oldest_ledger: int) -> tuple[int, int] | None:
-        """Like `oldest`, but including cancellations and moves for which `is_needed` holds."""
+        """Return the position of the oldest record that a memtable or the history needs."""
         changed = self.history.oldest(lambda place: self.is_needed(place, oldest_ledger))
         return min((one for one in (self.oldest, changed) if one is not None), default=None)
 
     def waiting(self, after: ScheduleMark) -> Iterator[Waiting]:
-        """The pending messages in memory after this mark, in firing order."""
+        """Return the pending messages in memory after this mark, in firing order."""
         streams = [table.waiting(max(after, self.taken_up_to)) for table in self._tables]
         return heapq.merge(*streams, key=lambda waiting: waiting[0])
 
     def has_tombstone(self, mark: tuple[int, int]) -> bool:
-        """Whether a memtable has a tombstone for this mark."""
+        """Return whether a memtable has a tombstone for this mark."""
         frozen = self._frozen  # hot path: called for each message that fires from a run
         return mark in self._active.tombstones or (frozen is not None and mark in frozen.tombstones)

@@ -1,4 +1,4 @@
-"""Remembers cancelled and moved messages, to answer later requests about them."""
+"""Remembers cancelled and moved messages, for later requests about them."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ Record = tuple[int, int]
 class History:
     """The latest mark of each moved message, and None for each cancelled one.
 
-    A change is *fresh* until a run contains it. Fresh changes are kept with their records, oldest
-    first, as long as a lookup could otherwise find the message's old state.
+    A change is *fresh* until it is written to a run. Fresh changes are kept with the positions of
+    their records, oldest first, as long as a lookup could otherwise find the message's old state.
     """
 
     def __init__(self) -> None:
         self._changes: dict[SchedulePlace, ScheduleMark | None] = {}
         self._fresh: dict[SchedulePlace, Record] = {}
         self._requested_ms: dict[SchedulePlace, int] = {}
-        """The requested time of a move whose mark was raised to the floor."""
+        """The requested time of each move whose mark was raised to the floor."""
 
     def __len__(self) -> int:
         return len(self._changes)
@@ -63,17 +63,20 @@ class History:
         return self._changes.get(place)
 
     def moved_to_ms(self, place: SchedulePlace) -> int | None:
-        """The time that the latest move asked for. The floor means nothing to other clusters."""
+        """Return the time requested by the message's latest move, or None if it was not moved.
+
+        The time is not raised to the floor, which has no meaning in other clusters.
+        """
         mark = self.moved_to(place)
         return None if mark is None else self._requested_ms.get(place, mark.due_ms)
 
     @property
     def size_bytes(self) -> int:
-        """Memory used by fresh changes."""
+        """The estimated memory of the changes that are not in a run yet."""
         return FRESH_BYTES * len(self._fresh)
 
     def oldest(self, is_needed: Callable[[SchedulePlace], bool]) -> Record | None:
-        """The oldest record of a fresh change that is still needed, if any."""
+        """Return the record position of the oldest needed change that is not in a run yet."""
         for place, record in self._fresh.items():
             if is_needed(place):
                 return record
@@ -82,18 +85,23 @@ class History:
     def take_fresh(
         self, is_needed: Callable[[SchedulePlace], bool]
     ) -> list[tuple[SchedulePlace, ScheduleMark | None]]:
-        """The fresh changes that are still needed, sorted for the next run. Call `written` when
-        that run is complete."""
+        """Return the changes to write to the next run, sorted by place.
+
+        Call `written` when that run is complete.
+        """
         return [(place, self._changes[place]) for place in sorted(self._fresh) if is_needed(place)]
 
     def written(self, changes: list[tuple[SchedulePlace, ScheduleMark | None]]) -> None:
-        """Record that a run contains these changes. Messages changed again since stay fresh."""
+        """Record that a run contains these changes.
+
+        A message that has changed again since still has to be written.
+        """
         for place, mark in changes:
             if self._changes.get(place, _UNCHANGED) == mark:
                 self._fresh.pop(place, None)
 
     def forget(self, is_needed: Callable[[SchedulePlace], bool]) -> None:
-        """Drop fresh changes that are not needed, and written ones beyond `REMEMBERED`."""
+        """Drop unneeded unwritten changes, and the written ones beyond `REMEMBERED`."""
         for place in [place for place in self._fresh if not is_needed(place)]:
             del self._fresh[place]
             self._remove(place)

@@ -1,4 +1,4 @@
-"""Schedule records whose write is in flight, and what they hold back."""
+"""Tracks the schedule records that are being written, and the lowest mark that they affect."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ Item = TypeVar("Item")
 
 
 class InFlight(Generic[Item]):
-    """A FIFO queue that gives its lowest mark in constant time.
+    """A FIFO queue of records that gives their lowest mark in constant time.
 
-    Firing must stop before that mark: the outcome of a write in flight is unknown, and recovery
+    Firing must stop before that mark. The outcome of a write in flight is unknown, and recovery
     treats everything up to the log's last mark as fired.
     """
 
@@ -32,7 +32,7 @@ class InFlight(Generic[Item]):
         return self._lowest[0][1] if self._lowest else None
 
     def push(self, item: Item, mark: ScheduleMark) -> None:
-        """Add a record; `mark` is the lowest one it affects."""
+        """Add a record. `mark` is the lowest mark that it affects."""
         self._items.append((self._pushed, item))
         while self._lowest and self._lowest[-1][1] >= mark:
             self._lowest.pop()

@@ -1,4 +1,4 @@
-"""The operations that a topic's schedule offers to operators and the SDK."""
+"""The results of cancelling, moving and listing delayed messages."""
 
 from __future__ import annotations
 
@@ -9,18 +9,20 @@ from magnetar.entry import SchedulePlace
 
 
 class ScheduleResult(Enum):
-    """The outcome of cancelling or moving a message. All but UNKNOWN are definite."""
+    """The result of cancelling or moving a message. Every result except UNKNOWN is final."""
 
     CANCELLED = "cancelled"
-    """The message will not be delivered; it was cancelled now or earlier."""
+    """The message was cancelled, now or earlier, and will not be delivered."""
     MOVED = "moved"
     """The message will be delivered only at the new time."""
     DELIVERED = "delivered"
     """The message is already in the topic's log."""
     UNKNOWN = "unknown"
-    """The message never existed, or its ledger was deleted after delivery or cancellation. A later
-    owner may answer differently: a broker that was replaced without noticing misses newer
-    messages."""
+    """The message never existed, or its ledger was deleted after delivery or cancellation.
+
+    A later owner may give a different result, because a broker that has lost the topic without
+    noticing does not know newer messages.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +40,10 @@ class ScheduledMessage:
 
 @dataclass(frozen=True, slots=True)
 class SchedulePage:
-    """Messages in delivery order. `cursor` leads to the next page, and is empty on the last."""
+    """One page of pending messages, in delivery order.
+
+    `cursor` requests the next page, and is empty on the last one.
+    """
 
     messages: tuple[ScheduledMessage, ...]
     cursor: str

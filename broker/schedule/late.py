@@ -1,8 +1,8 @@
-"""Delivers messages on time after a clock that was fast has been set right.
+"""Delivers messages on time after a clock that ran fast has been set back.
 
-The schedule has then delivered up to a mark in the future, and marks only grow. A new message that
-is due before that mark is placed just after it, which would be too late. So when its own time comes
-it is moved to the schedule's present mark, with the record of an operator's move.
+The schedule has then fired up to a mark in the future, and marks only increase. A new message that
+is due before that mark is placed just after it, which would be too late. So when its requested time
+comes, it is moved to the schedule's current mark, using an ordinary move record.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from broker.schedule.requests import Requests
 
 LATE_MS: Final = 1_000
-"""A message that would be late by less is not moved: clocks are always corrected a little."""
+"""Minimum lateness for which a message is moved, since small clock corrections are normal."""
 MAX_MOVES_PER_GROUP: Final = 256
 
 _log = logging.getLogger(__name__)
@@ -35,7 +35,10 @@ class Late(NamedTuple):
 
 
 class LateMessages:
-    """Late messages by requested time. Some may have been moved or cancelled since."""
+    """A queue of late messages, ordered by requested time.
+
+    Some may have been moved or cancelled since they were added.
+    """
 
     def __init__(self) -> None:
         self._heap: list[Late] = []
@@ -49,7 +52,10 @@ class LateMessages:
         heapq.heappush(self._heap, late)
 
     def take(self, now_ms: int, limit: int) -> list[Late]:
-        """Remove the messages whose requested time has come; return those whose mark is not due."""
+        """Remove the messages whose requested time has come, and return those that are still late.
+
+        At most `limit` are returned.
+        """
         found: list[Late] = []
         while self._heap and self._heap[0].requested_ms <= now_ms and len(found) < limit:
             late = heapq.heappop(self._heap)
@@ -59,7 +65,10 @@ class LateMessages:
 
 
 class LateMessageMover:
-    """Moves late messages at their requested time, in groups; calls `on_moved` after each group."""
+    """Moves late messages at their requested time, in groups.
+
+    `on_moved` is called after each group.
+    """
 
     def __init__(
         self, messages: LateMessages, requests: Requests, on_moved: Callable[[], None]
@@ -71,13 +80,17 @@ class LateMessageMover:
 
     @property
     def next_ms(self) -> int | None:
-        """When to call `move_due` next; None while a group is being moved, or if nothing is
-        late."""
+        """The time of the next call to `move_due`.
+
+        It is None while a group is being moved, or if no message is late.
+        """
         return None if self._task is not None else self._messages.next_ms
 
     def move_due(self, now_ms: int, blocking: Late | None = None) -> None:
-        """Start moving the messages whose requested time has come. The same move puts one that is
-        `blocking` back after the present mark."""
+        """Start moving the late messages whose requested time has come.
+
+        If `blocking` is given, that message is moved instead, to just after the current mark.
+        """
         if self._task is not None:
             return
         found = [blocking] if blocking else self._messages.take(now_ms, MAX_MOVES_PER_GROUP)
@@ -96,8 +109,8 @@ class LateMessageMover:
                     for one in found
                 )
             )
-        except MagnetarError as error:  # the topic is closing, or they fire at their marks
-            _log.warning("delayed messages are late: %s", error)
+        except MagnetarError as error:  # unless the topic is closing, they fire late
+            _log.warning("cannot move late delayed messages to their requested time: %s", error)
         finally:
             self._task = None
         self._on_moved()

@@ -19,7 +19,10 @@ _log = logging.getLogger(__name__)
 
 
 class BlockLoader:
-    """One task per block; per run, at most two blocks of messages and two of tombstones."""
+    """Loads blocks of runs in the background, with one task per block.
+
+    Each run has at most two blocks of messages and two of tombstones in memory.
+    """
 
     def __init__(
         self, core: ScheduleCore, reader: RunReader, clock: Clock, on_loaded: Callable[[], None]
@@ -34,11 +37,11 @@ class BlockLoader:
 
     @property
     def blocked_reason(self) -> str | None:
-        """Why a block cannot be loaded, or None."""
+        """The error that keeps a block from being loaded, or None."""
         return next(iter(self._failures.values()), None)
 
     def load(self, until_ms: int) -> None:
-        """Start loading the blocks needed to fire until `until_ms`."""
+        """Start loading the blocks needed to fire the messages due by `until_ms`."""
         for run, tombstones, number in self._core.wanted(until_ms):
             key = run.ledger_id, tombstones, number
             if key not in self._tasks:
@@ -57,8 +60,8 @@ class BlockLoader:
                         run.messages.loaded(number, await self._reader.messages(run, number))
                 except MagnetarError as error:
                     if self._core.runs.get(run.ledger_id) is not run:
-                        return  # it was replaced meanwhile, and is gone
-                    _log.warning("block %d of run %d: %s", number, run.ledger_id, error)
+                        return  # the run was replaced and deleted meanwhile
+                    _log.warning("cannot read block %d of run %d: %s", number, run.ledger_id, error)
                     self._failures[key] = f"run {run.ledger_id} cannot be read: {error}"
                     await self._clock.sleep(RETRY_S)
                 else:

@@ -8,13 +8,13 @@ from typing import Protocol
 from magnetar.runtime.clock import Clock
 
 WARNING_INTERVAL_S = 60.0
-"""Minimum time between two warnings that producers are held back."""
+"""Minimum time between two warnings that producers are paused."""
 
 _log = logging.getLogger(__name__)
 
 
 class MemoryUser(Protocol):
-    """One topic's schedule."""
+    """The interface of a topic's schedule that `ScheduleMemory` uses."""
 
     @property
     def memory_bytes(self) -> int:
@@ -22,18 +22,21 @@ class MemoryUser(Protocol):
 
     @property
     def is_reducing(self) -> bool:
-        """Whether it is already flushing, or has stopped."""
+        """Whether the schedule is already flushing, or has stopped."""
 
     def reduce(self) -> None:
         """Start flushing the memtable to a run."""
 
     def resume_producers(self) -> None:
-        """Resume producers that were held back."""
+        """Resume the producers that were paused."""
 
 
 class ScheduleMemory:
-    """Above the limit, the largest schedule flushes to a run. Above twice the limit, producers of
-    delayed messages are held back as well."""
+    """The memory budget shared by all schedules of a broker.
+
+    Above the limit, the largest schedule is flushed to a run. Above twice the limit, producers of
+    delayed messages are paused as well.
+    """
 
     def __init__(self, limit_bytes: int, clock: Clock) -> None:
         self._limit_bytes = limit_bytes
@@ -46,16 +49,19 @@ class ScheduleMemory:
 
     @property
     def full(self) -> bool:
-        """Whether producers must be held back."""
+        """Whether producers of delayed messages must be paused."""
         return self.used_bytes > 2 * self._limit_bytes
 
     @property
     def held_topics(self) -> int:
-        """Number of topics whose producers are held back."""
+        """Number of topics whose producers are paused."""
         return len(self._users) if self.full else 0
 
     def changed(self, user: MemoryUser) -> None:
-        """Call when a schedule's memory use has changed or its flush has ended."""
+        """Update a schedule's memory use, and start a flush if the limit is exceeded.
+
+        Call this when the use has changed or a flush has ended.
+        """
         self._set(user, user.memory_bytes)
         if not user.is_reducing:
             self._reducing.pop(user, None)
@@ -96,8 +102,8 @@ class ScheduleMemory:
         if self._warned_s is None or now_s - self._warned_s >= WARNING_INTERVAL_S:
             self._warned_s = now_s
             _log.warning(
-                "producers of delayed messages are held back until runs of these are written: %d"
-                " bytes wait in memory, more than twice schedule_memory_bytes (%d)",
+                "producers of delayed messages are held back until a flush frees memory: %d"
+                " bytes are in use, more than twice schedule_memory_bytes (%d)",
                 self.used_bytes,
                 self._limit_bytes,
             )

@@ -14,14 +14,19 @@ TOMBSTONE_BYTES: Final = 300
 
 
 class Memtable:
-    """`batches` is keyed by record position, oldest first; `moved` by the message's original
-    place."""
+    """The pending batches and tombstones that are only in memory.
+
+    `batches` is keyed by record position, oldest first. `moved` is keyed by the message's original
+    place.
+    """
 
     def __init__(self) -> None:
         self.batches: dict[tuple[int, int], PendingBatch] = {}
         self.moved: dict[SchedulePlace, PendingBatch] = {}
         self.tombstones: dict[ScheduleMark, tuple[int, int]] = {}
-        """Marks of cancelled or moved messages in runs, each with the record of that change."""
+        """The marks of messages in runs that were cancelled or moved, each with the position of the
+        record that did so.
+        """
         self.size_bytes = 0
 
     @property
@@ -30,7 +35,7 @@ class Memtable:
 
     @property
     def oldest(self) -> tuple[int, int] | None:
-        """The oldest record that is still needed, if any."""
+        """The position of the oldest record that this memtable depends on, or None."""
         firsts = [next(iter(self.batches), None), next(iter(self.tombstones.values()), None)]
         return min((first for first in firsts if first is not None), default=None)
 
@@ -41,7 +46,7 @@ class Memtable:
             self.moved[batch.original_place] = batch
 
     def drop(self, batch: PendingBatch) -> bool:
-        """Remove a batch; returns False if it is not in this memtable."""
+        """Remove a batch. Return False if it is not in this memtable."""
         if self.batches.pop(batch.key, None) is None:
             return False
         self.size_bytes -= batch.size_bytes
@@ -50,7 +55,7 @@ class Memtable:
         return True
 
     def find(self, place: SchedulePlace) -> tuple[PendingBatch, int] | None:
-        """The message's original batch, and its index in it."""
+        """Return the batch in which the message was first scheduled and its index, or None."""
         batch = self.batches.get((place.ledger_id, place.entry_id))
         if (
             batch is None
@@ -61,7 +66,7 @@ class Memtable:
         return batch, place.batch_index
 
     def add_tombstone(self, mark: ScheduleMark, record: tuple[int, int]) -> bool:
-        """Add a tombstone; returns False if it already exists."""
+        """Add a tombstone. Return False if it already exists."""
         if mark in self.tombstones:
             return False
         self.tombstones[mark] = record
@@ -69,7 +74,7 @@ class Memtable:
         return True
 
     def drop_tombstone(self, mark: ScheduleMark) -> None:
-        """Drop a tombstone that firing has passed."""
+        """Drop the tombstone with this mark, if there is one."""
         if self.tombstones.pop(mark, None) is not None:
             self.size_bytes -= TOMBSTONE_BYTES
 
@@ -79,16 +84,16 @@ class Memtable:
             self.drop_tombstone(mark)
 
     def take_snapshot(self) -> None:
-        """Take a snapshot of the pending messages for `snapshot`."""
+        """Remember which messages are pending now, for `snapshot`."""
         for batch in self.batches.values():
             batch.take_snapshot()
 
     def snapshot(self) -> Iterator[Waiting]:
-        """The messages that were pending when `take_snapshot` was called, in firing order."""
+        """Return the messages that were pending at `take_snapshot`, in firing order."""
         streams = [batch.snapshot() for batch in self.batches.values()]
         return heapq.merge(*streams, key=lambda waiting: waiting[0])
 
     def waiting(self, after: ScheduleMark) -> Iterator[Waiting]:
-        """The pending messages after this mark, in firing order."""
+        """Return the pending messages after this mark, in firing order."""
         streams = [batch.waiting(after) for batch in self.batches.values()]
         return heapq.merge(*streams, key=lambda waiting: waiting[0])

@@ -21,16 +21,19 @@ Waiting = tuple[ScheduleMark, Due]
 
 
 def _resident_bytes(batch: Buffer) -> int:
-    """The batch's size, plus its decompressed payloads. Those stay in memory from the first read
-    until release, and a flush reads all batches of a memtable at once."""
+    """Return the size of a batch plus that of its decompressed payloads.
+
+    The payloads stay in memory from the first read until the batch is released, and a flush reads
+    all batches of a memtable at once.
+    """
     header = parse_header(batch)
     return len(batch) + (header.uncompressed_bytes if header.codec is not Codec.NONE else 0)
 
 
 class PendingBatch:
-    """A batch's bytes, and a cursor over its messages in firing order.
+    """An encoded batch, with a cursor over its messages in firing order.
 
-    A moved message has a batch of its own, and `original_place` is its original place.
+    A moved message has a batch of its own, with `original_place` set.
     """
 
     __slots__ = (
@@ -69,7 +72,10 @@ class PendingBatch:
         """The cursor's position in the firing order."""
         self.ledger_id = self.entry_id = -1
         self.requested_ms: Sequence[int] | None = None
-        """The requested times, if the floor delays some of them a lot. Cleared once stored."""
+        """The requested delivery times, if the floor delays one by more than `LATE_MS`.
+
+        They are cleared once the batch is stored.
+        """
         self.size_bytes = (
             _resident_bytes(batch) + BATCH_OVERHEAD_BYTES + MESSAGE_OVERHEAD_BYTES * self.count
         )
@@ -82,7 +88,7 @@ class PendingBatch:
 
     @property
     def view(self) -> EntryView:
-        """The decoded batch; cached, because its messages usually fire together."""
+        """The decoded batch. It is cached, because its messages usually fire together."""
         if self._view is None:
             self._view = EntryView(self.batch, verify=False)
         return self._view
@@ -98,7 +104,7 @@ class PendingBatch:
         return self.mark_of(self._order[0] if self._order is not None else 0)
 
     def index(self, at: int) -> int:
-        """The batch index of the message at this position in the firing order."""
+        """Return the batch index of the message at this position in the firing order."""
         return self._order[at] if self._order is not None else at
 
     def mark_of(self, index: int) -> ScheduleMark:
@@ -108,11 +114,11 @@ class PendingBatch:
         return self.original_place or SchedulePlace(self.ledger_id, self.entry_id, index)
 
     def is_withdrawn(self, index: int) -> bool:
-        """Whether the message was cancelled or moved."""
+        """Return whether the message at this index was cancelled or moved."""
         return bool(self._withdrawn >> index & 1)
 
     def withdraw(self, index: int) -> None:
-        """Keep a pending message from firing from this batch."""
+        """Prevent a cancelled or moved message from firing from this batch."""
         self._withdrawn |= 1 << index
         self.left -= 1
 
@@ -120,7 +126,7 @@ class PendingBatch:
 
     @property
     def head(self) -> tuple[int, int] | None:
-        """The mark of the next message that is not withdrawn; None at the end."""
+        """The mark of the next message that is not withdrawn, or None at the end."""
         if not self.left:
             return None
         while self.at < self.count:
@@ -148,21 +154,21 @@ class PendingBatch:
     # --- queries
 
     def take_snapshot(self) -> None:
-        """Take a snapshot of the pending messages for `snapshot`."""
+        """Remember which messages are pending now, for `snapshot`."""
         self._snapshot = (self.at, self._withdrawn)
 
     def snapshot(self) -> Iterator[Waiting]:
-        """The messages that were pending when `take_snapshot` was called, in firing order."""
-        assert self._snapshot is not None, "keep comes first"
+        """Return the messages that were pending at `take_snapshot`, in firing order."""
+        assert self._snapshot is not None, "take_snapshot was not called"
         return self._from(*self._snapshot, ScheduleMark(-1, -1))
 
     def was_withdrawn(self, index: int) -> bool:
-        """Whether the message was already withdrawn when `take_snapshot` was called."""
-        assert self._snapshot is not None, "keep comes first"
+        """Return whether the message was already withdrawn when `take_snapshot` was called."""
+        assert self._snapshot is not None, "take_snapshot was not called"
         return bool(self._snapshot[1] >> index & 1)
 
     def waiting(self, after: ScheduleMark) -> Iterator[Waiting]:
-        """The pending messages after this mark, in firing order."""
+        """Return the pending messages after this mark, in firing order."""
         if self.left:
             yield from self._from(self.at, self._withdrawn, after)
 
@@ -179,7 +185,7 @@ class PendingBatch:
                 yield self.mark_of(index), Due(view, index, self.place_of(index))
 
     def release(self) -> None:
-        """Free the bytes, since the heap may keep referring to this batch."""
+        """Free the batch's bytes now, since the heap may keep referring to this object."""
         self.left = 0
         self.batch = b""
         self._view = None

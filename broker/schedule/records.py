@@ -1,13 +1,15 @@
-"""The format of a schedule's ledgers: one versioned record per entry, little-endian.
+"""The format of a schedule's ledgers: one versioned record per entry.
 
-    u32 crc32c      over everything after it
+All numbers are little-endian::
+
+    u32 crc32c      of the rest of the record
     u8  version 1, or 2 for a copy from another cluster; u8 kind, u16 bytes of the origin's name
     u64 owner epoch, i64 append time in ms
     i64 number of the first message in the schedule, i64 floor in ms
     version 2: u64 ledger, i64 entry, i64 number at the origin, then the origin's name
-    kind 1: a batch, as its producer made it
-    kind 2: u32 count, then as many targets: cancelled
-    kind 3: one target, then a batch of one message: the target, moved to another time
+    kind 1: a batch, as its producer sent it
+    kind 2: u32 count, then the targets to cancel
+    kind 3: the target to move, then a batch with that message and its new time
 
 A message is due at its requested time, but never before the floor: the due time that firing had
 reached when the record was made. Messages are numbered in the order of the records; a cancellation
@@ -36,7 +38,7 @@ _COPIED: Final = struct.Struct("<Qqq")
 _VERSION: Final = 1
 _COPY_VERSION: Final = 2
 TARGETS_PER_RECORD: Final = 4_096
-"""Keeps a record small enough for one entry."""
+"""Maximum number of targets in a record, so that it fits into one entry."""
 
 
 class _Kind(IntEnum):
@@ -65,7 +67,7 @@ class Header:
 
 @dataclass(frozen=True, slots=True)
 class BatchScheduled:
-    """A producer's batch, all of whose messages are to be delivered later."""
+    """A record with a producer's batch, all of whose messages are delayed."""
 
     header: Header
     batch: Buffer
@@ -73,7 +75,7 @@ class BatchScheduled:
 
 @dataclass(frozen=True, slots=True)
 class Cancelled:
-    """Cancels pending messages."""
+    """A record that cancels pending messages."""
 
     header: Header
     targets: tuple[Target, ...]
@@ -81,7 +83,7 @@ class Cancelled:
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """Moves a pending message. `batch` contains only that message, with its new time."""
+    """A record that moves a pending message. `batch` has only that message, with its new time."""
 
     header: Header
     target: Target
@@ -131,15 +133,18 @@ def _pack_target(target: Target) -> bytes:
 
 
 def decode_schedule_record(data: Buffer) -> ScheduleRecord:
-    """Decode without copying batches. Raises CorruptRecord for unknown or damaged data."""
+    """Decode a record without copying its batch.
+
+    Raises CorruptRecord for unknown or damaged data.
+    """
     view = memoryview(data)
     if len(view) < _FIXED.size:
-        raise CorruptRecord(f"a schedule record of {len(view)} bytes is cut short")
+        raise CorruptRecord(f"truncated schedule record: only {len(view)} bytes")
     crc, version, kind, name_bytes, epoch, time_ms, sequence, floor_ms = _FIXED.unpack_from(view)
     if version not in (_VERSION, _COPY_VERSION) or kind not in _Kind.__members__.values():
-        raise CorruptRecord(f"not a schedule record this version knows: {version}, kind {kind}")
+        raise CorruptRecord(f"unknown schedule record: version {version}, kind {kind}")
     if crc32c(view[4:]) != crc:
-        raise CorruptRecord("a schedule record's checksum does not match its bytes")
+        raise CorruptRecord("checksum mismatch in a schedule record")
     rest, copied = view[_FIXED.size :], None
     try:
         if version == _COPY_VERSION:
@@ -158,12 +163,14 @@ def decode_schedule_record(data: Buffer) -> ScheduleRecord:
                 (target,) = _targets(rest[: _TARGET.size], 1)
                 return Moved(header, target, rest[_TARGET.size :])
     except (struct.error, UnicodeDecodeError) as error:
-        raise CorruptRecord(f"a schedule record does not read: {error}") from error
+        raise CorruptRecord(f"cannot decode a schedule record: {error}") from error
 
 
 def _targets(view: memoryview, count: int) -> tuple[Target, ...]:
     if len(view) != count * _TARGET.size:
-        raise CorruptRecord("the targets do not fill their schedule record")
+        raise CorruptRecord(
+            f"invalid schedule record: expected {count} targets, got {len(view)} bytes"
+        )
     return tuple(
         Target(ScheduleMark(due_ms, sequence), SchedulePlace(ledger_id, entry_id, index))
         for due_ms, sequence, ledger_id, entry_id, index in _TARGET.iter_unpack(view)

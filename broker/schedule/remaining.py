@@ -1,4 +1,4 @@
-"""The error for ending a topic that still has delayed messages."""
+"""The error for deleting or terminating a topic that still has delayed messages."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ from magnetar.errors import ResourceInUse
 
 
 def delayed_messages_error(topic: str, messages: int, alternative: str) -> ResourceInUse:
-    """`alternative` tells the user the alternative to cancelling the messages."""
+    """Return the error for a topic that still has delayed messages.
+
+    `alternative` says what the user can do instead of cancelling them.
+    """
     return ResourceInUse(
         f"{topic} still has delayed messages ({messages}); `magnetar admin schedule list"
         f" {topic}` shows them: cancel them, or {alternative}"

@@ -1,7 +1,7 @@
 """Cancels, moves and lists the pending messages of a schedule.
 
-An answer is given only when it is durable, so that no later owner can contradict it: CANCELLED and
-MOVED wait for their record in the schedule, DELIVERED for the entry in the log.
+A result is returned only once it is durable, so that no later owner can contradict it. CANCELLED
+and MOVED wait for their record in the schedule, and DELIVERED waits for the entry in the log.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _Elsewhere = ScheduleMark | Known | None
 
 
 class Requests:
-    """Implements the requests of administration for one topic."""
+    """Handles the cancel, move and list requests for one topic's schedule."""
 
     def __init__(self, schedule: Schedule) -> None:
         self._schedule = schedule
@@ -58,7 +58,7 @@ class Requests:
             for place in left:  # no await from here until the targets are recorded
                 known = self._look_up(place, in_runs.get(place))
                 if known is None and place not in in_runs:
-                    continue  # it went from memory to a run meanwhile: look there
+                    continue  # it was flushed to a run meanwhile, so look it up again
                 if known is not None and known.state is State.WAITING:
                     targets.append(Target(known.mark, place))
                 else:
@@ -85,9 +85,14 @@ class Requests:
         only_from: ScheduleMark | None = None,
         copied: Copied | None = None,
     ) -> ScheduleResult:
-        """With `only_from`, the message is moved only if it still has that mark."""
+        """Move a message to another delivery time.
+
+        If `only_from` is given, the message is moved only if it still has that mark.
+        """
         if not 0 < deliver_at_ms <= TIME_MAX_MS:
-            raise InvalidArgument(f"{deliver_at_ms} is not a time in milliseconds since the epoch")
+            raise InvalidArgument(
+                f"invalid delivery time {deliver_at_ms}: expected milliseconds since the epoch"
+            )
         while True:
             self._schedule.refuse_if_closing()
             elsewhere = await self._mark_elsewhere(place)
@@ -113,8 +118,10 @@ class Requests:
             return ScheduleResult.MOVED
 
     async def _settled(self, place: SchedulePlace, known: Known | None) -> ScheduleResult | None:
-        """The final answer for a message that is not WAITING; None if it must be looked up
-        again."""
+        """Return the final result for a message that is not WAITING.
+
+        None means that it must be looked up again.
+        """
         if known is None:
             return ScheduleResult.UNKNOWN
         match known.state:
@@ -135,8 +142,10 @@ class Requests:
         return self._schedule.core.look_up(place, elsewhere)
 
     async def _mark_elsewhere(self, place: SchedulePlace) -> _Elsewhere:
-        """Look up a message that is not in memory: its mark in the runs, its final state, or
-        None."""
+        """Look up a message in the runs and ledgers, unless it is in memory.
+
+        Return its mark if a run lists it, its final state if that is known, and otherwise None.
+        """
         if self._schedule.core.look_up(place) is not None:
             return None
         if not (0 <= place.ledger_id <= TIME_MAX_MS and 0 <= place.entry_id <= TIME_MAX_MS):
@@ -148,7 +157,9 @@ class Requests:
         return await self._in_ledgers(place)
 
     async def _in_ledgers(self, place: SchedulePlace) -> Known | None:
-        """Check in the schedule's ledgers whether the message existed and has fired."""
+        """Return the state TAKEN if the schedule's ledgers show that the message has fired, or
+        None.
+        """
         core = self._schedule.core
         body = await self._schedule.entry_at(
             Position(LedgerId(place.ledger_id), EntryId(place.entry_id))
@@ -169,7 +180,7 @@ class Requests:
         self, *, from_ms: int = 0, until_ms: int | None = None, limit: int = 100, cursor: str = ""
     ) -> SchedulePage:
         if limit < 1:
-            raise InvalidArgument(f"a page of {limit} messages; ask for at least one")
+            raise InvalidArgument(f"the page size must be at least one, got {limit}")
         limit = min(limit, PAGE_MAX)
         self._schedule.refuse_if_closing()
         after = max(ScheduleMark(from_ms, -1), _parse_cursor(cursor))
@@ -206,5 +217,5 @@ def _parse_cursor(cursor: str) -> ScheduleMark:
         return ScheduleMark(-1, -1)
     due_ms, point, sequence = cursor.partition(".")
     if not (point and cursor.isascii() and due_ms.isdigit() and sequence.isdigit()):
-        raise InvalidArgument(f"{cursor!r} is not a cursor; use one from an earlier page")
+        raise InvalidArgument(f"invalid cursor {cursor!r}; use one from an earlier page")
     return ScheduleMark(int(due_ms), int(sequence))

@@ -53,12 +53,12 @@ from magnetar.runtime.network import Buffer
 REPLAY_ENTRIES = 256
 REPLAY_BYTES = 4 << 20
 AHEAD_MS = 1_000
-"""Blocks of runs are loaded this long before their messages are due."""
+"""How long before their messages are due the blocks of runs are loaded."""
 LOOK_AHEAD_EVERY_MS = 50
 LIST_STEP_MESSAGES = 1_000
-"""Messages that a listing takes from memory and from each run in one step."""
+"""Number of messages that a listing reads from memory and from each run in one step."""
 SLEEP_MAX_S = 30.0
-"""Longest timer, since the wall clock may be changed meanwhile."""
+"""Maximum duration of the firing timer, since the wall clock may be changed while it runs."""
 
 OnRecorded = Callable[[Position], None]
 T = TypeVar("T")
@@ -66,7 +66,7 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class ScheduleCounters:
-    """Metrics of all schedules of a broker. These messages are not counted as published."""
+    """Metrics of all schedules of a broker. Delayed messages are not counted as published."""
 
     scheduled_messages: int = 0
     fired_messages: int = 0
@@ -76,21 +76,21 @@ class ScheduleCounters:
 
 
 class ScheduleHost(Protocol):
-    """What a schedule needs of its topic."""
+    """The interface of a topic that a schedule uses."""
 
     closing: bool
 
     def refuse_if_closing(self) -> None:
-        """Raises NotOwner."""
+        """Raise NotOwner if the topic is closing."""
 
     def something_stored(self) -> None:
-        """Wake the subscriptions."""
+        """Wake the subscriptions after an entry was appended to the log."""
 
     def entry_stored(self, size_bytes: int) -> None:
-        """Count stored bytes towards the next checkpoint, and resume producers if there is room."""
+        """Count stored bytes towards the next checkpoint, and resume producers if possible."""
 
     def release_producers(self) -> None:
-        """Let held-back producers check for room again."""
+        """Resume the paused producers that may publish again."""
 
     def fail(self, error: MagnetarError) -> None:
         """Close the topic because of this error."""
@@ -120,16 +120,16 @@ class Schedule:
         self._firing = 0
         """Number of fired entries in flight."""
         self._collects_until_s = 0.0
-        """The end of the pause between two entries, on the monotonic clock."""
+        """The monotonic time at which the pause between two fired entries ends."""
         self._timer: asyncio.Handle | None = None
         self._stopped = False
         self._something_stored = Waiters()
         self._requests = Requests(self)
         self._late_mover = LateMessageMover(self.core.late, self._requests, self.fire)
         self._pauses = 0
-        """Firing is suspended while this is above 0."""
+        """Number of active pauses. Firing is suspended while it is above 0."""
         self._look_ahead_ms = 0
-        """When to check next for blocks to prefetch."""
+        """The wall-clock time of the next check for blocks to prefetch."""
         self._memory = memory
         self._reader = RunReader(self._store.runs)
         self._loader = BlockLoader(self.core, self._reader, clock, self.fire)
@@ -149,8 +149,11 @@ class Schedule:
     # --- lifecycle
 
     async def load(self) -> None:
-        """Recover from the runs and the schedule's ledgers. Load the state and the log first: they
-        say what has already fired. Read errors propagate."""
+        """Recover the schedule from its runs and ledgers.
+
+        Load the topic's state and log first, since they record what has already fired. Read errors
+        propagate.
+        """
         core, runs = self.core, self._store.runs
         covered = runs.covered
         core.resume(self._log.fired, self._positions.next_sequence, covered.sequence)
@@ -168,7 +171,7 @@ class Schedule:
         self._positions.next_sequence = core.next_sequence
 
     def _replay(self, position: Position, record: ScheduleRecord, waits: bool) -> None:
-        """`waits` is true if no run covers the record."""
+        """Apply one record during recovery. `waits` is true if no run covers the record."""
         times_ms: Sequence[int] = ()
         if isinstance(record, BatchScheduled) and record.header.copied is None:
             header = parse_header(record.batch)
@@ -194,7 +197,7 @@ class Schedule:
         self._changed()
 
     def stop(self) -> None:
-        """Stop firing; writes in flight continue."""
+        """Stop firing. Writes in flight continue."""
         self._stopped = True
         self._disarm()
         self._loader.stop()
@@ -205,13 +208,14 @@ class Schedule:
 
     @property
     def blocked_reason(self) -> str | None:
-        """Why the schedule is stuck, for an operator; None if it is not."""
+        """The error that keeps the schedule from making progress, or None."""
         return self._loader.blocked_reason or self._compactor.blocked_reason
 
     @property
     def congested(self) -> bool:
-        """Whether producers must wait: the broker's schedule memory is full, and this topic uses
-        some."""
+        """Whether producers must wait, because schedule memory is full and this topic uses some of
+        it.
+        """
         return self._memory.full and self.core.memory_bytes > 0
 
     def resume_producers(self) -> None:
@@ -225,12 +229,12 @@ class Schedule:
 
     @property
     def next_due_ms(self) -> int | None:
-        """When the first pending message is due, if there is one."""
+        """The due time of the first pending message, or None."""
         return self.core.next_due_ms
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes of records on their way to the bookies."""
+        """The size of the records that are being written."""
         return self._store.pending_bytes
 
     @property
@@ -247,8 +251,11 @@ class Schedule:
         on_stored: OnRecorded,
         copied: Copied | None = None,
     ) -> None:
-        """Schedule a batch; `on_stored` gets its place, in the order of the calls. A failure
-        closes the topic instead."""
+        """Schedule a batch.
+
+        `on_stored` is called with the record's position, in the order of the calls. If the write
+        fails, the topic closes instead.
+        """
         header = self._header(deliver_at_ms, copied)
         body = encode_schedule_record(BatchScheduled(header, batch))
         count = len(deliver_at_ms)
@@ -262,9 +269,12 @@ class Schedule:
         self._write(body, stored)
 
     def record_cancelled(self, targets: tuple[Target, ...]) -> asyncio.Future[None]:
-        """Cancel pending messages. This is not a coroutine, so that they cannot fire before it
-        starts. The future completes when the record is durable, or raises NotOwner if the topic
-        closes first. Cancelling the future does not stop the write."""
+        """Write a record that cancels pending messages.
+
+        This is not a coroutine, so that the messages cannot fire before it starts. The future
+        completes when the record is durable, or raises NotOwner if the topic closes first.
+        Cancelling the future does not stop the write.
+        """
         body = encode_schedule_record(Cancelled(self._header(), targets))
         self.core.cancel(targets)
 
@@ -276,7 +286,10 @@ class Schedule:
     def record_moved(
         self, target: Target, batch: bytes, deliver_at_ms: int, copied: Copied | None = None
     ) -> asyncio.Future[None]:
-        """Move a pending message; see `record_cancelled`. `batch` contains only that message."""
+        """Write a record that moves a pending message.
+
+        `batch` contains only that message. The future behaves like that of `record_cancelled`.
+        """
         header = self._header((deliver_at_ms,), copied)
         body = encode_schedule_record(Moved(header, target, batch))
         content = memoryview(body)[len(body) - len(batch) :]
@@ -295,7 +308,7 @@ class Schedule:
             if not done.done():
                 done.set_exception(
                     NotOwner(
-                        "the topic closed, and whether this was done is unknown; ask again:"
+                        "the topic closed before the change was confirmed; retry the request:"
                         f" {error}"
                     )
                 )
@@ -358,8 +371,11 @@ class Schedule:
     async def waiting(
         self, after: ScheduleMark, limit: int, convert: Callable[[ScheduleMark, Due], T]
     ) -> Sequence[tuple[ScheduleMark, T]]:
-        """The first pending messages past `after`, from memory and runs, in firing order. Each is
-        mapped by `convert` at once, since the payloads might not fit in memory."""
+        """Return up to `limit` pending messages with marks after `after`, in firing order.
+
+        Each message is passed through `convert` at once, since all payloads together might not fit
+        in memory.
+        """
         found: list[tuple[ScheduleMark, T]] = []
         bound: ScheduleMark | None = after
         while bound is not None and len(found) < limit:
@@ -392,7 +408,7 @@ class Schedule:
         return found[:limit]
 
     async def name_in_runs(self, place: SchedulePlace) -> Name | None:
-        """A message's latest index entry in the runs, if any."""
+        """Return a message's latest index entry in the runs, or None."""
         while True:
             runs = list(self.core.runs.values())
             try:
@@ -405,21 +421,24 @@ class Schedule:
                     return name
 
     async def message_in_runs(self, mark: ScheduleMark) -> Due | None:
-        """The message with this mark, if a run still has it."""
+        """Return the message with this mark, if a run still has it."""
         try:
             return await self._reader.message(list(self.core.runs.values()), mark)
         except LedgerNotFound:
             return None
 
     async def entry_at(self, position: Position) -> bytes | None:
-        """The record at this position, if it still exists."""
+        """Return the record at this position, if it still exists."""
         return await self._store.entry_at(position)
 
     # --- freeing space
 
     async def maintain(self) -> None:
-        """Free space on the bookies: flush if most of the ledgers' content is obsolete, and delete
-        unneeded ledgers that the last checkpoint covers. Raises LedgerFenced."""
+        """Free space on the bookies.
+
+        Compact the runs, flush the memtable if most of the ledgers' content is obsolete, and delete
+        unneeded ledgers that the last checkpoint covers. Raises LedgerFenced.
+        """
         await self._compactor.compact()
         pending_bytes = self.core.memory_bytes
         enough_bytes = self._limits.schedule_ledger_bytes + 2 * pending_bytes
@@ -430,7 +449,7 @@ class Schedule:
             self.reduce()  # ledgers with cancellations can be freed only after a flush
 
     async def free(self) -> None:
-        """Delete the ledgers that nobody needs. Raises LedgerFenced."""
+        """Delete the schedule's ledgers that are no longer needed. Raises LedgerFenced."""
         if self.core.oldest is None and not self._store.pending_bytes:
             await self._store.roll()
         async with self._firing_paused():
@@ -443,12 +462,15 @@ class Schedule:
             self.core.history.forget(lambda place: self.core.is_needed(place, oldest_ledger))
 
     def _oldest_ledger(self) -> int:
-        """The id of the schedule's oldest ledger, or a lower bound for the next if it has none."""
+        """Return the id of the schedule's oldest ledger.
+
+        If it has none, return a lower bound for the id of its next ledger.
+        """
         kept = self._store.ledger_ids
         return kept[0] if kept else self._positions.position.ledger_id + 1
 
     def _before(self, record: tuple[int, int] | None) -> Position:
-        """The position before a record; for None, that of the last stored record."""
+        """Return the position before `record`, or that of the last stored record if it is None."""
         if record is None:
             return self._positions.position
         return Position(LedgerId(record[0]), EntryId(record[1] - 1))
@@ -474,8 +496,11 @@ class Schedule:
 
     @asynccontextmanager
     async def _firing_paused(self) -> AsyncIterator[None]:
-        """Pause firing until all fired entries are durable; before that, their messages are safe
-        only in the schedule's records. Do not await inside the block."""
+        """Pause firing, and wait until all fired entries are durable in the log.
+
+        Until then, their messages are safe only in the schedule's records. Do not await inside the
+        `with` block.
+        """
         self._pauses += 1
         try:
             while self._firing:
@@ -486,7 +511,7 @@ class Schedule:
             self.fire()
 
     def _changed(self) -> None:
-        """Call after the runs or the memtables have changed."""
+        """Update the memory use and resume firing after the runs or memtables changed."""
         self._count_memory()
         self._look_ahead_ms = 0
         self.fire()
@@ -517,8 +542,11 @@ class Schedule:
         self._arm()
 
     def _collect(self, now_ms: int) -> None:
-        """Start a pause if nothing more is due, since an entry costs about the same whatever its
-        size."""
+        """Pause firing briefly if nothing more is due.
+
+        The next entry then holds more messages. Writing an entry costs about the same whatever its
+        size.
+        """
         due_ms = self.core.next_due_ms
         if due_ms is None or due_ms > now_ms:
             pause_s = self._limits.schedule_entry_pause_ms / 1000
@@ -555,8 +583,7 @@ class Schedule:
         self.fire()
 
     def _arm(self) -> None:
-        """Set the timer for the next due time, unless a write or a block load will resume
-        firing."""
+        """Set the timer for the next due time, unless a write or block load will resume firing."""
         core, loop = self.core, asyncio.get_running_loop()
         now_ms = self._clock.wall_ms()
         due_ms, late_ms = core.fires_ms(now_ms), self._late_mover.next_ms
@@ -585,7 +612,7 @@ class Schedule:
             self._timer = None
 
     def refuse_if_closing(self) -> None:
-        """Raises NotOwner."""
+        """Raise NotOwner if the topic is closing."""
         self._host.refuse_if_closing()
 
     # --- waiting

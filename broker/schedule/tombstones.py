@@ -1,4 +1,4 @@
-"""The tombstones of all runs as one sorted stream: the marks of cancelled and moved messages."""
+"""Merges the tombstones of all runs, which mark cancelled and moved messages, into one stream."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from broker.schedule.runs.run import Run
 
 
 class TombstoneStream:
-    """Must be queried with increasing marks."""
+    """The sorted tombstones of a set of runs. It must be queried with increasing marks."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[int, int, int, Run]] = []
@@ -22,7 +22,7 @@ class TombstoneStream:
         heapq.heapify(self._heap)
 
     def holds(self, mark: tuple[int, int]) -> bool | None:
-        """Whether there is a tombstone for the mark; None: a block must be loaded to know."""
+        """Return whether the mark has a tombstone, or None if a block must be loaded first."""
         heap = self._heap
         while heap and heap[0][:2] <= mark:
             due_ms, sequence, ledger_id, run = heap[0]

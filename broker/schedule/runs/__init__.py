@@ -1,6 +1,12 @@
-"""Sorted runs: delayed messages stored on the bookies in firing order, so that only the next blocks
-of each run need to be in memory.
+"""Sorted runs: delayed messages stored on the bookies in firing order.
 
-Start reading at `blocks`, the format. `builder` encodes a run, and `run` has its index and cursors;
-these three do no I/O. `reader` looks messages up, and `scan` reads whole runs to merge them.
+Only the next blocks of each run need to be in memory. Besides messages, a run has tombstones and an
+index of *names*, which maps a message's place to its mark.
+
+- `blocks`: the stored format.
+- `builder`: encodes a run.
+- `run`: a finished run, with its index and cursors.
+- `due`: a reference to one message.
+- `reader`: reads blocks from the bookies, and looks messages up.
+- `scan`: reads several runs in order, to merge them.
 """

@@ -1,18 +1,19 @@
-"""The format of a run's ledger: one block per entry, little-endian.
+"""The format of a run's ledger: one block per entry.
 
-    u32 crc32c      over everything after it
+All numbers are little-endian. Each block starts with::
+
+    u32 crc32c      of the rest of the block
     u8  version 1, u8 kind, u16 0, u32 count
-    kind 1, messages: as many i64 numbers in the schedule, then an entry's client part with the
-        messages in the order of (due time, number); its delivery times are the due times, its
-        provenance says what names them
-    kind 2, tombstones: due times, then numbers: marks of messages in other runs that do not fire
-        there any more, being cancelled or moved; in order
-    kind 3, names: packed by zlib: i64 ledgers, i64 entries, u32 indexes, i64 due times, i64
-        numbers, u8 fates: what names a message, its mark here, and what it is known for; in the
-        order of the names
-    kind 4, foot: the last entry of every run, see `Footer`
 
-A run's blocks are sorted by kind.
+The blocks are sorted by kind, and the kind decides what follows:
+
+1. Messages: `count` i64 sequence numbers, then the client part of an entry with the messages,
+   sorted by mark. Its delivery times are the due times, and its provenance has the places.
+2. Tombstones: the due times, then the sequence numbers, sorted by mark. These are the marks of
+   messages in other runs that were cancelled or moved.
+3. Names: zlib-compressed columns of i64 ledger ids, i64 entry ids, u32 batch indexes, i64 due
+   times, i64 sequence numbers and u8 statuses, sorted by place.
+4. Footer: the last entry of every run. See `Footer`.
 """
 
 from __future__ import annotations
@@ -49,11 +50,11 @@ class Status(IntEnum):
     """The state of a message in a run's index of names."""
 
     SCHEDULED = 0
-    """The mark is the message's original one."""
+    """The message still has its original mark."""
     MOVED = 1
-    """The message was moved to this mark."""
+    """The message was moved, and the index has its new mark."""
     CANCELLED = 2
-    """The mark has no meaning."""
+    """The message was cancelled, so its mark is meaningless."""
 
 
 class Name(NamedTuple):
@@ -65,7 +66,10 @@ class Name(NamedTuple):
 
 
 class MarkBlock:
-    """Sorted marks with their messages; `view` is None in a block of tombstones."""
+    """A decoded block of sorted marks and their messages.
+
+    `view` is None in a block of tombstones.
+    """
 
     __slots__ = ("dues_ms", "sequences", "view")
 
@@ -80,7 +84,10 @@ class MarkBlock:
 
 @dataclass(frozen=True, slots=True)
 class Index:
-    """For each block of one kind: its first mark, and the number of marks before it."""
+    """An index of a run's message blocks or tombstone blocks.
+
+    For each block it has the first mark, and the number of marks in earlier blocks.
+    """
 
     dues_ms: array[int]
     sequences: array[int]
@@ -93,7 +100,7 @@ class Index:
 
 
 class NameRange(NamedTuple):
-    """A range that includes both ends."""
+    """A range of places that includes both ends. It is empty if `last` is before `first`."""
 
     first: SchedulePlace
     last: SchedulePlace
@@ -106,7 +113,7 @@ class NameRange(NamedTuple):
         return self.first <= place <= self.last
 
     def overlaps(self, other: NameRange) -> bool:
-        """Whether the ranges overlap."""
+        """Return whether the ranges overlap."""
         return (
             not self.is_empty
             and not other.is_empty
@@ -120,8 +127,11 @@ NO_NAMES: Final = NameRange(SchedulePlace(0, 0, 0), SchedulePlace(0, 0, -1))
 
 @dataclass(frozen=True, slots=True)
 class NameIndex:
-    """The first name of each block of names, the range of all names, and the range of cancelled or
-    moved messages. An empty range ends before it begins."""
+    """An index of a run's name blocks, with the first place in each block.
+
+    `every` is the range of all places in the run, and `changed` that of the cancelled or moved
+    messages.
+    """
 
     ledger_ids: array[int]
     entry_ids: array[int]
@@ -135,8 +145,10 @@ class NameIndex:
 
 @dataclass(frozen=True, slots=True)
 class Footer:
-    """A run's footer: its indexes and its highest mark, `last`. The ledger has the blocks of
-    messages first, then tombstones, then names."""
+    """A run's footer: its indexes and its highest mark, `last`.
+
+    The ledger has the blocks of messages first, then tombstones, then names.
+    """
 
     messages: Index
     tombstones: Index
@@ -153,31 +165,33 @@ def _with_checksum(kind: Kind, count: int, *parts: Buffer) -> bytes:
 def _verify_header(data: Buffer, kind: Kind) -> tuple[int, memoryview]:
     view = memoryview(data)
     if len(view) < _HEAD.size:
-        raise CorruptRecord(f"a block of {len(view)} bytes is cut short")
+        raise CorruptRecord(f"truncated run block: only {len(view)} bytes")
     crc, version, found, _, count = _HEAD.unpack_from(view)
     if version != _VERSION or found != kind:
-        raise CorruptRecord(f"not a block of {kind.name}: version {version}, kind {found}")
+        raise CorruptRecord(
+            f"expected a run block of kind {kind.name}, got version {version}, kind {found}"
+        )
     if crc32c(view[4:]) != crc:
-        raise CorruptRecord("a block's checksum does not match its bytes")
+        raise CorruptRecord("checksum mismatch in a run block")
     return count, view[_HEAD.size :]
 
 
 def encode_messages(sequences: array[int], batch: bytes) -> bytes:
-    """A block of messages; `batch` holds them with their due times and names."""
+    """Encode a block of messages. `batch` contains the messages with their due times and places."""
     return _with_checksum(Kind.MESSAGES, len(sequences), column_bytes(sequences), batch)
 
 
 def decode_messages(data: Buffer) -> MarkBlock:
-    """Raises CorruptRecord."""
+    """Decode a block of messages. Raises CorruptRecord."""
     count, rest = _verify_header(data, Kind.MESSAGES)
     try:
         sequences = read_column(rest, 0, "q", count)
         view = EntryView(rest[8 * count :], verify=False)
         dues_ms = array("q", view.delivery_times_ms())
     except InvalidFrame as error:
-        raise CorruptRecord(f"a block of messages does not read: {error}") from error
+        raise CorruptRecord(f"cannot decode a block of messages: {error}") from error
     if not view.header.delayed or view.count != count:
-        raise CorruptRecord("a block's messages and their numbers disagree")
+        raise CorruptRecord("invalid block of messages: wrong count, or no delivery times")
     return MarkBlock(dues_ms, sequences, view)
 
 
@@ -190,14 +204,14 @@ def encode_tombstones(marks: list[ScheduleMark]) -> bytes:
 
 
 def decode_tombstones(data: Buffer) -> MarkBlock:
-    """Raises CorruptRecord."""
+    """Decode a block of tombstones. Raises CorruptRecord."""
     count, rest = _verify_header(data, Kind.TOMBSTONES)
     try:
         return MarkBlock(
             read_column(rest, 0, "q", count), read_column(rest, 8 * count, "q", count), None
         )
     except InvalidFrame as error:
-        raise CorruptRecord(f"a block of tombstones does not read: {error}") from error
+        raise CorruptRecord(f"cannot decode a block of tombstones: {error}") from error
 
 
 def encode_names(names: list[Name]) -> bytes:
@@ -213,12 +227,12 @@ def encode_names(names: list[Name]) -> bytes:
 
 
 def decode_names(data: Buffer) -> list[Name]:
-    """Raises CorruptRecord."""
+    """Decode a block of names. Raises CorruptRecord."""
     count, rest = _verify_header(data, Kind.NAMES)
     try:
         unpacked = memoryview(zlib.decompressobj().decompress(rest, count * _NAME_BYTES + 1))
         if len(unpacked) != count * _NAME_BYTES:
-            raise CorruptRecord("the names do not fill their block")
+            raise CorruptRecord(f"invalid block of names: wrong size for {count} names")
         ledger_ids = read_column(unpacked, 0, "q", count)
         entry_ids = read_column(unpacked, 8 * count, "q", count)
         indexes = read_column(unpacked, 16 * count, "I", count)
@@ -226,7 +240,7 @@ def decode_names(data: Buffer) -> list[Name]:
         sequences = read_column(unpacked, 28 * count, "q", count)
         statuses = [Status(status) for status in unpacked[36 * count :]]
     except (InvalidFrame, ValueError, zlib.error) as error:
-        raise CorruptRecord(f"a block of names does not read: {error}") from error
+        raise CorruptRecord(f"cannot decode a block of names: {error}") from error
     return [
         Name(SchedulePlace(*place), ScheduleMark(*mark), status)
         for place, mark, status in zip(
@@ -239,7 +253,7 @@ def decode_names(data: Buffer) -> list[Name]:
 
 
 def encode_footer(footer: Footer) -> bytes:
-    """The last entry of a run."""
+    """Encode the footer, which is the last entry of a run."""
     blocks = [len(footer.messages), len(footer.tombstones), len(footer.names)]
     fixed = _FOOTER.pack(
         footer.messages.count,
@@ -266,7 +280,7 @@ def encode_footer(footer: Footer) -> bytes:
 
 
 def decode_footer(data: Buffer) -> Footer:
-    """Raises CorruptRecord."""
+    """Decode a run's footer. Raises CorruptRecord."""
     message_blocks, rest = _verify_header(data, Kind.FOOTER)
     try:
         (messages, tombstones, due_ms, sequence, message_bytes, tombstone_blocks, name_blocks) = (
@@ -287,9 +301,9 @@ def decode_footer(data: Buffer) -> Footer:
                 columns.append(read_column(rest, at, typecode, count))
                 at += count * columns[-1].itemsize
     except (struct.error, InvalidFrame) as error:
-        raise CorruptRecord(f"the foot of a run does not read: {error}") from error
+        raise CorruptRecord(f"cannot decode the footer of a run: {error}") from error
     if at != len(rest):
-        raise CorruptRecord("the foot of a run has bytes after its end")
+        raise CorruptRecord("unexpected bytes after the footer of a run")
     (
         dues,
         sequences,

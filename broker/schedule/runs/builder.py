@@ -43,8 +43,11 @@ class _Marks:
 
 
 class RunBuilder:
-    """Input must be sorted. Each `add` method may return a full block to write, and each `end`
-    method returns the unfinished block, if any."""
+    """Encodes a run from sorted input, block by block.
+
+    Each `add` method may return a full block to write, and each `end` method returns the unfinished
+    block, if any.
+    """
 
     def __init__(self, limits: BlockLimits | None = None) -> None:
         self._limits = limits or BlockLimits()
@@ -123,7 +126,7 @@ class RunBuilder:
         return encode_names(names)
 
     def footer(self) -> tuple[Footer, bytes]:
-        """The footer and its encoding; call this last."""
+        """Return the footer and its encoding. Call this last."""
         footer = Footer(
             self._message_index.index(),
             self._tombstone_index.index(),

@@ -8,7 +8,10 @@ from magnetar.entry import EntryView, SchedulePlace
 
 
 class Due(NamedTuple):
-    """`place` identifies the message; if it is None, the entry's provenance does."""
+    """A scheduled message inside a decoded entry.
+
+    `place` identifies the message. If it is None, the place is taken from the entry's provenance.
+    """
 
     view: EntryView
     batch_index: int
@@ -20,5 +23,5 @@ class Due(NamedTuple):
         if self.place is not None:
             return self.place
         scheduled = self.view.origin(self.batch_index).scheduled
-        assert scheduled is not None, "an entry of a run names its messages"
+        assert scheduled is not None, "a message in a run has no place"
         return scheduled

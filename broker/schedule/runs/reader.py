@@ -27,21 +27,24 @@ from magnetar.ids import LedgerId
 from metadata.topics import ScheduleRun
 
 NAME_BLOCKS: Final = 32
-"""Number of cached blocks of names; requests often concern neighbouring messages."""
+"""Number of name blocks to cache, since requests often concern neighbouring messages."""
 
 T = TypeVar("T")
 
 
 class RunReader:
-    """Every method may raise EntryUnknown (try again), EntryNotFound, LedgerNotFound or
-    CorruptRecord."""
+    """Reads runs from the bookies.
+
+    Every method may raise EntryUnknown (which is worth a retry), EntryNotFound, LedgerNotFound or
+    CorruptRecord.
+    """
 
     def __init__(self, store: RunStore) -> None:
         self._store = store
         self._names: OrderedDict[tuple[LedgerId, int], list[Name]] = OrderedDict()
 
     async def open(self, run: ScheduleRun, after: ScheduleMark) -> Run:
-        """Open a finished run, with its cursors `ready` at the first marks past `after`."""
+        """Open a finished run, and position its cursors at the first marks after `after`."""
         (footer,) = await self._store.read(run.ledger_id, run.entries - 1, 1, 1)
         opened = Run(run.ledger_id, run.size_bytes, decode_footer(footer), after)
         while not (opened.messages.ready and opened.tombstones.ready):
@@ -73,7 +76,7 @@ class RunReader:
         return (await self._store.read(run.ledger_id, entry_id, 1, 1))[0]
 
     async def find(self, runs: Iterable[Run], place: SchedulePlace) -> Name | None:
-        """A message's latest mark and state according to the runs."""
+        """Return a message's latest index entry in these runs, or None."""
         found = await asyncio.gather(*(self._find(run, place) for run in runs))
         return resolved([name for name in found if name is not None])
 
@@ -86,7 +89,7 @@ class RunReader:
         return names[at] if at < len(names) and names[at].place == place else None
 
     async def message(self, runs: Iterable[Run], mark: ScheduleMark) -> Due | None:
-        """The message with this mark, ignoring tombstones; None if no run has it."""
+        """Return the message with this mark, ignoring tombstones, or None if no run has it."""
         before = ScheduleMark(mark.due_ms, mark.sequence - 1)
         for run in runs:
             found = await self.page(run, before, 1, _identity)
@@ -97,9 +100,10 @@ class RunReader:
     async def page(
         self, run: Run, after: ScheduleMark, limit: int, convert: Callable[[ScheduleMark, Due], T]
     ) -> list[tuple[ScheduleMark, T]]:
-        """The run's first messages past `after`, ignoring tombstones. Each is mapped by
-        `convert`, so
-        that its block need not stay in memory."""
+        """Return up to `limit` of the run's messages with marks after `after`, ignoring tombstones.
+
+        Each message is passed through `convert`, so that its block need not stay in memory.
+        """
         found: list[tuple[ScheduleMark, T]] = []
         index = run.footer.messages
         for number in range(block_of(index, after), len(index)):
@@ -116,7 +120,7 @@ class RunReader:
     async def tombstone_marks(
         self, run: Run, after: ScheduleMark, last: ScheduleMark
     ) -> set[ScheduleMark]:
-        """The run's tombstones, including at least those past `after` and up to `last`."""
+        """Return the run's tombstones between `after` and `last`, and possibly some others."""
         found: set[ScheduleMark] = set()
         index = run.footer.tombstones
         for number in range(block_of(index, after), len(index)):
@@ -133,9 +137,11 @@ class RunReader:
         limit: int,
         convert: Callable[[ScheduleMark, Due], T],
     ) -> tuple[list[tuple[ScheduleMark, T]], ScheduleMark | None]:
-        """The messages past `after` that have no tombstone in a run, sorted and mapped by
-        `convert`.
-        Also returns the mark up to which the list is complete; None if it reaches the end."""
+        """Return the runs' messages with marks after `after` that have no tombstone in any run.
+
+        The messages are sorted, and passed through `convert`. The second result is the mark up to
+        which the list is complete, or None if it reaches the end of all runs.
+        """
         pages = [await self.page(run, after, limit, convert) for run in runs]
         cut = [page[-1][0] for page in pages if len(page) == limit]
         bound = min(cut, default=None)
@@ -162,7 +168,7 @@ def _first(index: Index, number: int) -> ScheduleMark:
 
 
 def resolved(names: list[Name]) -> Name | None:
-    """The latest of several index entries for one message."""
+    """Return the latest of several index entries for one message."""
     for name in names:
         if name.status is Status.CANCELLED:
             return name

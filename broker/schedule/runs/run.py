@@ -14,7 +14,7 @@ from magnetar.entry import ScheduleMark, SchedulePlace
 from magnetar.ids import LedgerId
 
 BLOCKS_AHEAD: Final = 2
-"""A cursor holds its current block and the next one."""
+"""Number of blocks that a cursor holds: the current one and the next."""
 
 
 class MarkCursor:
@@ -27,13 +27,16 @@ class MarkCursor:
         self._after = after
         self._number = block_of(index, after)
         self._at = -1
-        """The position in the current block; -1 until that is loaded."""
+        """The position in the current block, or -1 until that block is loaded."""
         self._blocks: dict[int, MarkBlock] = {}
         self._settle()
 
     @property
     def head(self) -> tuple[int, int] | None:
-        """The next mark, or a lower bound while not `ready`; None at the end."""
+        """The next mark, or None at the end.
+
+        It is only a lower bound while the cursor is not `ready`.
+        """
         if self._number >= len(self._index):
             return None
         block = self._blocks.get(self._number)
@@ -48,13 +51,13 @@ class MarkCursor:
 
     @property
     def left(self) -> int:
-        """Number of remaining marks; exact while `ready`."""
+        """Number of remaining marks. It is exact only while the cursor is `ready`."""
         if self._number >= len(self._index):
             return 0
         return self._index.count - self._index.before[self._number] - max(self._at, 0)
 
     def wanted(self, until_ms: int) -> list[int]:
-        """The numbers of the blocks to load next for firing until `until_ms`."""
+        """Return the numbers of the blocks to load next, to fire the messages due by `until_ms`."""
         head = self.head
         if head is None or head[0] > until_ms:
             return []
@@ -69,17 +72,20 @@ class MarkCursor:
         return found
 
     def loaded(self, number: int, block: MarkBlock) -> None:
-        """Supply a block that `wanted` asked for."""
+        """Store a block that `wanted` requested."""
         if self._number <= number < self._number + BLOCKS_AHEAD:
             self._blocks[number] = block
             self._settle()
 
     def current(self) -> tuple[MarkBlock, int]:
-        """The head's block and its position in it. Requires `ready` and a head."""
+        """Return the block of the next mark, and the mark's position in it.
+
+        The cursor must be `ready` and not at the end.
+        """
         return self._blocks[self._number], self._at
 
     def advance(self) -> None:
-        """Move past the head. Requires `ready`."""
+        """Move past the next mark. The cursor must be `ready`."""
         block = self._blocks[self._number]
         self._at += 1
         if self._at >= len(block):
@@ -103,7 +109,7 @@ class MarkCursor:
 
 
 def block_of(index: Index, mark: ScheduleMark) -> int:
-    """The block in which to start searching for the first mark after `mark`."""
+    """Return the block in which to start searching for the first mark after `mark`."""
     at = bisect_right(range(len(index)), (*mark,), key=lambda number: _first(index, number))
     return max(at - 1, 0)
 
@@ -113,14 +119,17 @@ def _first(index: Index, number: int) -> tuple[int, int]:
 
 
 def position_after(block: MarkBlock, mark: ScheduleMark) -> int:
-    """The position of the block's first mark after `mark`."""
+    """Return the position of the block's first mark after `mark`."""
     return bisect_right(
         range(len(block)), (*mark,), key=lambda at: (block.dues_ms[at], block.sequences[at])
     )
 
 
 class Run:
-    """A finished run, with two cursors that start after the fired messages."""
+    """A finished run, with cursors over its messages and its tombstones.
+
+    Both start after the messages that have already fired.
+    """
 
     __slots__ = ("_retired", "footer", "ledger_id", "messages", "size_bytes", "tombstones")
 
@@ -160,22 +169,22 @@ class Run:
 
     @property
     def first_tombstones(self) -> int:
-        """The entry of the first block of tombstones."""
+        """The entry id of the first block of tombstones."""
         return len(self.footer.messages)
 
     @property
     def first_names(self) -> int:
-        """The entry of the first block of names."""
+        """The entry id of the first block of names."""
         return len(self.footer.messages) + len(self.footer.tombstones)
 
     def names_block_of(self, place: SchedulePlace) -> int | None:
-        """The block of names that may contain this place, if any."""
+        """Return the number of the name block that may contain this place, or None."""
         number = last_block_up_to(self.footer.names, place)
         return number if number >= 0 else None
 
 
 def last_block_up_to(names: NameIndex, place: SchedulePlace) -> int:
-    """The last block that begins at or before `place`; -1 if there is none."""
+    """Return the number of the last block that begins at or before `place`, or -1."""
     return (
         bisect_right(
             range(len(names)),

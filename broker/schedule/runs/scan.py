@@ -26,7 +26,7 @@ class _Scan:
         self.block: MarkBlock | None = None
 
     async def next(self) -> tuple[int, int] | None:
-        """The next mark; `due` is its message."""
+        """Advance to the next mark and return it, or None at the end. `due` is then its message."""
         self._at += 1
         while self.block is None or self._at >= len(self.block):
             number = next(self._blocks, None)
@@ -64,8 +64,11 @@ async def _merged(
 async def messages_and_tombstones(
     reader: RunReader, runs: Sequence[Run], after: ScheduleMark
 ) -> AsyncIterator[tuple[ScheduleMark, Due | None]]:
-    """All messages and tombstones (None) past `after`, sorted. A message and its tombstone cancel
-    out."""
+    """Yield the runs' messages and tombstones with marks after `after`, in order.
+
+    A tombstone is yielded with None as its message. If both a message and its tombstone are
+    present, neither is yielded.
+    """
     tombstones = _merged(reader, runs, after, tombstones=True)
     tombstone = await anext(tombstones, None)
     async for mark, scan in _merged(reader, runs, after, tombstones=False):
@@ -84,7 +87,7 @@ async def messages_and_tombstones(
 async def _beyond(
     tombstones: AsyncIterator[tuple[ScheduleMark, _Scan]], mark: ScheduleMark
 ) -> tuple[ScheduleMark, _Scan] | None:
-    """The next tombstone; two runs may have one for the same mark."""
+    """Return the next tombstone after `mark`, skipping duplicates from other runs."""
     async for tombstone in tombstones:
         if tombstone[0] > mark:
             return tombstone
@@ -92,7 +95,7 @@ async def _beyond(
 
 
 async def names(reader: RunReader, runs: Sequence[Run]) -> AsyncIterator[Name]:
-    """The latest index entry of each message in the runs, sorted."""
+    """Yield the latest index entry of each message in the runs, sorted by place."""
     heap: list[tuple[Name, int, AsyncIterator[Name]]] = []
     for number, run in enumerate(runs):
         stream = _names_of(reader, run)

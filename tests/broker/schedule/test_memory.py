@@ -18,13 +18,13 @@ class Schedule:
 
     memory_bytes: int = 0
     is_reducing: bool = False
-    told: int = 0
+    resumed: int = 0
 
     def reduce(self) -> None:
         self.is_reducing = True
 
     def resume_producers(self) -> None:
-        self.told += 1
+        self.resumed += 1
 
 
 def test_topics_with_delayed_messages_are_held_while_there_are_too_many() -> None:
@@ -57,8 +57,8 @@ def test_that_producers_are_held_back_is_logged_once_a_minute(
 
     fill()
     assert caplog.messages == [
-        "producers of delayed messages are held back until runs of these are written: 201 bytes"
-        " wait in memory, more than twice schedule_memory_bytes (100)"
+        "producers of delayed messages are held back until a flush frees memory: 201 bytes"
+        " are in use, more than twice schedule_memory_bytes (100)"
     ]
     clock.ahead_s += 61
     fill()
@@ -75,7 +75,7 @@ def test_producers_go_on_where_nothing_is_in_memory_though_others_fill_it() -> N
     small.memory_bytes = 0
     memory.changed(small)
 
-    assert memory.full and (small.told, large.told) == (1, 0)
+    assert memory.full and (small.resumed, large.resumed) == (1, 0)
 
 
 def test_of_compressed_batches_what_comes_out_of_them_counts_as_well() -> None:

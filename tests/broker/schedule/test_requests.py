@@ -1,4 +1,4 @@
-"""Cancelling, moving, listing and counting what waits: exact answers."""
+"""Cancelling, moving, listing and counting delayed messages give exact results."""
 
 from __future__ import annotations
 
@@ -215,7 +215,7 @@ async def test_what_is_no_time_is_refused(time_ms: int) -> None:
         node = await made.broker()
         first, _, _ = await three(node)
 
-        with pytest.raises(InvalidArgument, match="not a time"):
+        with pytest.raises(InvalidArgument, match="invalid delivery time"):
             await (await node.topic()).schedule.move(first, time_ms)
 
 
@@ -257,7 +257,7 @@ async def test_a_cancellation_whose_topic_closes_is_unknown_to_who_asked() -> No
 
         topic.abandon()
 
-        with pytest.raises(NotOwner, match="unknown"):
+        with pytest.raises(NotOwner, match="before the change was confirmed"):
             await cancelling
         with pytest.raises(NotOwner):
             await topic.schedule.cancel([first])
