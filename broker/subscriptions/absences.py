@@ -1,13 +1,13 @@
-"""Consumers whose connection broke, and who may reconnect for their unacknowledged messages.
+"""Keeps the unacknowledged messages of disconnected consumers, in case they reconnect.
 
-Until then nobody else gets these messages. A consumer that reconnects lists those that its
-application has, and keeps them; the others were only prefetched and go to the next consumer. None
-of them counts as delivered, since a broken connection is not a failure of a message. If the
-consumer does not reconnect in time, messages that it began count, and the others are suspects
-(`broker.state.suspects`).
+During the grace period, no other consumer gets these messages. A consumer that reconnects lists the
+messages that its application is processing, and keeps them. The others were only prefetched, and
+are redelivered. None of them counts as delivered, since a broken connection is not a failure of a
+message. If the consumer does not reconnect in time, suspect messages that it had started to process
+count as failed, and the others become suspects (see `broker.state.suspects`).
 
-A consumer whose credentials ended is expected back even if it has no messages, and keeps its place
-as the exclusive or active one.
+A consumer whose credentials expired gets a grace period even if it has no messages, and remains the
+exclusive or active consumer.
 """
 
 from __future__ import annotations
@@ -42,27 +42,31 @@ class Absences:
             self._expire(consumer)
 
     def replace(self, token: str) -> None:
-        """End the old session of a consumer that reconnects before its broken connection was
-        noticed."""
+        """End the session with this token, if its consumer reconnected before the old connection
+        failed.
+        """
         for consumer in self._subscription.consumers if token else ():
             if consumer.return_token == token:
                 consumer.replaced()
                 return
 
     def refuse_if_reserved(self, request: OpenConsumer) -> None:
-        """Make a new consumer retry while the only one reconnects with new credentials."""
+        """Raise ConnectionFailed if the subscription is reserved for a consumer that may reconnect.
+
+        This applies while a single-consumer subscription's consumer renews its credentials.
+        """
         if (
             self._subscription.dispatcher.mode.single_consumer
             and self._returning(request) is None
             and any(one.lost_access for one in self._timers)
         ):
             raise ConnectionFailed(
-                "the subscription's consumer has a moment to reconnect with new credentials"
-                " (policy consumer_return_ms); try again"
+                "the subscription is reserved for a consumer that may reconnect with new"
+                " credentials (policy consumer_return_ms); try again"
             )
 
     def admit(self, consumer: ConsumerSession, request: OpenConsumer, epoch: int) -> None:
-        """Add a consumer; one that reconnects keeps its messages."""
+        """Add a consumer. If it is reconnecting, it keeps the messages that it is processing."""
         dispatcher = self._subscription.dispatcher
         consumer.reports_begun = request.tells_beginnings
         consumer.return_token = (
@@ -72,7 +76,7 @@ class Absences:
         before = self._returning(request)
         if before is not None:
             self._end(before)
-            # Keep the token: it tells the client that it resumed, and still works if this reply is
+            # The same token shows the client that it resumed, and still works if the response is
             # lost.
             consumer.return_token = before.return_token
             dispatcher.reconnect(before, consumer, consumer.begun)
@@ -82,7 +86,7 @@ class Absences:
         dispatcher.join(consumer)
 
     def expire_all(self) -> None:
-        """Treat all absent consumers as lost."""
+        """End the grace period of all disconnected consumers, and take their messages back."""
         for consumer in list(self._timers):
             self._expire(consumer)
 
@@ -111,5 +115,5 @@ class Absences:
 
 
 def _identity(request: OpenConsumer) -> str:
-    """Return what stands for the token of a consumer that presents none, as in release 0.1.0."""
+    """Return a substitute return token for a client that sends none, such as release 0.1.0."""
     return f"{request.host}/{request.consumer_name} {request.peer}"

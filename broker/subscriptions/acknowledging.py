@@ -1,7 +1,8 @@
 """Applies a subscription's acknowledgements, and makes them durable.
 
-They change the cursor at once, so that no acknowledged message is sent again, and are answered when
-their delta is on Qa bookies. Those that arrive during a write go into the next delta.
+An acknowledgement changes the cursor at once, so that the message is not sent again. It is
+confirmed once an ack quorum of bookies has stored it. Acknowledgements that arrive during a write
+are collected in a *delta* for the next write.
 """
 
 from __future__ import annotations
@@ -23,11 +24,14 @@ from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 
 Acknowledge = Callable[[int, int, MessagePosition], None]
-"""Takes an entry's first ordinal, its message count and the position; raises InvalidArgument."""
+"""A function that acknowledges a position, given its entry's first ordinal and message count.
+
+It raises InvalidArgument if the position is invalid.
+"""
 
 
 class AcknowledgingHost(Protocol):
-    """What `Acknowledging` needs of its subscription."""
+    """The interface of a subscription that `Acknowledging` uses."""
 
     name: str
     durable: bool
@@ -40,14 +44,17 @@ class AcknowledgingHost(Protocol):
     ) -> None: ...
 
     def position_moved(self) -> None:
-        """Called when acknowledgements have become durable."""
+        """Handle acknowledgements that have become durable."""
 
     def wake(self) -> None:
         """Resume dispatch."""
 
 
 class Acknowledging:
-    """Everything below `durable_floor` is durably acknowledged."""
+    """Applies and stores one subscription's acknowledgements.
+
+    All ordinals below `durable_floor` are durably acknowledged.
+    """
 
     def __init__(
         self,
@@ -71,7 +78,7 @@ class Acknowledging:
         self._flush_scheduled = False
         self._closed = False
         self._ended_by: MagnetarError | None = None
-        """The error that ended all writing, if any."""
+        """The error that stopped all writes, or None."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
@@ -95,12 +102,12 @@ class Acknowledging:
         cumulative: MessagePosition | None,
         on_done: OnDone,
     ) -> None:
-        """See ConsumerSession.acknowledge."""
+        """Acknowledge messages, and call `on_done` once the acknowledgements are durable."""
         if len(individual) > self._limits.acknowledge_positions:
             on_done(
                 InvalidArgument(
-                    f"acknowledge at most {self._limits.acknowledge_positions:,} messages at once"
-                    " (setting acknowledge_positions)"
+                    "too many messages in one acknowledgement: the limit is"
+                    f" {self._limits.acknowledge_positions:,} (setting acknowledge_positions)"
                 )
             )
             return
@@ -135,8 +142,11 @@ class Acknowledging:
         invalid: InvalidArgument | None,
         on_done: OnDone,
     ) -> None:
-        """Acknowledge positions that are not tracked, by reading their entries. A seek in the
-        meantime cancels the rest."""
+        """Acknowledge messages that the dispatcher does not track, by reading their entries from
+        the log.
+
+        If a seek happens meanwhile, the remaining positions are ignored.
+        """
         epoch = self._host.epoch
         for acknowledge, position in requested:
             if self._log.was_trimmed(position.ledger_id):
@@ -181,21 +191,21 @@ class Acknowledging:
     # --- messages skipped by the broker
 
     def acknowledge_below(self, first_ordinal: int) -> None:
-        """Acknowledge everything below this ordinal."""
+        """Acknowledge all messages below this ordinal."""
         if self._host.cursor.floor < first_ordinal:
             self._advance(first_ordinal)
             self.schedule_flush()
             self._host.wake()
 
     def acknowledge_range(self, first: int, end: int) -> None:
-        """Acknowledge first..end-1 without delivery; none of them may be in flight."""
+        """Acknowledge the ordinals first..end-1 without delivering them. None may be in flight."""
         if first < end:
             self._host.cursor.add_range(first, end)
             self._outcomes.settle_range(first, end)
             self._record_skipped(lambda delta: delta.add_range(first, end))
 
     def acknowledge_mask(self, key: Key, first: int, count: int, mask: int) -> None:
-        """Like `acknowledge_range`, for messages of one entry."""
+        """Acknowledge the messages in `mask` of one entry without delivering them."""
         host = self._host
         if not host.name:
             host.cursor.advance(first)  # a reader's cursor needs only this entry's bits
@@ -206,7 +216,7 @@ class Acknowledging:
             self._record_skipped(lambda delta: delta.add_mask(first, mask))
 
     def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
-        """See Subscription.acknowledge_ordinals."""
+        """Acknowledge ranges given as (first, end, mask). A mask of -1 selects the whole range."""
         cursor = self._host.cursor
         before = cursor.floor, cursor.acknowledged_above_floor
         for first, end, mask in ranges:
@@ -231,7 +241,10 @@ class Acknowledging:
     # --- durability
 
     def _settle_with(self, on_done: OnDone, invalid: InvalidArgument | None = None) -> None:
-        """Call `on_done` once all changes are durable, with `invalid` if a position was invalid."""
+        """Call `on_done` once all changes are durable.
+
+        It gets the write error, or else `invalid`.
+        """
         complete = on_done if invalid is None else (lambda error: on_done(error or invalid))
         writing = self._writing_since_s is not None
         if not self._host.durable or not (self._unwritten or writing):
@@ -250,7 +263,10 @@ class Acknowledging:
             asyncio.get_running_loop().call_soon(self._flush)
 
     def _flush(self) -> None:
-        """Write all changes as one delta; later ones collect in the next."""
+        """Write all pending changes.
+
+        Changes made during the write are collected for the next one.
+        """
         self._flush_scheduled = False
         host = self._host
         if self._writing_since_s is not None or self._closed:
@@ -285,8 +301,10 @@ class Acknowledging:
         host.write_state(record, written)
 
     async def flushed(self) -> None:
-        """Wait until all acknowledgements and failures so far are durable. Write errors
-        propagate."""
+        """Wait until all acknowledgements and failures so far are durable.
+
+        Write errors propagate.
+        """
         if not self._host.durable:
             return
         if self._ended_by is not None:
@@ -304,7 +322,10 @@ class Acknowledging:
         self._delta = OrdinalBitmap()
 
     def complete(self, error: MagnetarError | None) -> None:
-        """Answer all pending acknowledgements. Later calls of `flushed` raise the error too."""
+        """Call the callbacks of all pending acknowledgements with `error`.
+
+        If it is not None, later calls of `flushed` raise it too.
+        """
         self._ended_by = error
         waiting, self._waiting = self._waiting, []
         for on_done in waiting:

@@ -1,8 +1,8 @@
 """Decides which filter and options a subscription has after a consumer joins.
 
-A new consumer sets them, even to the defaults, if no other is connected or expected back. Otherwise
-it must have the same filter, and the same options or none. A consumer that reconnects changes
-nothing.
+If no other consumer is connected or expected to reconnect, a new consumer sets them, even to the
+defaults. Otherwise it must have the same filter, and either the same options or none. A consumer
+that reconnects changes nothing.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ class JoinedSubscription(Protocol):
 
 
 def settings_of(request: OpenConsumer, topic: str) -> SubscriptionSettings:
-    """Return what the consumer asks for. Raises InvalidArgument."""
+    """Return the subscription settings that a consumer requests. Raises InvalidArgument."""
     target = request.dead_letter_topic and dead_letter_name(request.dead_letter_topic).full
     if target in (topic, TopicName.parse(topic).base.full):
-        raise InvalidArgument("the dead-letter topic of a subscription is another topic")
+        raise InvalidArgument("the dead-letter topic must differ from the subscription's topic")
     wanted = request.filter
     return SubscriptionSettings(
         wanted.tags_text if wanted else "",
@@ -59,10 +59,11 @@ def agreed_settings(
     wanted: SubscriptionSettings,
     joining: Joining,
 ) -> SubscriptionSettings:
-    """Return what the `current` settings become when this consumer joins, and change nothing.
+    """Return the settings that the subscription would have after this consumer joins.
 
-    On a conflict, raises InvalidArgument for a consumer that reconnects, ConnectionFailed (so that
-    the client retries) if the others are only expected back, and otherwise ConsumerBusy.
+    On a conflict, raises InvalidArgument if the consumer is reconnecting. Raises ConnectionFailed,
+    so that the client retries, if the other consumers are all disconnected. Otherwise raises
+    ConsumerBusy.
     """
     if _same_filter(current, wanted):
         wanted = replace(wanted, tags=current.tags, expression=current.expression)
@@ -79,22 +80,22 @@ def agreed_settings(
     name, (has, requested) = group_of(subscription.name), conflict
     if joining is Joining.RECONNECTING:
         raise InvalidArgument(
-            f"subscription {name!r} was changed while this consumer was away: it is used {has}, not"
-            f" {requested}; subscribe again with its new settings, or under another name"
+            f"subscription {name!r} was changed while this consumer was disconnected: it is used"
+            f" {has}, not {requested}; subscribe again with its new settings, or under another name"
         )
     if subscription.in_use and not subscription.consumers:
         raise ConnectionFailed(
-            f"subscription {name!r} waits for a consumer that uses it {has}, not {requested};"
-            " try again when that one has not reconnected in time (policy consumer_return_ms)"
+            f"subscription {name!r} is reserved for a disconnected consumer that uses it {has},"
+            f" not {requested}; try again after its grace period (policy consumer_return_ms)"
         )
     raise ConsumerBusy(
-        f"subscription {name!r} is in use {has}, not {requested}; all its consumers take the"
-        " same type and filter, and the same options or none"
+        f"subscription {name!r} is in use {has}, not {requested}; all its consumers must use"
+        " the same type and filter, and the same options or none"
     )
 
 
 def _same_filter(one: SubscriptionSettings, other: SubscriptionSettings) -> bool:
-    """Whether the two filters differ at most in their spelling."""
+    """Return whether the two filters differ at most in their formatting."""
     if (one.tags, one.expression) == (other.tags, other.expression):
         return True
     try:
@@ -122,7 +123,7 @@ def _conflict(
     wanted: SubscriptionSettings,
     current: SubscriptionSettings,
 ) -> tuple[str, str] | None:
-    """Return the first difference: what the subscription has, and what the consumer asks for."""
+    """Describe the first conflicting setting as (current, requested), or return None."""
     if subscription.in_use and kind is not subscription.kind:
         return f"as {subscription.kind.name.lower()}", f"as {kind.name.lower()}"
     if (wanted.tags, wanted.expression) != (current.tags, current.expression):
@@ -131,7 +132,7 @@ def _conflict(
     if wanted.hold_failed_keys and now is not (wanted.hold_failed_keys == HoldFailedKeys.HOLD):
         return f"with hold_failed_keys {'hold' if now else 'pass'}", "pass" if now else "hold"
     if wanted.max_deliveries and wanted.max_deliveries != current.max_deliveries:
-        limit = current.max_deliveries or "without bound"
+        limit = current.max_deliveries or "unlimited"
         return f"with max_deliveries {limit}", str(wanted.max_deliveries)
     target = current.dead_letter_topic or subscription.dead_letter_target
     if wanted.dead_letter_topic and wanted.dead_letter_topic != target:

@@ -1,11 +1,11 @@
 """Discards part of a subscription's backlog by acknowledging it.
 
-    skip       the next so many messages that are not acknowledged, delivered or not
-    clear      everything up to the end
-    expire     what is older than so long; messages at a consumer stay with it
+- Skipping discards a number of unacknowledged messages, including delivered ones.
+- Clearing discards all messages stored so far.
+- Expiring discards messages older than a given age, except those in flight.
 
-Each operation returns the number of discarded messages once that is durable, or raises NotOwner if
-the topic closes first.
+Each operation returns the number of discarded messages once the change is durable. It raises
+NotOwner if the topic closes first.
 """
 
 from __future__ import annotations
@@ -22,9 +22,11 @@ async def skip_messages(log: TopicLog, subscription: Subscription, messages: int
 
 
 def skip_target(log: TopicLog, subscription: Subscription, messages: int) -> int:
-    """Return the ordinal after this many unacknowledged messages. Raises InvalidArgument."""
+    """Return the ordinal that skipping this many messages leads to. Raises InvalidArgument."""
     if messages < 1:
-        raise InvalidArgument(f"skip at least one message, not {messages}")
+        raise InvalidArgument(
+            f"the number of messages to skip must be at least one, got {messages}"
+        )
     return min(ordinal_after_unacknowledged(subscription.cursor, messages), log.end_ordinal)
 
 
@@ -36,14 +38,14 @@ async def clear_backlog(log: TopicLog, subscription: Subscription) -> int:
 async def expire_messages(subscription: Subscription, older_than_ms: int) -> int:
     """Skip the messages appended more than `older_than_ms` ago. Raises InvalidArgument."""
     if older_than_ms < 0:
-        raise InvalidArgument(f"an age is not negative: {older_than_ms} ms")
+        raise InvalidArgument(f"the age must not be negative, got {older_than_ms} ms")
     expired = await subscription.backlog_expiry.expire_older_than(older_than_ms)
     await subscription.flushed()
     return expired
 
 
 async def skip_below(subscription: Subscription, end: int) -> int:
-    """Skip all messages below this ordinal, also those that consumers have prefetched."""
+    """Skip all messages below this ordinal, including those that consumers have prefetched."""
     before = subscription.backlog_messages
     subscription.acknowledge_below(end)
     skipped = before - subscription.backlog_messages
@@ -53,7 +55,7 @@ async def skip_below(subscription: Subscription, end: int) -> int:
 
 
 def ordinal_after_unacknowledged(cursor: Cursor, messages: int) -> int:
-    """The first ordinal that has this many unacknowledged messages before it."""
+    """Return the lowest ordinal that has `messages` unacknowledged messages before it."""
     at, left = cursor.floor, messages
     for chunk, bits in cursor.chunks():
         start = chunk << CHUNK_BITS
@@ -73,7 +75,7 @@ def ordinal_after_unacknowledged(cursor: Cursor, messages: int) -> int:
 
 
 def _place_of_bit(bits: int, number: int) -> int:
-    """The index of the `number`-th lowest set bit; `number` counts from 1."""
+    """Return the index of the `number`-th lowest set bit, counting from 1."""
     low, high = 0, bits.bit_length()
     while low < high:
         middle = (low + high) // 2

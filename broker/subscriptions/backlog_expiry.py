@@ -1,9 +1,9 @@
 """Expires the backlog of subscriptions whose consumers are absent or stuck.
 
-Normally messages expire on delivery (`broker.dispatch.expiry`). This module periodically checks the
-oldest unacknowledged ones. It applies the topic's time to live by binary search, since append times
-never decrease. For per-message times to live it reads from the head of the backlog to the first
-live message, with a limit per round.
+Normally messages expire on delivery (see `broker.dispatch.expiry`). This module periodically scans
+the oldest unacknowledged messages. It applies the topic's time to live by binary search, since
+append times never decrease. For messages with their own time to live, it reads from the start of
+the backlog to the first live message, with a limit on the reads per scan.
 """
 
 from __future__ import annotations
@@ -20,24 +20,24 @@ from magnetar.entry import indexes_of
 from magnetar.runtime.clock import Clock
 
 READS_PER_SCAN = 64
-"""Reads of a backlog in one round of maintenance."""
+"""Maximum number of log reads in one scan of a backlog."""
 FIRST_READ_ENTRIES = 16
-"""Often only a few messages have expired since the last round."""
+"""Size of a scan's first read. It is small, because often only a few messages have expired."""
 READ_ENTRIES = 1_000
 READ_BYTES = 1 << 20
 
 
 class BacklogHost(ExpiryHost, Protocol):
-    """What `BacklogExpiry` needs of its subscription."""
+    """The interface of a subscription that `BacklogExpiry` uses."""
 
     @property
     def backlog_messages(self) -> int: ...
 
     def dropping(self, below: int) -> None:
-        """Announce that messages below this ordinal expire in this cluster."""
+        """Report that messages below this ordinal are about to expire in this cluster."""
 
     def acknowledge_range(self, first: int, end: int) -> None:
-        """Acknowledge first..end-1 without delivery."""
+        """Acknowledge the ordinals first..end-1 without delivering them."""
 
 
 class BacklogExpiry:
@@ -60,7 +60,10 @@ class BacklogExpiry:
         """Whether the last scan stopped at a limit."""
 
     async def run(self) -> None:
-        """Run one round. Read errors propagate, and the next round tries again."""
+        """Scan the backlog once for expired messages.
+
+        Read errors propagate, and the next scan tries again.
+        """
         host = self._host
         # Messages in flight cannot expire, so there is nothing to read if all are in flight.
         waiting = host.backlog_messages - self._in_flight.messages
@@ -82,14 +85,17 @@ class BacklogExpiry:
         try:
             await self._read_head()
         except BaseException:
-            self._quiet_until_ms = 0  # the scan is incomplete, so the next round must repeat it
+            self._quiet_until_ms = 0  # the scan is incomplete, so the next one must repeat it
             raise
         if host.backlog_messages < before:
             host.wake()  # expired messages may have counted towards a limit
 
     async def run_without_consumers(self) -> int | None:
-        """Run a round without waiting for the cursor to rest. Return the wall-clock time of the
-        next one, or None if only a change of the backlog makes one necessary."""
+        """Scan the backlog once, even if the cursor has moved since the last scan.
+
+        Return the wall-clock time of the next scan, or None if none is needed until the backlog
+        changes.
+        """
         if not self._host.backlog_messages:
             return None
         if self._in_flight.messages or self._expiry.full:
@@ -100,8 +106,10 @@ class BacklogExpiry:
         return 0 if self._unfinished else self._quiet_until_ms or None
 
     async def expire_older_than(self, age_ms: int) -> int:
-        """Discard older messages that are not in flight, without dead-lettering them; returns how
-        many."""
+        """Discard the messages older than `age_ms` that are not in flight, and return their number.
+
+        They are not dead-lettered.
+        """
         self._expiry.begin_turn()
         before = self._host.backlog_messages
         await self._expire_until(self._clock.wall_ms() - age_ms, exhausted=False)
@@ -109,13 +117,15 @@ class BacklogExpiry:
         return before - self._host.backlog_messages
 
     def changed(self) -> None:
-        """Check again in the next round, for example after a policy change."""
+        """Force the next scan to check the backlog, for example after a policy change."""
         self._quiet_until_ms = 0
 
     async def _expire_until(self, time_ms: int, *, exhausted: bool) -> None:
-        """Discard the messages appended up to this time, except those in flight. With
-        `exhausted`, those
-        that failed too often are also kept, for the dead-letter topic."""
+        """Discard the messages appended up to this time, except those in flight.
+
+        If `exhausted` is true, messages that reached `max_deliveries` are also kept, for the
+        dead-letter topic.
+        """
         after = await self._log.before_time(time_ms + 1)
         end = await self._log.ordinal_after(after)
         at = self._host.cursor.floor
@@ -145,7 +155,7 @@ class BacklogExpiry:
         return kept
 
     async def _read_head(self) -> None:
-        """Check the oldest messages one by one, up to the first that may still be delivered."""
+        """Expire the oldest messages entry by entry, up to the first message that is still live."""
         floor = self._host.cursor.floor
         if self._host.backlog_messages == 0:
             return
@@ -172,8 +182,11 @@ class BacklogExpiry:
         self._seen_floor = self._host.cursor.floor
 
     def _expire_entry(self, entry: StoredEntry, in_flight: int) -> bool:
-        """Expire the entry's overdue messages. Returns False if the scan must stop, because one is
-        still live or the dead-letter queue is full."""
+        """Expire the entry's overdue messages.
+
+        Return False if the scan must stop, because a message is still live or too many are waiting
+        for the dead-letter topic.
+        """
         mask = full_mask(entry.count)
         mask &= ~self._host.cursor.mask(entry.first_ordinal, entry.count)
         if not mask:
@@ -190,6 +203,6 @@ class BacklogExpiry:
         return not live
 
     def _wait_for(self, due_ms: int | None) -> None:
-        """Check again at this time at the latest."""
+        """Make sure that the next scan happens no later than this time."""
         if due_ms is not None and (self._quiet_until_ms is None or due_ms < self._quiet_until_ms):
             self._quiet_until_ms = due_ms

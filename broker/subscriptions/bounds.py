@@ -1,5 +1,7 @@
-"""Which of its limits a subscription has reached. When it reaches one, this is logged, and
-consumers are told to send acknowledgements at once."""
+"""Detects which limits (bounds) a subscription has reached.
+
+Reaching a limit is logged, and the consumers are asked to send their acknowledgements at once.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,7 @@ BOUNDS = (
     Block.TRACKING_BOUND,
     Block.REASONS_BOUND,
 )
-"""The possible results of `bounds_met`."""
+"""All limits that `bounds_met` can return."""
 WARNING_INTERVAL_S = 60.0
 """Minimum time between two warnings about the same limit of a subscription."""
 
@@ -28,7 +30,10 @@ _log = logging.getLogger(__name__)
 
 
 def bounds_met(subscription: SubscriptionView) -> list[Block]:
-    """The limits reached now. The cost does not grow with the number of consumers or messages."""
+    """Return the limits that the subscription has reached.
+
+    The cost does not grow with the number of consumers or messages.
+    """
     sender = subscription.dispatcher.sender
     met = sender.bounds_met()
     if sender.consumer_bound_met():
@@ -44,24 +49,24 @@ def bounds_met(subscription: SubscriptionView) -> list[Block]:
 
 
 def text_of(subscription: SubscriptionView, block: Block) -> str:
-    """The reason as shown to operators."""
+    """Return the description of a blocking reason that is shown to operators."""
     problem = subscription.state_problem if block is Block.STATE_NOT_DURABLE else None
     return block.value if problem is None else f"{block.value}: {problem}"
 
 
 class BoundMonitor:
-    """Logs when a bound begins to hold a subscription back."""
+    """Logs a warning when a subscription reaches a limit, and asks its consumers to acknowledge."""
 
     def __init__(self, subscription: SubscriptionView, clock: Clock) -> None:
         self._subscription = subscription
         self._clock = clock
         self._met: list[Block] = []
         self._notified_consumer_id = 0
-        """Consumers up to this id were told to acknowledge at once."""
+        """Consumers up to this id were already asked to acknowledge at once."""
         self._logged_s: dict[Block, float] = {}
 
     def check(self) -> None:
-        """Check the limits; called after each dispatch turn."""
+        """Check for newly reached limits. This is called after each dispatch turn."""
         was, self._met = self._met, bounds_met(self._subscription)
         for block in self._met:
             if block not in was:

@@ -1,4 +1,4 @@
-"""Broadcast subscriptions: a group of members, each a subscription with a position of its own."""
+"""Broadcast groups, in which each member is a subscription with its own cursor."""
 
 from __future__ import annotations
 
@@ -13,8 +13,10 @@ from magnetar.errors import ConsumerBusy
 
 
 def with_internal_name(request: OpenConsumer, existing: Subscriptions[Any]) -> OpenConsumer:
-    """Put the internal subscription name into the request. A group and a subscription cannot share
-    a name. Raises InvalidArgument or ConsumerBusy."""
+    """Return the request with the subscription name that the broker uses internally.
+
+    A group and a subscription cannot share a name. Raises InvalidArgument or ConsumerBusy.
+    """
     if request.kind is SubscriptionKind.BROADCAST:
         own = member_name(request.subscription, request.consumer_name)
         request = replace(request, subscription=own)
@@ -25,7 +27,7 @@ def with_internal_name(request: OpenConsumer, existing: Subscriptions[Any]) -> O
 
 
 def check_free(name: str, existing: Subscriptions[Any]) -> None:
-    """Raise ConsumerBusy if a member's group is a subscription, or a subscription is a group."""
+    """Raise ConsumerBusy if the name would clash between a broadcast group and a subscription."""
     if member_of(name):
         if group_of(name) in existing:
             raise ConsumerBusy(
@@ -34,11 +36,11 @@ def check_free(name: str, existing: Subscriptions[Any]) -> None:
             )
     elif name not in existing and (members := existing.members_of(name)):
         raise ConsumerBusy(
-            f"subscription {name!r} is a broadcast group of {len(members)} members: use another"
+            f"subscription {name!r} is a broadcast group of {len(members)} members; use another"
             " name, or delete it first"
         )
 
 
 def shown_names(existing: Iterable[str]) -> list[str]:
-    """The names that clients use; a group is listed once."""
+    """Return the subscription names that clients see, with each broadcast group listed once."""
     return sorted({group_of(name) for name in existing})

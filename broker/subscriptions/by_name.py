@@ -10,18 +10,23 @@ T = TypeVar("T")
 
 
 class Subscriptions(dict[str, T]):
-    """Change it only by assignment, `del` and `pop`, which maintain the index."""
+    """A dictionary of subscriptions by name, with an index of broadcast groups.
+
+    Change it only by assignment, `del` and `pop`, which maintain the index.
+    """
 
     def __init__(self) -> None:
         super().__init__()
         self._groups: dict[str, dict[str, None]] = {}
 
     def members_of(self, group: str) -> list[str]:
-        """The subscriptions of a group's members, sorted; empty when there is no such group."""
+        """Return the sorted subscription names of a group's members, or [] if there is no such
+        group.
+        """
         return sorted(self._groups.get(group, ()))
 
     def shown(self, name: str) -> bool:
-        """Whether clients know a subscription or a group by this name."""
+        """Return whether a subscription or a broadcast group has this name, as clients see it."""
         return name in self._groups or (name in self and not member_of(name))
 
     def __setitem__(self, name: str, subscription: T) -> None:

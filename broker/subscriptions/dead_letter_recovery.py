@@ -1,4 +1,4 @@
-"""Dead-letters the messages that an earlier owner gave up but did not finish forwarding.
+"""Finishes dead-lettering the messages that reached `max_deliveries` under an earlier owner.
 
 This runs when the topic is loaded, whether or not the subscription has consumers.
 """
@@ -21,7 +21,7 @@ READ_ENTRIES = 100
 
 
 class RecoveryHost(Protocol):
-    """What recovery needs of its subscription."""
+    """The interface of a subscription that `DeadLetterRecovery` uses."""
 
     cursor: Cursor
     counts: RedeliveryCounts
@@ -51,7 +51,10 @@ class DeadLetterRecovery:
         return self._task is not None and not self._task.done()
 
     def start(self) -> None:
-        """Start the search; call this after the subscription's state is restored."""
+        """Start the recovery in the background.
+
+        Call this after the subscription's state is restored.
+        """
         if self._host.max_deliveries:
             ordinals = self._host.counts.delivered_at_least(self._host.max_deliveries)
             if ordinals:
@@ -68,7 +71,11 @@ class DeadLetterRecovery:
                 end = await self._dead_letter_from(ordinal)
 
     async def _dead_letter_from(self, ordinal: int) -> int:
-        """Process one read of entries from this ordinal; returns the ordinal after them."""
+        """Read entries from this ordinal on, and dead-letter messages that reached
+        `max_deliveries`.
+
+        Return the ordinal after the entries that were read.
+        """
         while True:
             try:
                 after = await self._log.before_ordinal(ordinal)

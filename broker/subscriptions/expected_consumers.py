@@ -1,7 +1,7 @@
-"""Counts the consumers that may reconnect, so that nobody changes their subscription meanwhile.
+"""Counts the consumers that may reconnect, so that their subscription's settings stay unchanged.
 
 A consumer is expected back for `consumer_return_ms` after its connection broke. The number of
-consumers is kept in the state ledger, so the next owner expects those of its predecessor.
+consumers is stored in the state ledger, so that the topic's next owner expects them too.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from tenants.policies import TopicPolicies
 
 
 class ExpectedConsumersHost(Protocol):
-    """What this needs of its subscription."""
+    """The interface of a subscription that `ExpectedConsumers` uses."""
 
     name: str
     kind: SubscriptionKind
@@ -49,24 +49,26 @@ class ExpectedConsumers:
         self._subscription.kind, self._stored = record.kind, record
 
     def loaded(self) -> None:
-        """Expect the consumers of the previous owner."""
+        """Start the grace period of the consumers that were connected to the topic's previous
+        owner.
+        """
         for _ in range(self._stored.consumers):
             self.expect()
 
     def expect(self) -> None:
-        """Expect one more consumer."""
+        """Start the grace period of one disconnected consumer."""
         if wait_ms := self._subscription.policies.consumer_return_ms:
             self._timers.append(asyncio.get_running_loop().call_later(wait_ms / 1000, self.settle))
         self.store_soon()
 
     def settle(self) -> None:
-        """Expect one consumer less: it has reconnected, or its time is over."""
+        """Stop expecting one consumer, because it has reconnected or its grace period has ended."""
         if self._timers:
             self._timers.popleft().cancel()
         self.store_soon()
 
     def store_soon(self) -> None:
-        """Call after a consumer has joined or left."""
+        """Schedule a write of the consumer count. Call this after a consumer has joined or left."""
         if self._storing is None and self._subscription.durable and not self._closed:
             self._storing = asyncio.get_running_loop().call_soon(self._store)
 

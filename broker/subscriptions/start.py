@@ -1,4 +1,4 @@
-"""Where a subscription starts that a consumer asks for and the topic does not have."""
+"""Chooses the start position of a subscription that is created for a consumer."""
 
 from __future__ import annotations
 
@@ -10,7 +10,12 @@ from magnetar.errors import MagnetarError, SubscriptionNotFound
 
 
 def start_of(request: OpenConsumer, topic_created_ms: int) -> InitialPosition:
-    """A topic that is newer than a pattern's subscription is consumed from its first message."""
+    """Return the start position of a new subscription.
+
+    It is the requested one, except on a topic that was created after the consumer subscribed to a
+    pattern, or re-created while it was disconnected. Such a topic is consumed from its first
+    message.
+    """
     re_created = request.joining is Joining.RECONNECTING and request.must_exist
     if re_created or is_later_topic(request, topic_created_ms):
         return InitialPosition.EARLIEST
@@ -18,20 +23,23 @@ def start_of(request: OpenConsumer, topic_created_ms: int) -> InitialPosition:
 
 
 def is_later_topic(request: OpenConsumer, topic_created_ms: int) -> bool:
-    """Whether the topic is newer than the consumer's pattern subscription."""
+    """Return whether the topic is newer than the consumer's pattern subscription."""
     return 0 < request.subscribed_ms <= topic_created_ms
 
 
 async def stored_messages(log: TopicLog) -> int:
-    """Return how many messages a new subscription at the end does not get."""
-    with suppress(MagnetarError):  # unreadable old messages must not refuse the consumer
+    """Return the number of stored messages, which a subscription that starts at the end skips."""
+    with suppress(MagnetarError):  # unreadable old messages must not make subscribing fail
         return log.end_ordinal - (await log.locate(None, InitialPosition.EARLIEST, 0))[1]
     return 0
 
 
 def missing_subscription(topic: str, name: str) -> SubscriptionNotFound:
-    """The error for a consumer that reconnects: a new subscription would skip messages unseen."""
+    """Return the error for a reconnecting consumer whose subscription was deleted.
+
+    Creating it again would silently skip messages.
+    """
     return SubscriptionNotFound(
-        f"subscription {name!r} of {topic} was deleted while this consumer was away; subscribe"
-        " again to create a new one"
+        f"subscription {name!r} of {topic} was deleted while this consumer was disconnected;"
+        " subscribe again to create a new one"
     )

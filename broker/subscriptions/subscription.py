@@ -1,7 +1,7 @@
-"""A subscription: its cursor, its consumers, and what they agreed on.
+"""A subscription: its cursor, its consumers, and their common settings.
 
-Acknowledgements and their durability are in `acknowledging`, how messages reach consumers in
-`broker.dispatch`. Trimming looks at the durable floor only.
+`acknowledging` makes acknowledgements durable, and `broker.dispatch` delivers messages. The log is
+trimmed only up to the durable floor of the cursor.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ from tenants.policies import TopicPolicies
 
 
 class SubscriptionHost(Protocol):
-    """What a subscription needs of its topic."""
+    """The interface of a topic that a subscription uses."""
 
     policies: TopicPolicies
     dispatch_rate: RateQueue
@@ -93,39 +93,43 @@ class SubscriptionHost(Protocol):
 
     @property
     def state_problem(self) -> str | None:
-        """Why writes to the state ledger are stuck, or None."""
+        """The error that keeps writes to the state ledger from succeeding, or None."""
 
     def write_state(self, record: StateRecord, on_done: OnDone) -> None:
-        """Append to the state ledger; a failure closes the topic."""
+        """Append a record to the state ledger. A failure closes the topic."""
 
     def guarded_dispatch_blocked(self) -> Block | None:
-        """Why another broker may still be dispatching this topic; None if none can be."""
+        """Return the reason why another broker may still be dispatching this topic, or None."""
 
     async def delete_subscription(self, name: str) -> None: ...
 
     def acknowledged(self, subscription: Subscription) -> None:
-        """Called when the subscription's acknowledgements have become durable."""
+        """Handle acknowledgements of this subscription that have become durable."""
 
     def seeking(self, subscription: Subscription, floor: int) -> None:
-        """Called just before a seek changes the cursor."""
+        """Prepare for a seek that is about to move the subscription's cursor to `floor`."""
 
     def rewound(self, subscription: Subscription, floor: int) -> None:
-        """Called when a reset of the cursor is durable."""
+        """Handle a reset of the subscription's cursor that has become durable."""
 
     def dropping(self, subscription: Subscription, below: int) -> None:
-        """See Subscription.dropping."""
+        """Note that the subscription's messages below this ordinal are being dropped unconsumed."""
 
     def subscription_idle(self, subscription: Subscription) -> None:
-        """Called when the subscription's last consumer leaves."""
+        """Handle the departure of the subscription's last consumer."""
 
     def next_consumer_id(self) -> int: ...
 
     def check_room_for_consumer(self) -> None:
-        """Raises ConsumerBusy."""
+        """Raise ConsumerBusy if the topic has reached its limit of consumers."""
 
 
 class Subscription:
-    """A `durable` one is stored in the state ledger. A reader has its own, with an empty name."""
+    """One subscription of a topic.
+
+    A `durable` subscription is stored in the state ledger. Each reader has a subscription of its
+    own, with an empty name.
+    """
 
     def __init__(
         self,
@@ -149,7 +153,10 @@ class Subscription:
         self.created_ms = created_ms
         self.cursor = Cursor(floor)
         self.start = floor
-        """It began at this ordinal or before: all that the cursor has passed since was its own."""
+        """An ordinal at or after the subscription's start position.
+
+        Acknowledged messages from here on were consumed rather than skipped at creation.
+        """
         self.counts = RedeliveryCounts(recorded=durable)
         self.epoch = 0
         self.filter = SubscriptionFilter(self)
@@ -172,22 +179,25 @@ class Subscription:
         self.absences = Absences(self)
         self.expected = ExpectedConsumers(self)
         self.delete_record: Callable[[], Awaitable[None]] | None = None
-        """Set if the subscription covers a partitioned topic: deletes the record that says so."""
+        """A function that deletes the subscription's metadata record.
+
+        It is set only if the subscription covers a whole partitioned topic.
+        """
         self.is_new = False
-        """Whether this owner created it, and no consumer has joined yet."""
+        """Whether this broker created the subscription, and no consumer has joined yet."""
         self.last_seek = ""
-        """The id of the last seek of the whole topic, which a retry must not repeat."""
+        """The id of the last seek across all partitions, so that a retry does not seek again."""
         self._start = asyncio.Lock()
         self._started = False
         self.deleted = False
-        """Set when deletion begins, so that no snapshot brings the subscription back."""
+        """Whether deletion has begun. No snapshot may then include the subscription."""
         self._closed = False
         self._recalled = False
         self.dead_lettered_messages = 0
         self.forward_plans: dict[str, ForwardPlanned] = {}
-        """The forwarding plans whose outcome is still unknown, by target topic."""
+        """The batches being forwarded whose outcome is still unknown, by target topic."""
         self.created: asyncio.Future[None] | None = None
-        """The write that makes a durable subscription; await it before the first use."""
+        """The write that creates a durable subscription. Await it before the first use."""
 
     def _mode(self, kind: SubscriptionKind) -> Mode:
         return Mode(kind, holds(self.options.hold, kind) and bool(self.name), self._partition)
@@ -198,7 +208,7 @@ class Subscription:
 
     @property
     def group(self) -> str:
-        """The broadcast group that this is a member of, or empty."""
+        """The broadcast group that this subscription belongs to, or empty."""
         return group_of(self.name) if self.member else ""
 
     @property
@@ -229,7 +239,7 @@ class Subscription:
 
     @property
     def durable_floor(self) -> int:
-        """Everything below this ordinal is durably acknowledged."""
+        """The ordinal below which all messages are durably acknowledged."""
         return self._acknowledging.durable_floor
 
     @property
@@ -241,12 +251,15 @@ class Subscription:
 
     @property
     def max_deliveries(self) -> int:
-        """Deliveries before a message is dead-lettered; 0 for no limit."""
+        """Number of deliveries before a message is dead-lettered, or 0 for no limit."""
         return self.options.max_deliveries
 
     @property
     def dead_letter_roles(self) -> tuple[str, ...]:
-        """The roles whose permissions apply to dead letters; empty if no role chose the topic."""
+        """The roles of the client that chose the dead-letter topic, or ().
+
+        Their permissions apply to dead-lettering.
+        """
         return self.options.roles
 
     @property
@@ -266,7 +279,9 @@ class Subscription:
 
     @property
     def is_forwarding(self) -> bool:
-        """See Topic.is_forwarding."""
+        """Whether messages are still being forwarded to another topic, such as the dead-letter
+        topic.
+        """
         return bool(
             self.forward_plans
             or self.dead_letter_recovery.running
@@ -275,7 +290,7 @@ class Subscription:
 
     @property
     def state_problem(self) -> str | None:
-        """Why writes to the state ledger are stuck, or None."""
+        """The error that keeps writes to the state ledger from succeeding, or None."""
         return self._host.state_problem
 
     # --- dispatch
@@ -294,8 +309,11 @@ class Subscription:
         return not self._recalled and self.dispatch_blocked() is None
 
     def recall(self) -> None:
-        """Before a hand-off: stop dispatch for good, and have consumers send their acknowledgements
-        and give back what they prefetched, as they do when they are put on standby."""
+        """Stop dispatch permanently before the topic moves to another broker.
+
+        Consumers are asked to send their acknowledgements and to give back prefetched messages, as
+        when they are put on standby.
+        """
         self._recalled = True
         for consumer in self.consumers:
             if consumer.held:
@@ -303,21 +321,23 @@ class Subscription:
                 consumer.notify(ConsumerEvent.STANDS_BY)
 
     def dispatch_blocked(self) -> Block | None:
-        """Why all dispatch is paused: a limit is reached, or another broker may still be
-        dispatching. None if it is not paused."""
+        """Return the reason why all dispatch is paused, or None.
+
+        Either a limit is reached, or another broker may still be dispatching.
+        """
         limit = self.blocking_limit()
         if limit is None and self.name and self.dispatcher.mode.guarded:
             return self._host.guarded_dispatch_blocked()
         return limit
 
     def blocking_limit(self) -> Block | None:
-        """The limit that pauses all dispatch, if any."""
+        """Return the limit that pauses all dispatch, if any."""
         if self.expiry.full:
             return Block.DEAD_LETTER_BOUND
         return Block.STATE_NOT_DURABLE if self._acknowledging.stalled else None
 
     def turn_ended(self) -> None:
-        """See DispatchHost."""
+        """Check the limits after a dispatch turn, and announce the end of a terminated topic."""
         self._bound_monitor.check()
         if self._host.terminated:
             self._notify_end()
@@ -342,7 +362,10 @@ class Subscription:
         backlog_bytes: Callable[[], int],
         on_event: OnEvent,
     ) -> ConsumerSession:
-        """Add a consumer. Raises ConsumerBusy, and the errors of `agreed_settings`."""
+        """Add a consumer, and return its session.
+
+        Raises ConsumerBusy, and the errors of `agreed_settings`.
+        """
         async with self._start:
             self.absences.replace(request.return_token)
             self.absences.refuse_if_reserved(request)
@@ -386,8 +409,11 @@ class Subscription:
             return session
 
     async def change_settings(self, settings: SubscriptionSettings) -> None:
-        """Store the settings of the whole topic. Consumers that joined with others meanwhile are
-        disconnected, and get an error when they reconnect."""
+        """Store the settings that apply to all partitions of the topic.
+
+        Consumers that joined with conflicting settings meanwhile are disconnected, and get an error
+        when they reconnect.
+        """
         async with self._start:
             for consumer in list(self.consumers):
                 try:
@@ -397,7 +423,7 @@ class Subscription:
             await self._store_settings(settings)
 
     def set_settings(self, settings: SubscriptionSettings) -> list[StateRecord]:
-        """Take these settings, and return the records to store."""
+        """Apply these settings in memory, and return the records to store."""
         before, records = self.settings, list[StateRecord]()
         if (settings.tags, settings.expression) != (before.tags, before.expression):
             self.filter.restore(FilterSet(self.name, settings.tags, settings.expression))
@@ -451,7 +477,7 @@ class Subscription:
             )
 
     def connection_lost(self, session: ConsumerSession) -> None:
-        """Handle a consumer's broken connection; it may reconnect."""
+        """Handle a consumer's broken connection, and start its grace period if it can reconnect."""
         may_return = session.reports_begun or session.lost_access
         if self._closed or not may_return or session not in self.consumers:
             self.detach(session)
@@ -484,26 +510,31 @@ class Subscription:
             self._host.subscription_idle(self)
 
     def disconnect(self, session: ConsumerSession, error: MagnetarError) -> None:
-        """End a consumer that is not at fault, so none of its messages counts as failed."""
+        """End a consumer's session with an error, without counting its messages as failed."""
         self.dispatcher.outcomes.take_back_unused(session, {})
         session.end(error)
 
     async def unsubscribe(self, session: ConsumerSession) -> None:
-        """Delete the subscription; only its last consumer may."""
+        """Delete the subscription. Raises ConsumerBusy unless `session` is its only consumer."""
         if not self.name:
             raise InvalidArgument("a reader has no subscription to delete")
         if self.consumers != [session]:
-            raise ConsumerBusy(f"other consumers use subscription {self.name!r}")
+            raise ConsumerBusy(
+                f"cannot unsubscribe: other consumers use subscription {self.name!r}"
+            )
         self.close()
         await self._host.delete_subscription(self.name)
 
     def forgotten(self) -> None:
-        """Close after deletion; pending acknowledgements succeed without a write."""
+        """Close the subscription after its deletion.
+
+        Pending acknowledgements succeed without a write.
+        """
         self.close()
         self._acknowledging.complete(None)
 
     def close(self) -> None:
-        """Stop all work; the topic goes away or the subscription is deleted."""
+        """Stop all work, because the topic is closing or the subscription is being deleted."""
         self._closed = True
         self.absences.clear()
         self.expected.close()
@@ -523,14 +554,14 @@ class Subscription:
         cumulative: MessagePosition | None,
         on_done: OnDone,
     ) -> None:
-        """See ConsumerSession.acknowledge."""
+        """Acknowledge messages, and call `on_done` once the acknowledgements are durable."""
         if not self.name:
             on_done(None)
         elif cumulative is not None and not self.dispatcher.mode.cumulative:
             why = (
-                "other consumers may have what lies between"
+                "earlier messages may be in flight to other consumers"
                 if self.dispatcher.mode.sharing
-                else "with hold_failed_keys, what lies between may wait for a message that failed"
+                else "with hold_failed_keys, earlier messages may be waiting for a failed one"
             )
             on_done(
                 InvalidArgument(
@@ -544,8 +575,10 @@ class Subscription:
     def since_seek(
         self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None
     ) -> tuple[Sequence[MessagePosition], MessagePosition | None]:
-        """Leave out the messages that were delivered before the last seek, because acknowledging
-        them would undo it."""
+        """Return the positions without those that were delivered before the last seek.
+
+        Acknowledging those would undo the seek.
+        """
 
         def counts(position: MessagePosition) -> bool:
             return position.epoch is None or position.epoch >= self.epoch
@@ -561,18 +594,23 @@ class Subscription:
         await self._acknowledging.flushed()
 
     def dropping(self, below: int) -> None:
-        """Call before the broker passes unconsumed messages to free space: other clusters must not
-        take them for acknowledged."""
+        """Report that unconsumed messages below this ordinal are about to be dropped to free space.
+
+        Other clusters must not treat them as acknowledged.
+        """
         if self.cursor.floor < below:
             self._host.dropping(self, below)
 
     def drop_below(self, ordinal: int) -> None:
-        """Give up everything below this ordinal, in this cluster only."""
+        """Discard all messages below this ordinal, in this cluster only."""
         self.dropping(ordinal)
         self.acknowledge_below(ordinal)
 
     async def withdraw_below(self, ordinal: int) -> None:
-        """Have consumers drop what they prefetched below this ordinal; call after skipping it."""
+        """Ask consumers to drop prefetched messages below this ordinal.
+
+        Call this after skipping them.
+        """
         if not self.consumers or ordinal < 1:
             return
         entry = await self._log.next_readable(await self._log.before_ordinal(ordinal - 1))
@@ -582,12 +620,12 @@ class Subscription:
                 consumer.notify(Withdrawn(MessagePosition(entry.ledger_id, entry.entry_id, index)))
 
     def acknowledge_below(self, first_ordinal: int) -> None:
-        """Acknowledge everything below this ordinal."""
+        """Acknowledge all messages below this ordinal."""
         self._acknowledging.acknowledge_below(first_ordinal)
         self.expiry.forget_below(self.cursor.floor)
 
     def acknowledge_range(self, first: int, end: int) -> None:
-        """Acknowledge first..end-1 without delivery; none of them may be in flight."""
+        """Acknowledge the ordinals first..end-1 without delivering them. None may be in flight."""
         self._acknowledging.acknowledge_range(first, end)
 
     def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
@@ -597,11 +635,14 @@ class Subscription:
 
     def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
         """Acknowledge messages that were consumed in another cluster, even if they are in flight
-        here. A range is (first, end, mask), with the mask -1 for all."""
+        here.
+
+        Each range is (first, end, mask), and a mask of -1 selects the whole range.
+        """
         self._acknowledging.acknowledge_ordinals(ranges)
 
     def position_moved(self) -> None:
-        """See AcknowledgingHost."""
+        """Notify the topic that acknowledgements have become durable."""
         self._host.acknowledged(self)
 
     # --- state
@@ -656,7 +697,7 @@ class Subscription:
         self.expected.loaded()
 
     def snapshot(self) -> list[StateRecord]:
-        """The whole state as records."""
+        """Return the whole state as records."""
         floor = self.cursor.floor
         records: list[StateRecord] = [
             SubscriptionCreated(self.name, self.kind, min(self.start, floor), self.created_ms)
@@ -678,11 +719,11 @@ class Subscription:
         return records
 
     def write_state(self, record: StateRecord, on_done: OnDone) -> None:
-        """Append to the state ledger."""
+        """Append a record to the state ledger."""
         self._host.write_state(record, on_done)
 
     async def write(self, record: StateRecord) -> None:
-        """Append to the state ledger, and wait until it is durable."""
+        """Append a record to the state ledger, and wait until it is durable."""
         await done(partial(self._host.write_state, record))
 
     # --- redelivery, seek
@@ -696,7 +737,9 @@ class Subscription:
         reason: str = "",
         counted: bool = True,
     ) -> None:
-        """See ConsumerSession.negative."""
+        """Redeliver a consumer's messages after `delay_ms`, and count a failure if `counted` is
+        true.
+        """
         if not self.name:
             return
         session.end_notified = False  # announce the end again after these redeliveries
@@ -709,7 +752,7 @@ class Subscription:
     async def _fail_in_chunks(
         self, session: ConsumerSession, positions: Sequence[MessagePosition], failure: Failure
     ) -> None:
-        """Process the rest of a long list in chunks, yielding to the event loop between them."""
+        """Redeliver a long list of messages in chunks, yielding to the event loop between them."""
         limit = self._limits.acknowledge_positions
         for start in range(0, len(positions), limit):
             await yield_to_loop()
@@ -724,7 +767,7 @@ class Subscription:
             key = (position.ledger_id, position.entry_id)
             sent = self.dispatcher.in_flight.get(key)
             if sent is not None:
-                with suppress(InvalidArgument):  # there is nobody to answer
+                with suppress(InvalidArgument):  # negative acknowledgements get no response
                     self.dispatcher.outcomes.take_back(
                         session, key, position.mask_of(sent.count), failure
                     )
@@ -762,7 +805,10 @@ class Subscription:
         *,
         inclusive: bool = True,
     ) -> int:
-        """See ConsumerSession.seek."""
+        """Seek to a message, a publish time or an end of the topic.
+
+        Return the new delivery epoch.
+        """
         async with self._start:
             after, floor = await self._log.locate(
                 position, initial, publish_time_ms, inclusive=inclusive
@@ -781,14 +827,14 @@ class Subscription:
             await self._reset(after, floor)
 
     async def rewind(self, ordinal: int) -> None:
-        """Follow a seek in another cluster: deliver again from this ordinal at the latest."""
+        """Move the cursor back to this ordinal or earlier, to follow a seek in another cluster."""
         async with self._start:
             floor = min(ordinal, self.cursor.floor)
             await self._reset(await self._log.before_ordinal(floor), floor)
 
     async def _reset(self, after: Position, floor: int) -> int:
         if self.deleted:  # the record could move a new subscription of the same name
-            raise SubscriptionNotFound(f"subscription {self.name!r} was deleted meanwhile")
+            raise SubscriptionNotFound(f"subscription {self.name!r} was deleted during the seek")
         self.epoch += 1
         self.start = min(self.start, floor)
         self.absences.expire_all()
@@ -819,5 +865,5 @@ class Subscription:
         return self.epoch
 
     async def last_message(self) -> MessagePosition | None:
-        """The newest message; None in an empty topic."""
+        """Return the position of the topic's newest message, or None if it is empty."""
         return await self._log.last_message()

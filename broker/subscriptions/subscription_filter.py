@@ -12,7 +12,10 @@ from broker.subscriptions.view import SubscriptionView
 
 
 class SubscriptionFilter:
-    """The filter as stored. It is compiled by the consumer that brings it."""
+    """The stored text of a subscription's filter.
+
+    Dispatch uses the compiled filter from the consumer's request.
+    """
 
     def __init__(self, subscription: SubscriptionView) -> None:
         self._subscription = subscription
@@ -20,14 +23,14 @@ class SubscriptionFilter:
         self.expression = ""
 
     def compiled(self) -> MessageFilter | None:
-        """The stored filter; None when there is none. Raises FilterSyntaxError."""
+        """Parse the stored filter. Return None if there is none. Raises FilterSyntaxError."""
         return parse_filter(self.tags, self.expression)
 
     def restore(self, record: FilterSet) -> None:
         self.tags, self.expression = record.tags, record.expression
 
     def snapshot(self) -> list[StateRecord]:
-        """The filter's record, if there is a filter."""
+        """Return the filter's state record, or [] if there is no filter."""
         if not self.tags and not self.expression:
             return []
         return [FilterSet(self._subscription.name, self.tags, self.expression)]

@@ -10,20 +10,21 @@ from magnetar.topic import TopicName
 
 
 def dead_letter_name(topic: str) -> TopicName:
-    """Raises InvalidArgument."""
+    """Parse the name of a dead-letter topic.
+
+    Raises InvalidArgument if it is invalid or not persistent.
+    """
     try:
         name = TopicName.parse(topic)
     except InvalidTopicName as error:
-        raise InvalidArgument(f"the dead-letter topic: {error}") from error
+        raise InvalidArgument(f"invalid dead-letter topic: {error}") from error
     if not name.persistent:
-        raise InvalidArgument(
-            f"the dead-letter topic {name.full} would not keep its messages; name a persistent one"
-        )
+        raise InvalidArgument(f"the dead-letter topic must be persistent, got {name.full}")
     return name
 
 
 def holds(hold: HoldFailedKeys, kind: SubscriptionKind) -> bool:
-    """Whether a failed message holds back the later ones of its key."""
+    """Return whether a failed message blocks later messages with the same key."""
     if hold is HoldFailedKeys.DEFAULT:
         return kind is SubscriptionKind.KEY_SHARED
     return hold is HoldFailedKeys.HOLD
@@ -55,7 +56,7 @@ class SubscriptionOptions:
         self.roles = record.roles
 
     def snapshot(self) -> list[StateRecord]:
-        """The options' record, unless all have their defaults."""
+        """Return the options' state record, or [] if all options have their defaults."""
         record = self._record()
         is_default = record == OptionsSet(self._subscription.name, HoldFailedKeys.DEFAULT, 0, "")
         return [] if is_default else [record]

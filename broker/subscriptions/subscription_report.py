@@ -12,7 +12,10 @@ from broker.subscriptions.subscription_options import holds
 
 
 def snapshot_of(subscription: Subscription) -> SubscriptionStats:
-    """The cost is linear in the number of consumers and waiting keys."""
+    """Return a subscription's statistics.
+
+    The cost is linear in the number of consumers and waiting keys.
+    """
     dispatcher, options = subscription.dispatcher, subscription.options
     waiting = dispatcher.waiting.messages
     held, draining = _waiting_keys(subscription)
@@ -95,7 +98,9 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
         )
     waiting = dispatcher.waiting.messages
     if waiting[Wait.TIME]:
-        yield Blocked(Block.DELAYED, f"{waiting[Wait.TIME]} messages are delivered again later")
+        yield Blocked(
+            Block.DELAYED, f"{waiting[Wait.TIME]} messages wait for their redelivery delay"
+        )
     if waiting[Wait.DEAD_LETTER]:
         yield Blocked(
             Block.DEAD_LETTERING,
@@ -105,7 +110,7 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
 
 
 def _capacity_reasons(subscription: Subscription) -> Iterator[Blocked]:
-    """The consumers without room, and the limits that are reached."""
+    """Yield the reasons why consumers have no capacity, and the limits that are reached."""
     dispatcher = subscription.dispatcher
     sender = dispatcher.sender
     names: dict[Block, list[str]] = {}
@@ -136,10 +141,10 @@ def _draining_text(subscription: Subscription, draining: int) -> str:
             and order.owner(state) is not state.consumer
         }
     )
-    return f"{draining} keys wait for what {abbreviate_names(names)} has of them"
+    return f"{draining} keys wait for unacknowledged messages of {abbreviate_names(names)}"
 
 
 def abbreviate_names(names: list[str]) -> str:
-    """The first names, and how many more there are."""
+    """Join the first three names, followed by the number of names left out."""
     shown = ", ".join(names[:3])
     return shown if len(names) <= 3 else f"{shown} and {len(names) - 3} more"

@@ -1,4 +1,4 @@
-"""What the parts of a subscription know of it, so that none imports the class that holds them."""
+"""The interface through which a subscription's parts use it, which avoids circular imports."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tenants.policies import TopicPolicies
 
 
 class SubscriptionView(Protocol):
-    """See `Subscription`."""
+    """The members of `Subscription` that its parts use."""
 
     name: str
     dispatcher: Dispatcher

@@ -1,4 +1,4 @@
-"""Consumers of a terminated topic are told once when everything has come."""
+"""Consumers of a terminated topic are notified once, after all messages were delivered."""
 
 from __future__ import annotations
 
