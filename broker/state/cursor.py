@@ -1,8 +1,8 @@
-"""Which messages a subscription has acknowledged: exact sets over ordinals, without a cap.
+"""The exact set of messages that a subscription has acknowledged, of unlimited size.
 
-Everything below `floor` is acknowledged. Above it, bitmaps of `CHUNK_ORDINALS` bits are held
-only where something is acknowledged, so a million scattered holes cost some hundred kilobytes,
-and a run without holes nothing.
+All ordinals below `floor` are acknowledged. Above it, a bitmap (a *chunk*) of `CHUNK_ORDINALS` bits
+exists only where something is acknowledged. A million scattered gaps therefore cost a few hundred
+kilobytes, and a range without gaps costs almost nothing.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ FULL_CHUNK = (1 << CHUNK_ORDINALS) - 1
 
 
 def full_mask(count: int) -> int:
-    """`count` ones."""
+    """Return a mask with the lowest `count` bits set."""
     return (1 << count) - 1
 
 
 def lowest_bits(mask: int, limit: int) -> int:
-    """The lowest `limit` ones of `mask`."""
+    """Return `mask` with only its lowest `limit` set bits."""
     if mask.bit_count() <= limit:
         return mask
     low, high = 0, mask.bit_length()
-    while low < high:  # the shortest run of low bits that has `limit` ones
+    while low < high:  # find the shortest prefix with `limit` set bits
         middle = (low + high) // 2
         if (mask & full_mask(middle)).bit_count() < limit:
             low = middle + 1
@@ -35,7 +35,7 @@ def lowest_bits(mask: int, limit: int) -> int:
 
 
 def _pieces(first: int, mask: int) -> Iterator[tuple[int, int]]:
-    """`mask`, whose lowest bit stands for ordinal `first`, cut at chunk borders."""
+    """Split a mask into (chunk, bits) pairs. Its lowest bit stands for the ordinal `first`."""
     chunk = first >> CHUNK_BITS
     mask <<= first & CHUNK_MASK
     while mask:
@@ -47,7 +47,7 @@ def _pieces(first: int, mask: int) -> Iterator[tuple[int, int]]:
 
 
 def _range_pieces(first: int, end: int) -> Iterator[tuple[int, int]]:
-    """Ones for the ordinals first..end-1, cut at chunk borders."""
+    """Yield the ordinals first..end-1 as (chunk, bits) pairs."""
     while first < end:
         chunk = first >> CHUNK_BITS
         border = min(end, (chunk + 1) << CHUNK_BITS)
@@ -68,7 +68,7 @@ class OrdinalBitmap:
         self.chunks: dict[int, int] = {}
 
     def add_range(self, first: int, end: int) -> None:
-        """Add first..end-1."""
+        """Add the ordinals first..end-1."""
         chunks = self.chunks
         for chunk, bits in _range_pieces(first, end):
             chunks[chunk] = chunks.get(chunk, 0) | bits
@@ -80,7 +80,10 @@ class OrdinalBitmap:
             chunks[chunk] = chunks.get(chunk, 0) | bits
 
     def take(self, first: int, count: int) -> int:
-        """Remove first..first+count-1, and return those that were in the set as bits."""
+        """Remove `count` ordinals starting at `first`.
+
+        Return the mask of those that were in the set.
+        """
         found = 0
         for chunk, wanted in _range_pieces(first, first + count):
             if bits := self.chunks.get(chunk, 0) & wanted:
@@ -90,7 +93,7 @@ class OrdinalBitmap:
         return found >> (first & CHUNK_MASK)
 
     def above(self, floor: int) -> list[tuple[int, int]]:
-        """The non-empty (chunk, bits) pairs at or above `floor`, ascending."""
+        """Return the non-empty (chunk, bits) pairs at or above `floor`, ascending."""
         found = []
         for chunk in sorted(self.chunks):
             bits = self.chunks[chunk]
@@ -119,7 +122,7 @@ class Cursor:
 
     @property
     def highest(self) -> int:
-        """The ordinal after the last one that is acknowledged."""
+        """The ordinal after the highest acknowledged one."""
         chunks = self.chunks()
         if not chunks:
             return self.floor
@@ -132,11 +135,14 @@ class Cursor:
 
     @property
     def chunk_count(self) -> int:
-        """How many bitmaps are held; each costs about 600 bytes, a full one nothing."""
+        """Number of bitmaps in memory.
+
+        Each costs about 600 bytes, except full ones, which are shared.
+        """
         return len(self._chunks)
 
     def add_range(self, first: int, end: int) -> None:
-        """Acknowledge first..end-1."""
+        """Acknowledge the ordinals first..end-1."""
         if first <= self._floor:
             self.advance(end)
             return
@@ -154,12 +160,12 @@ class Cursor:
         self._settle()
 
     def add_chunks(self, chunks: Iterable[tuple[int, int]]) -> None:
-        """Acknowledge the bits of whole chunks, as a state record holds them."""
+        """Acknowledge the ordinals in these (chunk, bits) pairs, as stored in a state record."""
         for chunk, bits in chunks:
             self.add_mask(chunk << CHUNK_BITS, bits)
 
     def advance(self, floor: int) -> None:
-        """Acknowledge everything below `floor`; a lower one changes nothing."""
+        """Acknowledge all ordinals below `floor`. The floor never moves back."""
         if floor <= self._floor:
             return
         last = floor >> CHUNK_BITS
@@ -176,13 +182,13 @@ class Cursor:
         self._settle()
 
     def reset(self, floor: int) -> None:
-        """Forget every acknowledgement and begin at `floor` (a seek)."""
+        """Discard all acknowledgements and set a new floor, as a seek does."""
         self._floor = floor
         self._chunks.clear()
         self._above = 0
 
     def mask(self, first: int, count: int) -> int:
-        """The acknowledged ones of first..first+count-1 as bits."""
+        """Return the mask of the acknowledged ordinals among the `count` starting at `first`."""
         below = self._floor - first
         if below >= count:
             return (1 << count) - 1
@@ -198,7 +204,7 @@ class Cursor:
         return found & ((1 << count) - 1)
 
     def chunks(self) -> list[tuple[int, int]]:
-        """All bits above the floor, ascending by chunk: what a snapshot stores."""
+        """Return the acknowledged ordinals above the floor, as sorted (chunk, bits) pairs."""
         return sorted(self._chunks.items())
 
     def _join(self, chunk: int, bits: int) -> None:
@@ -212,7 +218,7 @@ class Cursor:
         if not bits:
             self._chunks.pop(chunk, None)
         elif bits == FULL_CHUNK:
-            self._chunks[chunk] = FULL_CHUNK  # one shared object however many are full
+            self._chunks[chunk] = FULL_CHUNK  # all full chunks share one object
         else:
             self._chunks[chunk] = bits
 

@@ -1,8 +1,8 @@
 """Recognises batches that were already stored.
 
-A source is a producer name. Its batches arrive in order, so the last sequence id tells new from
-old. Its latest batches are also remembered with their positions, to answer a resend with the
-original message id, and to tell a resend from an overlap.
+A *source* is a producer name. Its batches arrive in order, so the last sequence id distinguishes
+new batches from old ones. Its latest batches are also remembered with their positions. That gives a
+resent batch its original message id, and distinguishes a resend from an overlap.
 
 A topic has separate maps for its log and its schedule, because order holds only within one chain of
 ledgers. The log's map also tracks producer epochs and idle times.
@@ -21,9 +21,9 @@ from ledger.position import Position
 from magnetar.errors import InvalidArgument, ProducerFenced, SequenceOverlap
 
 CERTAIN_BATCHES = 1_024
-"""If fewer batches than this are restored for a source, its history is complete."""
+"""A producer's restored history is known to be complete if it has fewer batches than this."""
 AUTOMATIC_PREFIX = "~"
-"""Reserved for producer names that brokers generate."""
+"""The prefix reserved for producer names that brokers generate."""
 
 
 class BatchInFlight:
@@ -68,17 +68,19 @@ class Source:
         self.history_truncated = False
         """Whether batches older than those in `confirmed` were forgotten."""
         self.partitions = 0
-        """The partitions that the topic had when a producer first opened this name here; 0 if it
-        did not say."""
+        """The topic's number of partitions when a producer first used this name here.
+
+        It is 0 if the producer did not report it.
+        """
 
     def check(
         self, first: int, last: int, ids: Iterable[int] | None = None
     ) -> BatchInFlight | StoredBatch | None:
-        """Return None for a new batch, or the earlier batch that covers it.
+        """Return None if the batch is new, and otherwise the earlier batch that contains it.
 
-        The entry id is -1 if the position is no longer known. Pass `ids` if the sequence ids have
-        gaps. Raises SequenceOverlap if only the first part is stored, and InvalidArgument if later
-        batches are stored but this one was rejected.
+        The result's entry id is -1 if its position is no longer known. Pass `ids` if the sequence
+        ids have gaps. Raises SequenceOverlap if only the first part of the batch is stored, and
+        InvalidArgument if later batches are stored but this one was rejected.
         """
         pushed = self.last_pushed
         if first > pushed:
@@ -117,8 +119,8 @@ class Source:
                 at += 1
             if at == len(ranges) or number < ranges[at][0]:
                 raise InvalidArgument(
-                    f"sequence id {number} of {self.name!r} is not stored, while later ones are: it"
-                    " was refused when it came first; send it under a new one"
+                    f"sequence id {number} of producer {self.name!r} was rejected earlier, and"
+                    " later ones are already stored; resend the message with a new sequence id"
                 )
 
     def push(self, first: int, last: int, count: int = 0) -> BatchInFlight:
@@ -129,7 +131,7 @@ class Source:
         return pending
 
     def overlapping(self, first: int, last: int) -> list[StoredBatch]:
-        """The remembered batches with ids in this range, oldest first."""
+        """Return the remembered batches with ids in this range, oldest first."""
         found = []
         for stored in reversed(self.confirmed):
             if stored.last_sequence_id < first:
@@ -155,7 +157,7 @@ class Source:
 
 
 class Deduplication:
-    """All sources of one topic, in one chain of ledgers."""
+    """The deduplication state of all producer names, for either a topic's log or its schedule."""
 
     def __init__(self, remembered_batches: int, automatic_sources: int) -> None:
         self._keep = remembered_batches
@@ -168,13 +170,14 @@ class Deduplication:
         return len(self._sources)
 
     def open(self, name: str, epoch: int, *, new_name: bool = False, now_ms: int = 0) -> Source:
-        """Open a producer; returns its source, which has the epoch to use.
+        """Register a producer, and return its source with the epoch to use.
 
-        `epoch` 0 is a first open, which takes the name over; a higher one is a reconnect. Raises
-        ProducerFenced when a newer producer has the name, InvalidArgument for reserved names.
+        An `epoch` of 0 means a new producer, which takes the name over. Any other value means a
+        reconnect. Raises ProducerFenced if a newer producer has the name, and InvalidArgument if
+        the name is reserved.
 
         A new epoch is at least `now_ms`. Otherwise a producer from before the topic was re-created
-        or restored could have the same one, and its messages would count as duplicates.
+        or restored could have the same epoch, and its messages would count as duplicates.
         """
         automatic = name.startswith(AUTOMATIC_PREFIX)
         if automatic and epoch == 0 and not new_name:
@@ -195,14 +198,14 @@ class Deduplication:
         return self._sources.get(name)
 
     def counterpart(self, of: Source) -> Source:
-        """This map's source for a producer of the log's map; created if missing."""
+        """Return this map's source with the same name as `of`, creating it if needed."""
         source = self._sources.get(of.name)
         if source is None:
             source = self._sources[of.name] = Source(of.name, of.automatic)
         return source
 
     def add_names(self, names: Iterable[str]) -> None:
-        """Add the producers of the other map, so that they expire from both."""
+        """Add the producer names known to the topic's other map, so that they expire from both."""
         for name in names:
             if name not in self._sources:
                 self._sources[name] = Source(name, name.startswith(AUTOMATIC_PREFIX))
@@ -212,14 +215,14 @@ class Deduplication:
         return [*self._sources]
 
     def closed(self, source: Source, now_ms: int) -> None:
-        """Record that a producer's session ended; a generated name can now expire."""
+        """Record that a producer's session ended, so that a generated name can expire."""
         if self._sources.get(source.name) is source:
             source.idle_since_ms = max(now_ms, 1)
             self._dirty[source.name] = source
 
     def stored(self, source: Source, batch: BatchInFlight, ledger_id: int, entry_id: int) -> None:
         """Record that the source's oldest batch in flight is stored."""
-        assert source.in_flight.popleft() is batch, "a source's batches are stored in order"
+        assert source.in_flight.popleft() is batch, "batches were stored out of order"
         source.store(batch.first, batch.last, ledger_id, entry_id, self._keep, batch.count)
         self._dirty[source.name] = source
 
@@ -256,7 +259,10 @@ class Deduplication:
         source.changed.clear()
 
     def mark_all_idle(self, now_ms: int) -> None:
-        """After a change of owner, mark as idle the generated names that were still connected."""
+        """Mark all generated names as idle.
+
+        A new owner calls this, since no producer is connected yet.
+        """
         for source in self._sources.values():
             if source.automatic and not source.idle_since_ms:
                 self.closed(source, now_ms)
@@ -267,7 +273,10 @@ class Deduplication:
             self._dirty.pop(name, None)
 
     def expire(self, now_ms: int, idle_ms: int) -> tuple[str, ...]:
-        """Forget automatic names idle for too long, and the oldest above the limit."""
+        """Forget and return generated names that are idle for too long or exceed the limit.
+
+        Above the limit, the names that have been idle longest go first.
+        """
         idle = sorted(
             (source.idle_since_ms, source.name)
             for source in self._sources.values()
@@ -285,7 +294,7 @@ class Deduplication:
         return names
 
     def take_changes(self) -> list[SourceProgress]:
-        """The sources that changed since the last call, with their newly stored batches."""
+        """Return the sources that changed since the last call, with their newly stored batches."""
         changes = [self._progress(source, source.changed) for source in self._dirty.values()]
         for source in self._dirty.values():
             source.changed = []
@@ -293,7 +302,7 @@ class Deduplication:
         return changes
 
     def snapshot(self) -> list[SourceProgress]:
-        """All sources, with all remembered batches."""
+        """Return all sources with all their remembered batches."""
         return [self._progress(source, source.confirmed) for source in self._sources.values()]
 
     @staticmethod

@@ -6,11 +6,14 @@ from collections.abc import Callable, Collection
 from heapq import heapify, heappop, heappush
 
 SPARE_ORDINALS = 64
-"""The heap is rebuilt when it exceeds twice the number of live entries by this much."""
+"""Number of stale items tolerated in the heap, beyond twice the number of live entries."""
 
 
 class OrdinalHeap:
-    """The first ordinals of the entries in `remembered`, and of some that were forgotten since."""
+    """A min-heap of the first ordinals of the entries in `remembered`.
+
+    Entries that were removed from `remembered` are dropped lazily.
+    """
 
     __slots__ = ("_order", "_remembered")
 
@@ -19,7 +22,7 @@ class OrdinalHeap:
         self._order: list[int] = []
 
     def add(self, first_ordinal: int) -> None:
-        """Call after adding an entry to `remembered`."""
+        """Push an entry's first ordinal. Call this after adding the entry to `remembered`."""
         heappush(self._order, first_ordinal)
         if len(self._order) > 2 * len(self._remembered) + SPARE_ORDINALS:
             self._order = list(self._remembered)
@@ -28,7 +31,10 @@ class OrdinalHeap:
     def forget_below(
         self, floor: int, length_of: Callable[[int], int], forget: Callable[[int], None]
     ) -> None:
-        """Forget entries that end at or below `floor`; `length_of` counts an entry's messages."""
+        """Call `forget` for each entry whose messages are all below `floor`.
+
+        `length_of` returns an entry's number of messages.
+        """
         order = self._order
         while order and order[0] < floor:
             first = order[0]

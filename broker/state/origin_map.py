@@ -1,7 +1,8 @@
-"""Translates between a topic's own numbers for messages and the ids that all clusters share.
+"""Translates between a topic's local message numbers and the ids that all clusters share.
 
-The *origin id* of a message is the ledger that first stored it, and its number there. Neighbours
-usually have consecutive ids, so the map holds runs: one per ledger while one cluster publishes.
+The *origin id* of a message is the ledger that first stored it, and its number there. Neighbouring
+messages usually have consecutive ids, so the map stores runs of them. While only one cluster
+publishes, there is one run per ledger.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from ledger.position import Position
 from magnetar.entry import SchedulePlace
 
 HERE: Final = ""
-"""The origin of the messages that were published to this topic."""
+"""The origin of messages that were published to this topic rather than replicated to it."""
 _INDEX_BITS: Final = 20
 _NUMBER_BITS: Final = 52
 _FIRST: Final = attrgetter("first")
@@ -23,9 +24,12 @@ _NUMBER: Final = attrgetter("number")
 
 
 class OriginLedger(NamedTuple):
-    """`origin` is `CLUSTER/CREATION TIME` of a topic, so that a topic that is created again, even
-    in a rebuilt cluster, is a new origin. Messages of a log are numbered by their ordinals, those
-    of a schedule by `schedule_number`."""
+    """The ledger that first stored a message, identified in the same way in all clusters.
+
+    `origin` is a topic's `CLUSTER/CREATION TIME`, so that a re-created topic is a new origin, even
+    in a rebuilt cluster. Messages of a log are numbered by their ordinals, and those of a schedule
+    by `schedule_number`.
+    """
 
     origin: str
     ledger_id: int
@@ -33,7 +37,11 @@ class OriginLedger(NamedTuple):
 
 
 class Run(NamedTuple):
-    """`length` messages, numbered from `first` here and from `number` in `ledger`."""
+    """A range of `length` consecutive messages.
+
+    Their local numbers start at `first`, and their numbers in the origin `ledger` start at
+    `number`.
+    """
 
     first: int
     length: int
@@ -45,7 +53,10 @@ class Run(NamedTuple):
         return self.first + self.length
 
     def within(self, first: int, end: int) -> Run:
-        """The part in first..end-1; its length is not positive if there is none."""
+        """Return the part of the run in first..end-1.
+
+        Its length is not positive if there is none.
+        """
         first, end = max(first, self.first), min(end, self.end)
         return Run(first, end - first, self.ledger, self.number + first - self.first)
 
@@ -60,12 +71,12 @@ def created_ms_of(origin: str) -> int:
 
 
 def schedule_number(entry_id: int, batch_index: int = 0) -> int:
-    """A message's number within a ledger of a schedule."""
+    """Return a message's number within one ledger of a schedule."""
     return entry_id << _INDEX_BITS | batch_index
 
 
 def schedule_key(ledger_id: int, number: int) -> int:
-    """A message's number within a whole schedule."""
+    """Return a message's number within a whole schedule."""
     return ledger_id << _NUMBER_BITS | number
 
 
@@ -83,7 +94,11 @@ def place_of(key: int) -> SchedulePlace:
 
 
 class OriginMap:
-    """Every message must be added, in order: a run also spans the unused numbers between two."""
+    """A map between local message numbers and origin ids.
+
+    Every message must be added, in order, because a run also spans the unused numbers between two
+    of its messages.
+    """
 
     def __init__(self) -> None:
         self.runs: list[Run] = []
@@ -92,11 +107,11 @@ class OriginMap:
 
     @property
     def first(self) -> int:
-        """Nothing is known below this number."""
+        """The lowest local number that the map covers."""
         return self.runs[0].first if self.runs else self.end
 
     def add(self, run: Run) -> None:
-        """Ignores what is known already."""
+        """Append a run, ignoring the part that the map already covers."""
         if run.first < self.end:
             run = run.within(self.end, run.end)
         if run.length <= 0:
@@ -119,7 +134,7 @@ class OriginMap:
             insort(same, run, key=_NUMBER)
 
     def between(self, first: int, end: int) -> Iterator[Run]:
-        """The origin ids of the local messages first..end-1."""
+        """Yield the runs that cover the local numbers first..end-1."""
         runs = self.runs
         start = max(bisect_right(runs, first, key=_FIRST) - 1, 0)
         for at in range(start, bisect_left(runs, end, key=_FIRST)):
@@ -130,7 +145,7 @@ class OriginMap:
         return next(self.between(number, number + 1), None)
 
     def find(self, ledger: OriginLedger, number: int, length: int) -> Iterator[Run]:
-        """The local messages with these origin ids."""
+        """Yield the runs of local messages that have these origin ids."""
         runs = self._by_ledger.get(ledger, [])
         start = max(bisect_right(runs, number, key=_NUMBER) - 1, 0)
         for at in range(start, bisect_left(runs, number + length, key=_NUMBER)):
@@ -139,7 +154,7 @@ class OriginMap:
                 yield part
 
     def ledger_ends(self) -> Iterator[tuple[OriginLedger, int]]:
-        """For each ledger, the number after its last message in the map."""
+        """Yield each origin ledger with the number after its last message in the map."""
         for ledger, runs in self._by_ledger.items():
             yield ledger, runs[-1].number + runs[-1].length
 
@@ -151,7 +166,7 @@ class OriginMap:
         self.end = total
 
     def runs_below(self, number: int) -> int:
-        """How many runs end at or before this number."""
+        """Return how many runs end at or before this number."""
         return bisect_right(self.runs, number, key=attrgetter("end"))
 
     def forget_oldest(self, count: int) -> None:

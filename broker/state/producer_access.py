@@ -1,10 +1,10 @@
-"""Who may publish to a topic: any number of shared producers, or one exclusive one.
+"""Decides which producers may publish to a topic: any number of shared ones, or one exclusive one.
 
-Each exclusive producer gets a higher topic epoch. It may reconnect with that epoch unless another
-producer was admitted meanwhile; then it is fenced. The caller makes `record` durable before it
-answers; this module does no I/O.
+Each exclusive producer gets a higher topic epoch. It may reconnect with that epoch, but is fenced
+if another producer was admitted meanwhile. This module does no I/O. The caller makes `record`
+durable before it responds to the producer.
 
-`DECISIONS` maps the state and the request to an answer, and `NEXT_STATE` the answer to the
+`DECISIONS` maps the state and the request to a decision, and `NEXT_STATE` maps the decision to the
 next state.
 """
 
@@ -29,15 +29,16 @@ class AccessState(Enum):
     """The topic's state with regard to producers."""
 
     FREE = "free"
-    """Nobody is connected, and nobody may come back as the exclusive one."""
+    """No producer is connected, and no exclusive producer may reconnect."""
     SHARED = "shared"
     """Shared producers are connected."""
     HELD = "held"
-    """An exclusive producer is connected, or about to be told that it is."""
+    """An exclusive producer is connected, or is about to get its confirmation."""
     EXPECTED = "expected"
-    """The owner changed under an exclusive producer; it gets time to come back."""
+    """The topic moved to this broker, and its exclusive producer has a grace period to reconnect.
+    """
     LEFT = "left"
-    """An exclusive producer lost its link: it may come back, and others may come."""
+    """The exclusive producer lost its connection. It may reconnect unless another comes first."""
 
 
 class RequestKind(Enum):
@@ -55,11 +56,14 @@ class Decision(Enum):
     """The outcome of a producer's request."""
 
     ADMITTED = "admitted"
-    """Shared access."""
+    """The producer gets shared access."""
     GRANTED = "granted"
-    """Exclusive access with a new epoch; all other connected or waiting producers are fenced."""
+    """The producer gets exclusive access with a new epoch.
+
+    All other connected or waiting producers are fenced.
+    """
     REGAINED = "regained"
-    """Exclusive access with the producer's previous epoch."""
+    """The producer gets exclusive access again, with its previous epoch."""
     QUEUED = "queued"
     BUSY = "busy"
     FENCED = "fenced"
@@ -107,7 +111,7 @@ NEXT_STATE = {
     Decision.GRANTED: AccessState.HELD,
     Decision.REGAINED: AccessState.HELD,
 }
-"""Any other answer changes nothing."""
+"""The state after each decision. Decisions that are not listed leave the state unchanged."""
 
 _REQUEST_KINDS = {
     AccessMode.SHARED: RequestKind.SHARED,
@@ -119,40 +123,40 @@ _REQUEST_KINDS = {
 
 @dataclass(eq=False, slots=True)
 class ProducerGrant:
-    """One producer's request for access, which lives until the producer leaves."""
+    """One producer's access to a topic, from its request until it leaves."""
 
     name: str
     mode: AccessMode
     topic_epoch: int = 0
-    """The epoch that the producer presents, and later the one granted; 0 if shared."""
+    """The epoch that the producer presented, and later the one granted. Shared access has 0."""
     fenced: MagnetarError | None = None
-    """Why the producer lost its access, or None."""
+    """The error with which the producer lost its access, or None."""
 
 
 @dataclass(frozen=True, slots=True)
 class AccessResult:
-    """The answer, and the producers that it fences."""
+    """The decision on a request, and the producers that it fences."""
 
     decision: Decision
     fenced: tuple[ProducerGrant, ...] = ()
 
 
 class ProducerAccess:
-    """One topic's state, its latest epoch, and the producers waiting for exclusive access."""
+    """One topic's access state, latest epoch, and producers waiting for exclusive access."""
 
     def __init__(self, waiting_limit: int) -> None:
         self._waiting_limit = waiting_limit
         self.state = AccessState.FREE
         self.epoch = 0
         self.claimant = ""
-        """The producer that may reconnect with the latest epoch; empty if there is none."""
+        """The name of the producer that may reconnect with the latest epoch, or empty."""
         self._shared: set[ProducerGrant] = set()
         self._holder: ProducerGrant | None = None
         self._waiting: deque[ProducerGrant] = deque()
 
     @property
     def record(self) -> TopicEpoch:
-        """The state that must be durable before a producer is answered."""
+        """The state record that must be durable before a producer gets its response."""
         return TopicEpoch(
             self.epoch, self.claimant, self.state in (AccessState.HELD, AccessState.EXPECTED)
         )
@@ -167,7 +171,7 @@ class ProducerAccess:
 
     @property
     def holder(self) -> ProducerGrant | None:
-        """The exclusive producer."""
+        """The connected exclusive producer, or None."""
         return self._holder
 
     @property
@@ -176,8 +180,11 @@ class ProducerAccess:
         return len(self._waiting)
 
     def enter(self, grant: ProducerGrant, *, returning: bool = False) -> AccessResult:
-        """Decide on a request. A shared producer that is `returning` to a place kept for it passes
-        those that wait. Raises ProducerBusy, ProducerFenced or InvalidArgument."""
+        """Decide on a producer's request for access.
+
+        A shared producer that is `returning` to a reserved slot is admitted even if others wait for
+        exclusive access. Raises ProducerBusy, ProducerFenced or InvalidArgument.
+        """
         kind = self._classify(grant)
         decision = DECISIONS[self.state][kind]
         if kind is RequestKind.SHARED and self._waiting and not returning:
@@ -205,8 +212,11 @@ class ProducerAccess:
         return AccessResult(decision)
 
     def leave(self, grant: ProducerGrant, *, permanently: bool) -> ProducerGrant | None:
-        """Remove a producer that closed (`permanently`) or lost its connection. Returns the waiting
-        producer that gets the topic, if any. Harmless if repeated, or after fencing."""
+        """Remove a producer that closed (`permanently`) or lost its connection.
+
+        Return the waiting producer that now gets exclusive access, if any. It is safe to call this
+        twice, or for a fenced producer.
+        """
         if grant in self._shared:
             self._shared.discard(grant)
             if not self._shared:
@@ -221,7 +231,10 @@ class ProducerAccess:
         return self._promote()
 
     def end_grace_period(self) -> ProducerGrant | None:
-        """End the exclusive producer's grace period for reconnecting; returns as `leave` does."""
+        """Stop waiting for the exclusive producer to reconnect.
+
+        Return the waiting producer that now gets exclusive access, if any.
+        """
         if self.state is AccessState.EXPECTED:
             self.state = AccessState.LEFT
         return self._promote()
@@ -231,7 +244,7 @@ class ProducerAccess:
         if not grant.topic_epoch:
             return _REQUEST_KINDS[grant.mode]
         if grant.mode is AccessMode.SHARED:
-            raise InvalidArgument("a shared producer has no topic epoch")
+            raise InvalidArgument("a shared producer must not present a topic epoch")
         if grant.topic_epoch != self.epoch or grant.name != self.claimant:
             raise _outdated(grant, self.epoch)
         return RequestKind.RECONNECTING
@@ -240,7 +253,7 @@ class ProducerAccess:
         out = [*self._shared, *self._waiting]
         if self._holder is not None:
             out.append(self._holder)
-        error = ProducerFenced(f"producer {grant.name!r} took the topic for itself, with fencing")
+        error = ProducerFenced(f"fenced by producer {grant.name!r}, which took exclusive access")
         for one in out:
             one.fenced = error
         self._shared.clear()
@@ -255,7 +268,7 @@ class ProducerAccess:
         if before is None:
             return ()
         before.fenced = ConnectionFailed(
-            f"another stream of producer {grant.name!r} came later; open it again"
+            f"a newer stream of producer {grant.name!r} replaced this one; reconnect"
         )
         return (before,)
 
@@ -279,17 +292,17 @@ class ProducerAccess:
                 return f"the topic has an exclusive producer, {self.claimant!r}"
             case AccessState.EXPECTED:
                 return (
-                    f"the topic's exclusive producer, {self.claimant!r}, has a moment to come back"
-                    " after a change of owner; try again"
+                    f"the topic is reserved for its exclusive producer, {self.claimant!r}, which"
+                    " may still reconnect after a change of owner; try again"
                 )
             case _ if self._waiting:
-                return f"producer {self._waiting[0].name!r} waits to be the topic's only one"
+                return f"producer {self._waiting[0].name!r} is waiting for exclusive access"
             case _:
                 return f"the topic has {len(self._shared)} other producers"
 
 
 def _outdated(grant: ProducerGrant, epoch: int) -> ProducerFenced:
     return ProducerFenced(
-        f"producer {grant.name!r} had the topic under epoch {grant.topic_epoch}; others"
-        f" published since, or could have (the epoch is {epoch} now)"
+        f"producer {grant.name!r} lost exclusive access: other producers may have published"
+        f" since its epoch {grant.topic_epoch} (the current epoch is {epoch})"
     )

@@ -1,4 +1,4 @@
-"""Encodes the fields of state records: numbers of variable length, texts and bitmaps."""
+"""Encodes the fields of state records: variable-length integers, strings and bitmaps."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Writer:
 
     def number(self, value: int) -> None:
         if value < 0:
-            raise ValueError(f"a state record holds no negative number: {value}")
+            raise ValueError(f"cannot write a negative number to a state record: {value}")
         while value > 0x7F:
             self.out.append(value & 0x7F | 0x80)
             value >>= 7
@@ -34,7 +34,7 @@ class Writer:
         self.blob(value.encode())
 
     def bitmap(self, bits: int) -> None:
-        """Little-endian; the lowest bit of the length says whether it is compressed."""
+        """Write a bitmap in little-endian order. The lowest bit of its length flags compression."""
         raw = bits.to_bytes((bits.bit_length() + 7) // 8, "little")
         if len(raw) >= COMPRESS_FROM_BYTES:
             packed = zlib.compress(raw, 1)
@@ -46,7 +46,7 @@ class Writer:
         self.out += raw
 
     def bitmaps(self, numbered: Sequence[tuple[int, int]]) -> None:
-        """A count, followed by (number, bitmap) pairs."""
+        """Write a count, followed by that many (number, bitmap) pairs."""
         self.number(len(numbered))
         for number, bits in numbered:
             self.number(number)
@@ -64,7 +64,7 @@ class Reader:
         value = shift = 0
         while True:
             if self.at >= len(self.data) or shift > 70:
-                raise CorruptRecord("a state record ends within a number")
+                raise CorruptRecord("truncated or overlong number in a state record")
             byte = self.data[self.at]
             self.at += 1
             value |= (byte & 0x7F) << shift
@@ -73,7 +73,7 @@ class Reader:
             shift += 7
 
     def numbers(self, count: int) -> list[int]:
-        """Like `count` calls of `number`, in one loop."""
+        """Read `count` numbers. This is faster than calling `number` repeatedly."""
         found: list[int] = []
         value = shift = 0
         if not count:
@@ -90,7 +90,7 @@ class Reader:
                 shift += 7
             else:
                 break
-        raise CorruptRecord("a state record ends within a number")
+        raise CorruptRecord("truncated or overlong number in a state record")
 
     def blob(self) -> bytes:
         return self._take(self.number())
@@ -109,6 +109,6 @@ class Reader:
     def _take(self, length: int) -> bytes:
         taken = self.data[self.at : self.at + length]
         if len(taken) != length:
-            raise CorruptRecord("a state record is cut short")
+            raise CorruptRecord("truncated state record")
         self.at += length
         return taken

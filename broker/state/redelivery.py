@@ -15,8 +15,10 @@ from broker.state.suspects import Suspects
 from magnetar.dead_letter import MAX_REASON_BYTES
 
 REASONS_BYTES = 4 << 20
-"""Limit on the distinct failure reasons of one subscription. Beyond it, new reasons are stored
-truncated to `SHORT_REASON_BYTES`."""
+"""Limit on the total size of one subscription's distinct failure reasons.
+
+Beyond it, new reasons are truncated to `SHORT_REASON_BYTES`.
+"""
 SHORT_REASON_BYTES = 64
 RECORD_BYTES = 256 * 1024
 """Approximate maximum size of a state record."""
@@ -26,7 +28,7 @@ COUNT_BYTES = 24
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """The failures of a message so far; see `RedeliveryCount`."""
+    """A message's failures so far. The fields are described in `RedeliveryCount`."""
 
     count: int = 0
     due_ms: int = 0
@@ -35,7 +37,10 @@ class History:
     holds: bool = False
 
     def left_s(self, now_ms: int) -> float:
-        """The remaining delay; capped at `delay_ms`, since `due_ms` may be from another clock."""
+        """Return the remaining redelivery delay.
+
+        It is capped at `delay_ms`, since `due_ms` may come from another broker's clock.
+        """
         return max(0, min(self.due_ms - now_ms, self.delay_ms)) / 1000
 
 
@@ -43,12 +48,18 @@ NEVER_FAILED = History()
 
 
 class RedeliveryCounts:
-    """Histories by the first ordinal of an entry; gone once the entry is acknowledged."""
+    """The failure histories of one subscription's messages, by the first ordinal of their entry.
+
+    An entry is forgotten once it is acknowledged.
+    """
 
     __slots__ = ("_changes", "_histories", "_order", "_reasons", "_recorded", "suspects", "version")
 
     def __init__(self, recorded: bool = True) -> None:
-        """Changes are tracked for `take_changes` only if `recorded` is true."""
+        """Create an empty table.
+
+        Changes are tracked for `take_changes` only if `recorded` is true.
+        """
         self._recorded = recorded
         self._histories: dict[int, dict[History, int]] = {}
         self._changes: dict[int, int] = {}
@@ -56,7 +67,7 @@ class RedeliveryCounts:
         self._reasons = _Reasons()
         self.suspects = Suspects(recorded=recorded)
         self.version = 0
-        """Grows with each failure."""
+        """A counter that is incremented with each failure."""
 
     def __contains__(self, first_ordinal: int) -> bool:
         return first_ordinal in self._histories or first_ordinal in self.suspects
@@ -71,7 +82,7 @@ class RedeliveryCounts:
 
     @property
     def reasons_full(self) -> bool:
-        """Whether another long reason would be truncated."""
+        """Whether the next long failure reason would be truncated."""
         return self._reasons.full
 
     @property
@@ -80,7 +91,10 @@ class RedeliveryCounts:
         return self._reasons.shortened
 
     def set(self, first_ordinal: int, mask: int, history: History) -> None:
-        """Record a failure of the messages in `mask`. Those that hold their keys keep doing so."""
+        """Record a failure of the messages in `mask`.
+
+        Messages that already block later ones of their key continue to do so.
+        """
         for part, before in self.split(first_ordinal, mask):
             self._put(first_ordinal, part, replace(history, holds=history.holds or before.holds))
         self.version += 1
@@ -88,13 +102,13 @@ class RedeliveryCounts:
             self._changes[first_ordinal] = self._changes.get(first_ordinal, 0) | mask
 
     def raise_to(self, first_ordinal: int, mask: int, count: int) -> None:
-        """Give the messages in `mask` at least this count."""
+        """Raise the redelivery count of the messages in `mask` to at least `count`."""
         for part, before in self.split(first_ordinal, mask):
             if part and before.count < count:
                 self.set(first_ordinal, part, replace(before, count=count))
 
     def restore(self, counted: RedeliveryCount) -> None:
-        """Apply a stored count; later ones replace earlier ones."""
+        """Apply a stored redelivery count, which replaces earlier ones for the same messages."""
         self._put(
             counted.first_ordinal,
             counted.mask,
@@ -123,7 +137,7 @@ class RedeliveryCounts:
             self._reasons.drop(history.reason)
 
     def split(self, first_ordinal: int, mask: int) -> list[tuple[int, History]]:
-        """Split a non-empty `mask` by history; the parts are sorted by their first message."""
+        """Split a non-empty mask into parts by failure history, sorted by their first message."""
         histories = self._histories.get(first_ordinal)
         if histories is None:
             return [(mask, NEVER_FAILED)]
@@ -137,7 +151,10 @@ class RedeliveryCounts:
         return sorted(parts, key=_first_message)
 
     def delivered_at_least(self, times: int) -> list[int]:
-        """The sorted first ordinals of entries with a message delivered at least this often."""
+        """Return the entries with a message that was delivered at least `times` times.
+
+        Each entry is given by its first ordinal, in ascending order.
+        """
         return sorted(
             ordinal
             for ordinal, histories in self._histories.items()
@@ -145,7 +162,7 @@ class RedeliveryCounts:
         )
 
     def mask_delivered(self, first_ordinal: int, times: int) -> int:
-        """The entry's messages that were delivered at least this often."""
+        """Return the mask of the entry's messages with a redelivery count of at least `times`."""
         mask = 0
         for history, messages in self._histories.get(first_ordinal, {}).items():
             if history.count >= times:
@@ -162,7 +179,7 @@ class RedeliveryCounts:
             self._reasons.drop(history.reason)
 
     def forget_acknowledged(self, cursor: Cursor) -> None:
-        """Forget all acknowledged entries, even above the floor; this is a full scan."""
+        """Forget all acknowledged entries, even above the floor. This is a full scan."""
         self.suspects.forget_acknowledged(cursor)
         for first, histories in list(self._histories.items()):
             acknowledged = cursor.mask(first, self._length_of(first))
@@ -176,7 +193,7 @@ class RedeliveryCounts:
         self._order.forget_below(floor, self._length_of, self._drop)
 
     def _length_of(self, first_ordinal: int) -> int:
-        """The number of an entry's messages up to its last failed one."""
+        """Return the number of an entry's messages up to its last failed one."""
         return max(map(int.bit_length, self._histories[first_ordinal].values()))
 
     def clear(self) -> None:
@@ -187,7 +204,7 @@ class RedeliveryCounts:
         self._reasons.clear()
 
     def take_changes(self) -> list[RedeliveryCount]:
-        """The counts of unacknowledged entries that changed since the last call."""
+        """Return the counts of unacknowledged entries that changed since the last call."""
         changes, self._changes = self._changes, {}
         return [
             _record(ordinal, messages & mask, history)
@@ -219,7 +236,7 @@ class _Reasons:
         return self._bytes + MAX_REASON_BYTES > REASONS_BYTES
 
     def take(self, reason: str) -> str:
-        """Add a reference. Returns the reason, truncated if there is no room for it."""
+        """Add a reference to a reason and return it, truncated if the size limit is reached."""
         if reason not in self._uses:
             size = len(reason.encode())
             if self._bytes + size > REASONS_BYTES:
@@ -232,7 +249,7 @@ class _Reasons:
         return reason
 
     def drop(self, reason: str) -> None:
-        """Remove a reference."""
+        """Remove a reference to a reason."""
         uses = self._uses.get(reason, 0)
         if uses > 1:
             self._uses[reason] = uses - 1
@@ -246,7 +263,7 @@ class _Reasons:
 
 
 def records_of(name: str, counts: Iterable[RedeliveryCount]) -> Iterator[Redelivered]:
-    """State records of about `RECORD_BYTES` at most."""
+    """Pack redelivery counts into state records of about `RECORD_BYTES` at most."""
     part: list[RedeliveryCount] = []
     size_bytes = 0
     for count in counts:

@@ -1,4 +1,4 @@
-"""The state records of replication, which are written only while all brokers read them."""
+"""The state records of replication. They are written only if all brokers can read them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from magnetar.ids import EntryId, LedgerId
 
 @dataclass(frozen=True, slots=True)
 class RunsAdded:
-    """More of the origin map of the log, or of the schedule."""
+    """A record that extends the origin map of the log or of the schedule."""
 
     scheduled: bool
     runs: tuple[Run, ...]
@@ -23,16 +23,22 @@ class RunsAdded:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """The origin id after the last copy from each origin's log and schedule, and for each cluster
-    the time up to which its messages are here."""
+    """A record of how far messages from other clusters have arrived.
+
+    `watermarks` has the origin id after the last copy from each origin's log and schedule.
+    `complete_until_ms` has, for each cluster, the time up to which all its messages have arrived.
+    """
 
     watermarks: tuple[tuple[OriginLedger, int], ...]
     complete_until_ms: tuple[tuple[str, int], ...]
 
 
 class Progress(NamedTuple):
-    """A point in a topic: the next ordinal of its log, the last record of its schedule, and the
-    number of the next delayed message."""
+    """A position in a topic's log and schedule.
+
+    It consists of the log's next ordinal, the schedule's last record, and the sequence number of
+    the next delayed message.
+    """
 
     ordinal: int = 0
     record: Position = BEFORE_FIRST
@@ -48,58 +54,77 @@ class Progress(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PeerCheck:
-    """What is needed to compare a topic with that of a peer, and to refill it (G9)."""
+    """The state for comparing a topic with a peer's copy, and for resending what the peer lacks
+    (G9).
+    """
 
     start: int = 0
-    """The peer is not meant to have the messages below this ordinal."""
+    """The first ordinal that the peer is meant to have."""
     ended_ms: int = 0
-    """The peer's topics that were created up to this time were deleted on purpose."""
+    """The creation time of the peer's newest topic that was deleted on purpose.
+
+    Messages from topics created up to then are not sent back to it.
+    """
     sent: tuple[tuple[OriginLedger, int], ...] = ()
-    """The watermarks of the copies that the peer has confirmed."""
+    """The watermarks of the replicated messages that the peer has confirmed."""
     counted_below: int = 0
-    """What the peer lacks below this ordinal was counted as dropped."""
+    """Messages below this ordinal that the peer lacks were already counted as dropped."""
     refill_below: int = 0
     origins: tuple[str, ...] = ()
-    """Those whose messages the refill includes, although the route does not carry them."""
+    """The origins whose messages are resent to the peer, although the route does not carry them."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerCursor:
-    """What a peer has confirmed. It is kept, but not `active`, when the peer leaves the policy."""
+    """The progress that a peer cluster has confirmed.
+
+    When the peer is removed from the policy, the cursor is kept with `active` set to false.
+    """
 
     cluster: str
     confirmed: Progress
     active: bool = True
     topic_created_ms: int = 0
-    """Identifies the peer's topic that confirmed it; 0 before the first link."""
+    """The creation time of the peer's topic that confirmed the progress, or 0 before the first
+    link.
+    """
     dropped_messages: int = 0
     missed: tuple[tuple[int, int], ...] = ()
-    """Ranges of schedule keys from times when the peer was not in the policy, or that it lost."""
+    """Ranges of schedule keys that the peer lost, or missed while it was not in the policy."""
     check: PeerCheck | None = None
-    """None until both ends of a link could compare what they hold."""
+    """The state of the comparison with the peer, or None until both ends of a link support it."""
 
 
 @dataclass(frozen=True, slots=True)
 class SubscriptionShared:
-    """Marks a subscription as replicated."""
+    """A record that marks a subscription as replicated."""
 
     name: str
     generation: int = 0
-    """Grows with each seek and deletion, which override the acknowledgements before them."""
+    """A counter that is incremented by each seek and deletion.
+
+    Acknowledgements of earlier generations are ignored.
+    """
     start: int = 0
-    """The ordinal at which it began; nobody consumed the messages before."""
+    """The ordinal at which the subscription began. Earlier messages were skipped, not consumed."""
     adopted: bool = False
-    """Whether it was created because a peer has it."""
+    """Whether the subscription was created here because a peer has it."""
     deleted: bool = False
     skipped: tuple[tuple[OriginLedger, int], ...] = ()
-    """If adopted: the origin ids at which the peer's subscription began."""
+    """For an adopted subscription, the origin ids at which the peer's subscription began."""
     seek_scope: tuple[tuple[OriginLedger, int], ...] = ()
-    """The watermarks of the messages that this generation's seek applies to; empty for all."""
+    """The watermarks of the messages that this generation's seek applies to.
+
+    Empty means all messages.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class AcknowledgementsHeld:
-    """A peer's acknowledgements of messages that are not in the log yet, as a cursor's chunks."""
+    """A record of a peer's acknowledgements for messages that have not arrived here yet.
+
+    `chunks` has the format of `Cursor.chunks`.
+    """
 
     name: str
     ledger: OriginLedger
@@ -108,7 +133,10 @@ class AcknowledgementsHeld:
 
 @dataclass(frozen=True, slots=True)
 class BacklogDropped:
-    """This cluster dropped a subscription's backlog below this ordinal, which peers keep."""
+    """A record that this cluster dropped a subscription's backlog below an ordinal.
+
+    Peers keep their copy of that backlog.
+    """
 
     name: str
     below: int
@@ -116,8 +144,11 @@ class BacklogDropped:
 
 @dataclass(frozen=True, slots=True)
 class LedgerOffset:
-    """In origin ids, `offset` is added to the ids of the ledgers of the log and of the schedule
-    from these on (G8)."""
+    """A record of the offset that is added to ledger ids to form origin ids (G8).
+
+    It applies from `first_log_ledger` on in the log, and from `first_schedule_ledger` on in the
+    schedule.
+    """
 
     first_log_ledger: int
     first_schedule_ledger: int
@@ -126,14 +157,19 @@ class LedgerOffset:
 
 @dataclass(frozen=True, slots=True)
 class OriginsForgotten:
-    """The topic had the messages below these origin ids, although its maps may not list them."""
+    """A record that the topic once had all messages below these origin ids.
+
+    The origin maps may no longer list them.
+    """
 
     watermarks: tuple[tuple[OriginLedger, int], ...]
 
 
 @dataclass(frozen=True, slots=True)
 class RunsLost:
-    """Removes the messages first..end-1 from an origin map, because their ledgers are lost."""
+    """A record that removes the messages first..end-1 from an origin map, because their ledgers are
+    lost.
+    """
 
     scheduled: bool
     first: int
@@ -168,7 +204,10 @@ class _Kind(IntEnum):
 
 
 def write_replication(record: ReplicationRecord) -> Writer:
-    """Schedule keys are too long for `number`, and are stored as bitmaps."""
+    """Encode a replication record.
+
+    Schedule keys are too large for `Writer.number`, so they are stored as bitmaps.
+    """
     match record:
         case RunsAdded():
             out = Writer(_Kind.RUNS_ADDED)

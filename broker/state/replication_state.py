@@ -1,7 +1,8 @@
-"""Replication's part of a topic's state, without I/O.
+"""The part of a topic's state that belongs to replication.
 
-Origin maps and watermarks follow from the entries of log and schedule. Like deduplication, they are
-written with each checkpoint, and a new owner replays what was stored after it.
+Origin maps and watermarks are derived from the entries of the log and the schedule. As with
+deduplication, they are written with each checkpoint, and a new owner replays what was stored after
+it.
 """
 
 from __future__ import annotations
@@ -40,18 +41,18 @@ from magnetar.runtime.network import Buffer
 RUNS_PER_RECORD: Final = 2_000
 CHUNKS_PER_RECORD: Final = 256
 DUE: Final = -1
-"""The entry id in the origin of a delayed message that was copied only when it was due."""
+"""The origin entry id of a delayed message that was replicated only after it became due."""
 
 
 class Copied(NamedTuple):
-    """The entry that a copy comes from, and the number there of the copy's first message."""
+    """The origin of a replicated batch: its source entry, and its first message's number there."""
 
     origin: Origin
     number: int
 
 
 class Watermarks:
-    """For the log and the schedule of each origin, the origin id after the last copy."""
+    """The origin id after the last message received from each origin's log and schedule."""
 
     def __init__(self, ends: Iterable[tuple[OriginLedger, int]] = ()) -> None:
         self._ends: dict[tuple[str, bool], tuple[OriginLedger, int]] = {}
@@ -66,8 +67,11 @@ class Watermarks:
         self._ends[key] = max(self._ends.get(key, (ledger, 0)), (ledger, end))
 
     def passed(self, ledger: OriginLedger, number: int, length: int) -> int:
-        """How many of these messages are below the watermark. The ledger decides first, because
-        a restored origin uses ordinals again, but never the ledger ids in origin ids (G8)."""
+        """Return how many of these messages are below the watermark.
+
+        Ledgers are compared first, because a restored origin reuses ordinals, but never the ledger
+        ids in origin ids (G8).
+        """
         last, end = self._ends.get((ledger.origin, ledger.scheduled), (ledger, 0))
         if ledger != last:
             return length if ledger < last else 0
@@ -77,14 +81,20 @@ class Watermarks:
 class ReplicationState:
     def __init__(self) -> None:
         self.tracking = False
-        """Whether origin ids are recorded. It is set for good by the first peer or copy."""
+        """Whether origin ids are recorded.
+
+        The first peer or replicated message turns this on for good.
+        """
         self.own_origin = HERE
-        """What peers call `HERE`. Copies have it if they return after a restore."""
+        """The origin that peers use for this topic's own messages, which is `HERE` locally.
+
+        Messages carry it when peers send them back after a restore.
+        """
         self.log = OriginMap()
         self.schedule = OriginMap()
         self.watermarks = Watermarks()
         self.forgotten = Watermarks()
-        """Of the messages that were removed from the maps."""
+        """The watermarks of the messages that were removed from the origin maps."""
         self.offsets: list[LedgerOffset] = []
         self.complete_until_ms: dict[str, int] = {}
         self.cursors: dict[str, PeerCursor] = {}
@@ -92,28 +102,30 @@ class ReplicationState:
         self.dropped_below: dict[str, int] = {}
         self.held: dict[tuple[str, OriginLedger], OrdinalBitmap] = {}
         self._written = 0, 0
-        """The ends of the two maps in the state ledger."""
+        """The ends of the log's and the schedule's origin maps, as last written to the state
+        ledger.
+        """
         self._replayed: list[tuple[int, Prefix, int, Sequence[int]]] = []
 
     @property
     def verifies(self) -> bool:
-        """Whether the formats of level VERIFIED_REPLICATION are in use."""
+        """Whether the topic uses the record formats of the feature level VERIFIED_REPLICATION."""
         return bool(self.offsets)
 
     # --- origin ids
 
     def own_ledger(self, ledger_id: int, *, scheduled: bool = False) -> OriginLedger:
-        """Return the name that one of this topic's ledgers has in origin ids."""
+        """Return the `OriginLedger` that identifies one of this topic's ledgers in origin ids."""
         at = self._offsets_up_to(ledger_id, scheduled)
         return OriginLedger(HERE, ledger_id + (self.offsets[at - 1].offset if at else 0), scheduled)
 
     def ledger_of(self, origin: Origin) -> OriginLedger:
-        """Return the ledger of a copy in the log."""
+        """Return the origin ledger of a replicated entry in the log."""
         name = HERE if origin.cluster_id == self.own_origin else origin.cluster_id
         return OriginLedger(name, origin.ledger_id, scheduled=origin.entry_id == DUE)
 
     def listed(self, ledger: OriginLedger, number: int, length: int) -> int:
-        """Return the mask of those of these messages that are in a map."""
+        """Return a mask that shows which of these messages are in an origin map."""
         mask = 0
         for origins in (self.log, self.schedule):
             for run in origins.find(ledger, number, length):
@@ -121,7 +133,7 @@ class ReplicationState:
         return mask
 
     def had(self, ledger: OriginLedger, number: int, length: int) -> int:
-        """Return the mask of those of these messages that the topic has or had (G1)."""
+        """Return a mask that shows which of these messages the topic has, or once had (G1)."""
         if not self.verifies:
             return full_mask(self.watermarks.passed(ledger, number, length))
         forgotten = full_mask(self.forgotten.passed(ledger, number, length))
@@ -132,7 +144,7 @@ class ReplicationState:
         return bisect_right(self.offsets, ledger_id, key=first)
 
     def forget_offsets(self, log: Iterable[int], schedule: Iterable[int]) -> None:
-        """Keep the last offset, and those that apply to these ledgers."""
+        """Drop all ledger offsets except the last one and those that apply to these ledgers."""
         used = {len(self.offsets), *(self._offsets_up_to(one, False) for one in log)}
         used.update(self._offsets_up_to(one, True) for one in schedule)
         self.offsets = [one for at, one in enumerate(self.offsets, 1) if at in used]
@@ -148,7 +160,11 @@ class ReplicationState:
         self._add(ledger_id, prefix, count, fired_keys(prefix, batch))
 
     def entry_replayed(self, ledger_id: int, prefix: Prefix, count: int, batch: Buffer) -> None:
-        """Takes effect in `loaded`, since fired messages get their ids from the schedule's map."""
+        """Queue a log entry that was replayed during recovery.
+
+        It is applied in `loaded`, because fired messages get their origin ids from the schedule's
+        map, which is loaded later.
+        """
         if self.tracking:
             self._replayed.append((ledger_id, prefix, count, fired_keys(prefix, batch)))
 
@@ -173,7 +189,10 @@ class ReplicationState:
             self.log.add(known._replace(first=ordinal) if known else Run(ordinal, 1, own, ordinal))
 
     def record_stored(self, position: Position, new_messages: int, copied: Copied | None) -> None:
-        """Note a record of the schedule. A move has no new messages, but takes one number."""
+        """Add a stored schedule record to the origin map and the watermarks.
+
+        A move has no new messages, but uses one number.
+        """
         if not self.tracking:
             return
         ledger = self.own_ledger(position.ledger_id, scheduled=True)
@@ -187,7 +206,7 @@ class ReplicationState:
 
     @property
     def unsent_records_after(self) -> list[Position]:
-        """For each peer, the schedule's last record that it has."""
+        """The position of the last schedule record that each active peer has confirmed."""
         return [one.confirmed.record for one in self.cursors.values() if one.active]
 
     # --- records
@@ -237,7 +256,7 @@ class ReplicationState:
                     held[chunk] = held.get(chunk, 0) | bits
 
     def changes(self) -> list[ReplicationRecord]:
-        """The records to write before the next checkpoint."""
+        """Return the records to write before the next checkpoint."""
         written, self._written = self._written, (self.log.end, self.schedule.end)
         return [*self._origins(*written)]
 
@@ -262,7 +281,10 @@ class ReplicationState:
 
 
 def fired_keys(prefix: Prefix, batch: Buffer) -> list[int]:
-    """The schedule key of each message, if this topic's schedule fired the entry."""
+    """Return the schedule key of each message in the entry.
+
+    The list is empty unless this topic's schedule fired the entry.
+    """
     if prefix.mark is None:
         return []
     view = EntryView(batch, verify=False)

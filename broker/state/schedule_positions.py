@@ -17,7 +17,10 @@ from magnetar.ids import EntryId, LedgerId
 
 
 class SchedulePositions:
-    """`position` is the last schedule record reflected in `sources` and `next_sequence`."""
+    """The schedule's checkpointed state.
+
+    `position` is the last schedule record reflected in `sources` and `next_sequence`.
+    """
 
     def __init__(self, limits: BrokerLimits) -> None:
         self.sources = Deduplication(limits.remembered_batches, limits.automatic_sources)
@@ -26,7 +29,7 @@ class SchedulePositions:
         self.restored_mark = ScheduleMark(-1, -1)
         """The last fired mark as of the restored checkpoint."""
         self.durable_position = BEFORE_FIRST
-        """Deduplication no longer needs the schedule records up to here."""
+        """The position up to which deduplication no longer needs the schedule's records."""
 
     def restore(self, record: ScheduleProgress | ScheduleSourcesAdvanced) -> None:
         """Apply the next record of the state ledger."""
@@ -42,11 +45,14 @@ class SchedulePositions:
                 self.restored_mark = ScheduleMark(record.fired_due_ms, record.fired_sequence)
 
     def changes(self, fired: ScheduleMark) -> list[StateRecord]:
-        """The records to write before the next checkpoint; none if the schedule was never used."""
+        """Return the records to write before the next checkpoint.
+
+        There are none if the schedule was never used.
+        """
         return self._records(self.sources.take_changes(), fired)
 
     def snapshot(self, fired: ScheduleMark) -> list[StateRecord]:
-        """The whole state as records."""
+        """Return the whole state as records."""
         return self._records(self.sources.snapshot(), fired)
 
     def _records(self, sources: list[SourceProgress], fired: ScheduleMark) -> list[StateRecord]:

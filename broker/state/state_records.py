@@ -1,10 +1,9 @@
-"""What a topic's state ledger holds: one versioned binary record an entry.
+"""The records of a topic's state ledger, one per entry.
 
-A record is a version byte, a kind byte and fields of unsigned variable-length integers (seven
-bits a byte, low ones first) and length-prefixed bytes. Replaying all records in order, from the
-newest snapshot, gives the subscriptions, their cursors, the delivery counts and the sources of
-deduplication. Unknown versions and kinds are an error, never skipped: skipping an
-acknowledgement would be a redelivery, skipping a source a duplicate.
+A record has a version byte, a kind byte, and fields that are unsigned varints or length-prefixed
+bytes. Replaying all records in order from the newest snapshot restores the subscriptions, their
+cursors, the redelivery counts and the deduplication state. An unknown version or kind is an error
+and is never skipped, because skipping a record could cause a redelivery or a duplicate.
 """
 
 from __future__ import annotations
@@ -42,7 +41,10 @@ class SubscriptionDeleted:
 
 @dataclass(frozen=True, slots=True)
 class Acknowledged:
-    """Everything below `floor`, and the bits of `chunks` (see `broker.state.cursor`)."""
+    """A record that acknowledges all ordinals below `floor`, and those set in `chunks`.
+
+    See `broker.state.cursor` for the format of chunks.
+    """
 
     name: str
     floor: int
@@ -51,7 +53,7 @@ class Acknowledged:
 
 @dataclass(frozen=True, slots=True)
 class CursorReset:
-    """A seek: nothing at or above `floor` is acknowledged any more."""
+    """A record of a seek. It discards all acknowledgements at or above `floor`."""
 
     name: str
     floor: int
@@ -59,7 +61,7 @@ class CursorReset:
 
 @dataclass(frozen=True, slots=True)
 class FilterSet:
-    """The subscription's new filter; there is none if both texts are empty."""
+    """A record of a subscription's new filter. If both strings are empty, there is no filter."""
 
     name: str
     tags: str
@@ -68,12 +70,12 @@ class FilterSet:
 
 @dataclass(frozen=True, slots=True)
 class OptionsSet:
-    """The subscription's new options for failed messages.
+    """A record of a subscription's new options for failed messages.
 
     `hold_failed_keys` is 0 for the subscription type's default, 1 to hold later messages of the
-    same key, and 2 to let them pass. `max_deliveries` is 0 for no limit, and `dead_letter_topic`
-    empty for the default. `roles` are those of the client that chose this topic; they are written
-    only if all brokers can read them.
+    same key, and 2 to let them pass. `max_deliveries` is 0 for no limit. `dead_letter_topic` is
+    empty for the default topic. `roles` are the roles of the client that chose the dead-letter
+    topic. They are written only if all brokers can read them.
     """
 
     name: str
@@ -85,8 +87,10 @@ class OptionsSet:
 
 @dataclass(frozen=True, slots=True)
 class ConsumersCounted:
-    """The consumers that are connected or expected back, and their type. Written only while all
-    brokers read it: see `metadata.levels`."""
+    """A record of a subscription's type and its number of connected or expected consumers.
+
+    It is written only if all brokers can read it (see `metadata.levels`).
+    """
 
     name: str
     kind: SubscriptionKind
@@ -95,8 +99,10 @@ class ConsumersCounted:
 
 @dataclass(frozen=True, slots=True)
 class SeeksCounted:
-    """The subscription's epoch, which grows with each seek. Written only while all brokers read
-    it: see `metadata.levels`."""
+    """A record of a subscription's epoch, which each seek increments.
+
+    It is written only if all brokers can read it (see `metadata.levels`).
+    """
 
     name: str
     epoch: int
@@ -104,11 +110,11 @@ class SeeksCounted:
 
 @dataclass(frozen=True, slots=True)
 class RedeliveryCount:
-    """The messages `mask` of the entry at `first_ordinal` have the redelivery count `count`.
+    """The redelivery count of the messages in `mask` of the entry at `first_ordinal`.
 
-    They are due again at the wall-clock time `due_ms`, which is `delay_ms` after their last
-    failure, caused by `reason`. With `holds`, later messages of their keys wait for them, if the
-    subscription's options say so.
+    `reason` is the cause of their last failure. They are due again `delay_ms` after that failure,
+    at the wall-clock time `due_ms`. With `holds`, later messages of their keys wait for them, if
+    the subscription's options allow that.
     """
 
     first_ordinal: int
@@ -122,7 +128,11 @@ class RedeliveryCount:
 
 @dataclass(frozen=True, slots=True)
 class Redelivered:
-    """Stored as REDELIVERED where there are counts alone, else as FAILED."""
+    """A record of redelivery counts.
+
+    It is stored as kind FAILED if it has a delay, a reason or a held key, and otherwise as kind
+    REDELIVERED.
+    """
 
     name: str
     counts: tuple[RedeliveryCount, ...]
@@ -130,8 +140,11 @@ class Redelivered:
 
 @dataclass(frozen=True, slots=True)
 class Suspected:
-    """Messages that were at a consumer when it was lost, as (first ordinal of the entry, mask).
-    Written only while all brokers read it: see `metadata.levels`."""
+    """A record of messages that were in flight to a consumer when it was lost.
+
+    `marks` has (first ordinal of the entry, mask) pairs. The record is written only if all brokers
+    can read it (see `metadata.levels`).
+    """
 
     name: str
     marks: tuple[tuple[int, int], ...]
@@ -139,20 +152,23 @@ class Suspected:
 
 @dataclass(frozen=True, slots=True)
 class StoredBatch:
-    """A batch of a source and where it was stored."""
+    """The sequence ids of a producer's batch, and the entry in which it was stored."""
 
     first_sequence_id: int
     last_sequence_id: int
     ledger_id: int
     entry_id: int
     count: int = 0
-    """Its number of messages; 0 if that is not known."""
+    """The number of messages in the batch, or 0 if it is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class SourceProgress:
-    """A source's state. `last_sequence_id` is -1 if nothing is stored yet, and `idle_since_ms` is 0
-    unless the producer is known to have left."""
+    """The stored deduplication state of one producer name.
+
+    `last_sequence_id` is -1 if nothing is stored yet, and `idle_since_ms` is 0 unless the producer
+    is known to have left.
+    """
 
     name: str
     automatic: bool
@@ -161,11 +177,11 @@ class SourceProgress:
     idle_since_ms: int
     batches: tuple[StoredBatch, ...]
     partitions: int = 0
-    """See `Source.partitions`."""
+    """The topic's number of partitions when a producer first used this name, or 0 if unknown."""
 
     @property
     def has_details(self) -> bool:
-        """Whether it has values that release 0.2.0 cannot read."""
+        """Whether the record has values that release 0.2.0 cannot read."""
         return bool(self.partitions) or any(batch.count for batch in self.batches)
 
     def without_details(self) -> SourceProgress:
@@ -186,9 +202,10 @@ class SourcesForgotten:
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """All earlier records hold the sources as of this entry; replay of the log starts after it.
+    """A record that the earlier records reflect the log up to and including this entry.
 
-    Entry (-1, -1) stands for "before the first".
+    A new owner replays the log from the next entry on. The position (-1, -1) is before the first
+    entry.
     """
 
     ledger_id: int
@@ -199,7 +216,7 @@ class Checkpoint:
 
 @dataclass(frozen=True, slots=True)
 class PlannedPart:
-    """Messages `mask` of one entry."""
+    """The messages of one entry that are part of a batch to forward."""
 
     ledger_id: int
     entry_id: int
@@ -209,7 +226,7 @@ class PlannedPart:
 
 @dataclass(frozen=True, slots=True)
 class ForwardPlanned:
-    """The one batch about to be forwarded to `target`: its messages and its first sequence id."""
+    """A record of the next batch to forward to `target`: its messages and first sequence id."""
 
     name: str
     target: str
@@ -218,16 +235,16 @@ class ForwardPlanned:
 
     @property
     def count(self) -> int:
-        """Number of messages."""
+        """Number of messages in the batch."""
         return sum(part.mask.bit_count() for part in self.parts)
 
 
 @dataclass(frozen=True, slots=True)
 class TopicEpoch:
-    """The latest epoch given to an exclusive producer.
+    """A record of the latest epoch granted to an exclusive producer.
 
-    `claimant`, unless empty, may reconnect with it. `connected` says whether that producer held the
-    topic when this was written.
+    `claimant` is the producer that may reconnect with this epoch, or empty. `connected` is true if
+    that producer held the topic when the record was written.
     """
 
     epoch: int
@@ -237,8 +254,12 @@ class TopicEpoch:
 
 @dataclass(frozen=True, slots=True)
 class ScheduleProgress:
-    """The schedule at the checkpoint that follows: the last record reflected in the stored sources,
-    the next sequence number, and the last fired mark. (-1, -1) means that there is none yet."""
+    """A record of the schedule's progress, which belongs to the next checkpoint.
+
+    It has the position of the last schedule record reflected in the deduplication state, the next
+    sequence number, and the last fired mark. A position or mark of (-1, -1) means that there is
+    none.
+    """
 
     ledger_id: int
     entry_id: int
@@ -249,15 +270,20 @@ class ScheduleProgress:
 
 @dataclass(frozen=True, slots=True)
 class ScheduleSourcesAdvanced:
-    """`SourcesAdvanced` for the schedule; positions refer to the schedule's ledgers."""
+    """A record of changes to the schedule's deduplication state.
+
+    Its positions refer to the schedule's ledgers.
+    """
 
     sources: tuple[SourceProgress, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class LogLength:
-    """A ledger's size and ordinals up to and including this entry, which ledger recovery cannot
-    determine."""
+    """A record of a log ledger's size and ordinals, up to and including this entry.
+
+    Ledger recovery cannot determine these values.
+    """
 
     ledger_id: int
     entry_id: int
@@ -312,7 +338,7 @@ class _Kind(IntEnum):
     SEEKS_COUNTED = 43
     SOURCES_WITH_DETAILS = 46
     SCHEDULE_SOURCES_WITH_DETAILS = 47
-    # 48 to 57 are in `replication_records`.
+    # 48 to 58 are in `replication_records`.
 
 
 def encode(record: StateRecord) -> bytes:
@@ -436,7 +462,10 @@ def _write_redelivered(record: Redelivered) -> Writer:
 
 
 def _write_failed(record: Redelivered) -> Writer:
-    """Each reason is stored once; counts refer to it by index, with 0 for none."""
+    """Encode redelivery counts with their delays and reasons.
+
+    Each reason is stored once, and counts refer to it by index, with 0 for none.
+    """
     out = Writer(_Kind.FAILED)
     out.text(record.name)
     reasons = dict.fromkeys(one.reason for one in record.counts if one.reason)
@@ -551,7 +580,7 @@ def _read_failed(data: Reader) -> Redelivered:
         first, mask = data.number(), data.bitmap()
         count, due_ms, delay_ms, place = (data.number() for _ in range(4))
         if place >= len(reasons):
-            raise CorruptRecord("a state record names a reason that it does not hold")
+            raise CorruptRecord(f"invalid state record: reason index {place} is out of range")
         counts.append(
             RedeliveryCount(
                 first, mask, count >> 1, due_ms, delay_ms, reasons[place], bool(count & 1)
@@ -640,21 +669,21 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
 
 
 def decode(data: bytes) -> StateRecord:
-    """Raises CorruptRecord if the record is unknown, truncated or too long."""
+    """Decode a state record. Raises CorruptRecord if it is unknown, truncated or too long."""
     if len(data) < 2 or data[0] != FORMAT_VERSION or data[1] not in _READERS:
-        raise CorruptRecord(f"not a state record this version knows: {data[:2].hex()}")
+        raise CorruptRecord(f"unknown version or kind of state record: {data[:2].hex()}")
     reader = Reader(data)
     try:
         record = _READERS[data[1]](reader)
     except (ValueError, zlib.error) as error:
-        raise CorruptRecord(f"a state record does not read: {error}") from error
+        raise CorruptRecord(f"cannot decode a state record: {error}") from error
     if reader.at != len(data):
-        raise CorruptRecord("a state record has bytes after its end")
+        raise CorruptRecord("unexpected bytes after the end of a state record")
     return record
 
 
 def in_parts(sources: Iterable[SourceProgress]) -> list[tuple[SourceProgress, ...]]:
-    """Split sources into groups that each fit into one record."""
+    """Split producers' deduplication states into groups that each fit into one record."""
     parts: list[tuple[SourceProgress, ...]] = []
     part: list[SourceProgress] = []
     batches = 0

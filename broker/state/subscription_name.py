@@ -13,19 +13,26 @@ SEPARATOR = "\x1f"
 
 
 def check_name(what: str, name: str) -> str:
-    """The name; raises InvalidArgument when it is too long or has control characters."""
+    """Return `name` if it is valid.
+
+    Raises InvalidArgument if it is too long or has control characters. `what` describes the name in
+    the error.
+    """
     if len(name.encode()) > MAX_NAME_BYTES:
-        raise InvalidArgument(f"{what} has at most {MAX_NAME_BYTES} bytes")
+        raise InvalidArgument(f"{what} must have at most {MAX_NAME_BYTES} bytes")
     if any(character < " " for character in name):
-        raise InvalidArgument(f"{what} has no control characters: {name!r}")
+        raise InvalidArgument(f"{what} must not contain control characters: {name!r}")
     return name
 
 
 def member_name(group: str, member: str) -> str:
-    """The subscription of a group's member; raises InvalidArgument."""
+    """Return the internal subscription name of a broadcast group's member.
+
+    Raises InvalidArgument.
+    """
     if not member:
         raise InvalidArgument(
-            "a broadcast consumer needs a consumer name: its position is kept under it"
+            "a broadcast consumer needs a consumer name, under which its position is stored"
         )
     return (
         check_name("a subscription name", group) + SEPARATOR + check_name("a consumer name", member)
@@ -33,10 +40,10 @@ def member_name(group: str, member: str) -> str:
 
 
 def group_of(name: str) -> str:
-    """The subscription name that clients use; for a member, that of its group."""
+    """Return the subscription name that clients use. For a broadcast member, that is its group."""
     return name.partition(SEPARATOR)[0]
 
 
 def member_of(name: str) -> str:
-    """The member's own name; empty for other subscriptions."""
+    """Return a broadcast member's own name, or "" for other subscriptions."""
     return name.partition(SEPARATOR)[2]

@@ -1,9 +1,9 @@
-"""Messages that a consumer had when it was lost: any of them may have crashed its process.
+"""Tracks *suspects*: messages that were in flight to a consumer when it was lost.
 
-It is unknown whether the application had them or they were only prefetched, so this does not count
-as a delivery. But they are marked until they are acknowledged, also for the next owner of the
-topic. The next consumer tells when its application gets a marked message, so that the next loss
-counts exactly.
+Any of them may have crashed the consumer's process. They may also only have been prefetched, so the
+loss does not count as a delivery. They stay marked until they are acknowledged, even if the topic
+moves to another broker. The next consumer reports when its application starts to process a suspect,
+so that a second loss is counted only for the messages that were being processed.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from broker.state.ordinal_heap import OrdinalHeap
 from broker.state.state_records import Suspected
 
 ENTRIES_PER_RECORD = 10_000
-"""Entries named in one state record."""
+"""Maximum number of entries in one state record."""
 
 
 class Suspects:
-    """One subscription's suspects, as masks by the first ordinal of their entry."""
+    """One subscription's suspect messages, as masks by the first ordinal of their entry."""
 
     __slots__ = ("_changes", "_masks", "_order", "_recorded")
 
@@ -41,11 +41,11 @@ class Suspects:
         return bool(self._changes)
 
     def of(self, first_ordinal: int) -> int:
-        """Which messages of the entry are marked, as a mask."""
+        """Return the mask of the entry's suspect messages."""
         return self._masks.get(first_ordinal, 0)
 
     def add(self, first_ordinal: int, mask: int) -> None:
-        """Mark these messages of the entry."""
+        """Mark these messages of the entry as suspects."""
         before = self._masks.get(first_ordinal, 0)
         if mask & ~before:
             self.restore(first_ordinal, mask)
@@ -53,7 +53,7 @@ class Suspects:
                 self._changes.add(first_ordinal)
 
     def restore(self, first_ordinal: int, mask: int) -> None:
-        """Mark messages without recording a change."""
+        """Mark messages as suspects without recording a change to write."""
         if first_ordinal in self._masks:
             self._masks[first_ordinal] |= mask
         else:
@@ -69,7 +69,7 @@ class Suspects:
         self._order.forget_below(floor, lambda first: self._masks[first].bit_length(), self.forget)
 
     def forget_acknowledged(self, cursor: Cursor) -> None:
-        """Forget all acknowledged entries, even above the floor; this is a full scan."""
+        """Forget all acknowledged entries, even above the floor. This is a full scan."""
         for first, mask in list(self._masks.items()):
             if not mask & ~cursor.mask(first, mask.bit_length()):
                 self.forget(first)
@@ -80,12 +80,12 @@ class Suspects:
         self._order.clear()
 
     def take_changes(self, name: str) -> Iterator[Suspected]:
-        """Records for the unacknowledged entries that changed since the last call."""
+        """Return state records for the unacknowledged entries that changed since the last call."""
         changes, self._changes = self._changes, set()
         return self._records(name, (first for first in changes if first in self._masks))
 
     def snapshot(self, name: str) -> Iterator[Suspected]:
-        """Records for all suspects."""
+        """Return state records for all suspect messages."""
         return self._records(name, self._masks)
 
     def _records(self, name: str, ordinals: Iterable[int]) -> Iterator[Suspected]:

@@ -26,7 +26,7 @@ async def test_a_topic_in_a_newer_format_does_not_open_and_is_whole_after_the_up
     with monkeypatch.context() as older:
         older.setattr(topic_state, "decode", lambda data: decode(data[:1] + b"\xff" + data[2:]))
         await server.restart()
-        with pytest.raises(MagnetarError, match="not a state record this version knows"):
+        with pytest.raises(MagnetarError, match="unknown version or kind of state record"):
             await server.node.broker.existing_topic(FIRST_PARTITION)
     await server.restart()
 

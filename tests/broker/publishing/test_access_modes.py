@@ -69,7 +69,7 @@ async def test_the_fenced_producer_ends() -> None:
         winner = await client.create_producer("orders", access_mode=FENCING)
 
         await until(lambda: loser.closed)
-        with pytest.raises(ProducerFenced, match="with fencing"):
+        with pytest.raises(ProducerFenced, match="which took exclusive access"):
             loser.send(b"after")
         await winner.send(b"mine")
         reader = await client.create_reader("orders", InitialPosition.Earliest)

@@ -156,7 +156,7 @@ async def test_the_exclusive_producer_comes_back_to_the_next_owner() -> None:
         await made.kill(node)
         successor = await made.broker("b2")
         for access in (Access(), EXCLUSIVE):
-            with pytest.raises(ProducerBusy, match="a moment to come back"):
+            with pytest.raises(ProducerBusy, match="may still reconnect"):
                 await Publisher.open(successor, "other", access=access)
 
         again = await Publisher.open(

@@ -45,9 +45,9 @@ def test_only_what_fences_puts_anybody_out() -> None:
     access = ProducerAccess(10)
     shared = [entered(access, name, SHARED) for name in "ab"]
     waiting = entered(access, "w", WAIT)
-    with pytest.raises(ProducerBusy, match="waits to be"):
+    with pytest.raises(ProducerBusy, match="is waiting for exclusive"):
         access.enter(ProducerGrant("x", EXCLUSIVE))
-    with pytest.raises(ProducerBusy, match="'w' waits"):
+    with pytest.raises(ProducerBusy, match="'w' is waiting"):
         access.enter(ProducerGrant("c", SHARED))
 
     winner = ProducerGrant("f", FENCING)
@@ -69,7 +69,7 @@ def test_a_link_lost_may_come_back_until_somebody_else_came() -> None:
     shared = entered(access, "s", SHARED)
     access.leave(shared, permanently=True)
 
-    with pytest.raises(ProducerFenced, match="others published since"):
+    with pytest.raises(ProducerFenced, match="other producers may have published since"):
         access.enter(ProducerGrant("e", EXCLUSIVE, 1))
 
 
@@ -114,7 +114,7 @@ def test_after_a_change_of_owner_the_exclusive_one_is_expected(mode: AccessMode)
     first = entered(before, "e", EXCLUSIVE)
     access = at_the_next_owner(before)
 
-    with pytest.raises(ProducerBusy, match="a moment to come back"):
+    with pytest.raises(ProducerBusy, match="may still reconnect"):
         access.enter(ProducerGrant("x", mode))
     waiting = ProducerGrant("w", WAIT)
     assert access.enter(waiting).decision is Decision.QUEUED
