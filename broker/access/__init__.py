@@ -1,7 +1,19 @@
-"""Who asks, and whether they may.
+"""Authentication and authorization of clients. Both are off by default.
 
-    credentials ─▶ providers ─▶ Principal ─▶ AccessControl.check(principal, operation, resource)
+Protocol handlers only extract the credentials. This package turns them into a principal, and
+decides whether the principal may do an operation on a resource.
 
-Doors only pass on the credentials. `authenticator` asks the `providers` whose they are, `rules`
-says what each operation needs, and `Broker.permit` is the one place that decides. Off by default.
+Modules, in reading order:
+
+- `rules`: the permission that each operation requires
+- `control`: identifies callers and authorizes operations
+- `authenticator`: caches and limits the calls to the providers
+- `providers`: tokens, OpenID Connect, certificates, passwords, LDAP and plugins
+- `wrong_passwords`: a cache of rejected passwords
+- `broker_tokens`: the tokens with which brokers authenticate to each other
+- `context`: the principal of the current task
+- `reauthorization`: rechecks open streams when credentials or grants change
+- `audit`: logs administrative changes
+- `refusals`: logs and lists refused requests
+- `opening`: builds access control from the settings
 """

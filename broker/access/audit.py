@@ -1,5 +1,7 @@
-"""A line in the log for each administrative change: who, what, from where, and the result.
-Refusals are logged where they are decided."""
+"""The audit log: one line per administrative change, with the caller and the outcome.
+
+Refused requests are logged by `broker.access.refusals`.
+"""
 
 from __future__ import annotations
 
@@ -16,15 +18,18 @@ _log = logging.getLogger("audit")
 
 
 def printable(value: object) -> str:
-    """Clients choose names, which must neither forge a line of the log nor fill it."""
+    """Escape and truncate a value, so that a client cannot forge or flood log lines."""
     text = str(value)[:SHOWN_CHARACTERS]
     return text if text.isprintable() else repr(text)[:SHOWN_CHARACTERS]
 
 
 @contextmanager
 def audited(principal: Principal, action: str, body: str = "") -> Iterator[None]:
-    """While the change is made. The broker that a client asked logs it, not those that help.
-    `body` is cut on its own, so that a long URL cannot push it out of the line."""
+    """Log the action and its outcome when the block ends.
+
+    Only the broker that the client called logs it; forwarded calls are not logged again. `body` is
+    truncated separately, so that a long URL cannot push it out of the line.
+    """
     result = "cut off, whether it was done is unknown"
     try:
         yield

@@ -1,4 +1,4 @@
-"""Asks the providers whose credentials these are, with one cache and the same limits for all."""
+"""Identifies clients through the authentication providers, with a shared cache and limits."""
 
 from __future__ import annotations
 
@@ -19,13 +19,17 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
 LOG_INTERVAL_S: Final = 10.0
-"""The failures of a provider are logged once in this time."""
+"""A provider's failures are logged at most once per interval."""
 
 _log = logging.getLogger(__name__)
 
 
 def credentials_of(header: str, certificate: bytes) -> Credentials:
-    """The header takes precedence: the certificate may be a proxy's. Raises Unauthorized."""
+    """Extract the credentials from an `Authorization` header or a client certificate.
+
+    The header takes precedence, because the certificate may belong to a proxy. Raises Unauthorized
+    for a malformed header.
+    """
     if not header:
         return Credentials(certificate=certificate)
     scheme, _, value = header.strip().partition(" ")
@@ -38,8 +42,8 @@ def credentials_of(header: str, certificate: bytes) -> Credentials:
             if username and password:
                 return Credentials(username=username, password=password)
     raise Unauthorized(
-        "send `Authorization: Bearer TOKEN`, or `Authorization: Basic` with USER:PASSWORD in"
-        " Base64; no part may be empty"
+        "invalid Authorization header; send `Authorization: Bearer TOKEN`, or `Authorization:"
+        " Basic` with USER:PASSWORD in Base64; no part may be empty"
     )
 
 
@@ -51,7 +55,10 @@ def _text(content: bytes) -> str:
 
 
 class Authenticator:
-    """`providers` are asked in order. Their keys name what they accept, for error messages."""
+    """Tries the providers in order until one recognizes the credentials.
+
+    Each key of `providers` describes the credentials that the provider accepts, for error messages.
+    """
 
     def __init__(
         self, providers: Mapping[str, Provider], limits: AuthenticationLimits, clock: Clock
@@ -66,7 +73,11 @@ class Authenticator:
         self._logged = Recent(clock, LOG_INTERVAL_S, len(providers))
 
     async def identify(self, credentials: Credentials, peer: str = "") -> Identity:
-        """Raises Unauthorized, or ConnectionFailed if a provider cannot tell at the moment."""
+        """Return the identity that the credentials belong to.
+
+        Raises Unauthorized for invalid credentials, or ConnectionFailed if a provider is
+        unavailable.
+        """
         if credentials == Credentials():
             raise self._unknown(credentials)
         self._evict()
@@ -129,15 +140,19 @@ class Authenticator:
             raise
         except TimeoutError:
             raise self._failed(
-                name, f"no answer within {limits.timeout_s:g} s (setting authentication.timeout_s)"
+                name,
+                f"no response within {limits.timeout_s:g} s (setting authentication.timeout_s)",
             ) from None
         except Exception as error:
-            raise self._failed(name, "the broker's log says why", error) from error
+            raise self._failed(name, "see the broker's log", error) from error
         finally:
             self._pending[name] -= 1
 
     def _failed(self, name: str, reason: str, cause: Exception | None = None) -> ConnectionFailed:
-        """The cause stays in the log, since the client is still a stranger."""
+        """Log a provider's failure, and return the error for the client.
+
+        The error omits the cause, because the client is not authenticated yet.
+        """
         if name not in self._logged:
             self._logged.add(name)
             _log.error(
@@ -157,6 +172,6 @@ class Authenticator:
         if credentials.password or credentials.token:
             return Unauthorized(f"these credentials are unknown; this cluster accepts {accepted}")
         return Unauthorized(
-            f"this cluster asks who you are, and accepts {accepted}: give the client"
+            f"authentication is required; this cluster accepts {accepted}: give the client"
             " authentication=..., or set a variable such as MAGNETAR_TOKEN or MAGNETAR_TOKEN_FILE"
         )

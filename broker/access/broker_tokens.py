@@ -1,8 +1,8 @@
-"""The tokens by which brokers know each other.
+"""Short-lived tokens with which brokers authenticate to each other.
 
-A broker signs its own with a key that comes from the cluster's, which only brokers and bookies
-have. It says for whom the broker asks, so that nobody's secret is passed on, and is good for
-minutes.
+A broker signs its tokens with a key derived from the cluster key, which only brokers and bookies
+have. A token names the client that the broker acts for, so the client's own secret is never
+forwarded.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from metadata.cluster import ClusterKeys
 
 SCHEME: Final = "Broker "
 BROKER_TOKEN_S: Final = 300
-"""Clocks of brokers may differ by so much."""
+"""The lifetime of a token, which is also the largest tolerated clock skew between brokers."""
 
 _ALGORITHM: Final = "HS256"
 _BROKERS: Final = "magnetar-brokers"
 
 
 class BrokerTokens:
-    """Turns a principal into an `authorization` header, and back."""
+    """Converts between principals and `authorization` headers."""
 
     def __init__(self, keys: ClusterKeys, broker_id: BrokerId, clock: Clock) -> None:
         self._keys = keys
@@ -49,7 +49,10 @@ class BrokerTokens:
         return SCHEME + jwt.encode(claims, _derived(self._keys.current), _ALGORITHM)
 
     def principal(self, peer: str, header: str) -> Principal | None:
-        """None for a client's header. Raises Unauthorized."""
+        """Return the principal in a broker's header, or None if the header is a client's.
+
+        Raises Unauthorized for an invalid or expired token.
+        """
         if not header.startswith(SCHEME):
             return None
         claims = self._claims(header.removeprefix(SCHEME))
@@ -76,8 +79,8 @@ class BrokerTokens:
                     options={"require": ["exp", "sub"]},
                 )
         raise Unauthorized(
-            "this is no token of a broker of this cluster, or the clocks of both differ by"
-            f" {BROKER_TOKEN_S // 60} minutes"
+            "invalid broker token: it is from another cluster, or the brokers' clocks differ by"
+            f" more than {BROKER_TOKEN_S // 60} minutes"
         )
 
 

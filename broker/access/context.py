@@ -12,7 +12,7 @@ from broker.api import Principal
 from magnetar.errors import Unauthorized
 
 current_principal: Final[ContextVar[Principal]] = ContextVar("current_principal")
-"""Has no default, so that code which forgets to set a principal is refused."""
+"""The current task's principal. It has no default, so code that sets none is refused."""
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""The decision whether somebody may do something."""
+"""Identifies callers and authorizes their operations."""
 
 from __future__ import annotations
 
@@ -32,8 +32,10 @@ ALL_TENANTS: Final = "*"
 
 
 class AccessControl:
-    """Without a mode everybody may do everything. `replication_roles` are pairs of a role and
-    a tenant."""
+    """Authenticates and authorizes requests.
+
+    The default mode, OFF, allows everything. `replication_roles` holds (role, tenant) pairs.
+    """
 
     def __init__(
         self,
@@ -62,12 +64,15 @@ class AccessControl:
 
     @property
     def on(self) -> bool:
-        """Whether anybody is judged."""
+        """Whether access control is enabled, in log mode or in enforce mode."""
         return self._mode is not AccessControlMode.OFF
 
     async def principal(self, peer: str, header: str, certificate: bytes = b"") -> Principal:
-        """Who sent a request with this `authorization` header and client certificate. What is
-        wrong with them is in `Principal.problem`. Raises ConnectionFailed if a provider is down."""
+        """Return the principal for an `authorization` header and a client certificate.
+
+        Invalid credentials do not raise; the reason is stored in `Principal.problem`. In enforce
+        mode, raises ConnectionFailed if a provider is unavailable.
+        """
         if self._authenticator is None or self._brokers is None:
             return Principal(peer)
         try:
@@ -89,8 +94,10 @@ class AccessControl:
         )
 
     async def has_changed(self, principal: Principal) -> bool:
-        """Whether its credentials are now refused, or give other roles. While a provider is down
-        they count as unchanged, so that its outage ends no stream."""
+        """Return whether the principal's credentials are now rejected or map to other roles.
+
+        Returns False while a provider is unavailable, so that an outage does not end open streams.
+        """
         if not self._enforced or self._authenticator is None or principal.credentials is None:
             return False
         try:
@@ -100,23 +107,30 @@ class AccessControl:
         return {found.role, *found.groups} != {*principal.roles}
 
     def forwarding_header(self, principal: Principal) -> str:
-        """The header for another broker that is asked on behalf of `principal`; empty: none."""
+        """Return the `authorization` header for calling another broker on behalf of `principal`.
+
+        The header is empty if access control is off.
+        """
         return "" if self._brokers is None else self._brokers.header(principal)
 
     def on_change(self, callback: Callable[[], None]) -> None:
-        """Call back when a decision may have become another."""
+        """Register a callback for changes of grants, tenant administrators or revoked tokens."""
         if self._grants_cache is not None:
             self._grants_cache.on_change(callback)
 
     def stop(self) -> None:
-        """End the watches over grants, and the checks in progress."""
+        """Cancel the metadata watches and the credential checks in progress."""
         if self._authenticator is not None:
             self._authenticator.stop()
         if self._grants_cache is not None:
             self._grants_cache.stop()
 
     async def check(self, principal: Principal, operation: str, resource: Resource) -> None:
-        """Raises Unauthorized for somebody unknown, NotPermitted for a role that may not."""
+        """Authorize an operation.
+
+        Raises Unauthorized if the caller is not authenticated, or NotPermitted if its roles lack
+        the permission. Log mode records the refusal without raising.
+        """
         if self._mode is AccessControlMode.OFF or principal.is_broker:
             return
         try:
@@ -148,8 +162,8 @@ class AccessControl:
             return None
         if operation == METRICS and self._metrics_roles and not roles & self._metrics_roles:
             return NotPermitted(
-                f"role {role!r} may not read the metrics, which are for superusers and the roles"
-                " that --metrics-role names"
+                f"role {role!r} may not read the metrics; they are restricted to superusers and"
+                " the roles given with --metrics-role"
             )
         is_for_peers = operation in PEER_OPERATIONS and bool(resource.tenant)
         if need is Need.ROLE or (is_for_peers and self._replicates(roles, resource.tenant)):
@@ -157,15 +171,15 @@ class AccessControl:
         if need is Need.CLUSTER or not resource.tenant:
             for_peer = f", and --replication-role {quote(f'{role}={resource.tenant}')} allows it"
             return NotPermitted(
-                f"role {role!r} may not do {operation} on {resource}, which is for superusers;"
-                f" --superuser names them at the brokers{for_peer if is_for_peers else ''}"
+                f"role {role!r} may not do {operation} on {resource}, which is for superusers; add"
+                f" the role with the brokers' --superuser option{for_peer if is_for_peers else ''}"
             )
         if roles.intersection(await self._grants_cache.administrators(resource.tenant)):
             return await self._refusal_to_delete(role, operation, resource)
         if need is Need.TENANT:
             return NotPermitted(
                 f"role {role!r} may not do {operation} on {resource}, which is for administrators"
-                f" of the tenant; one of them, or a superuser, makes it one: magnetar admin"
+                " of the tenant; an administrator or a superuser can run: magnetar admin"
                 f" permissions grant {quote(role)} admin --tenant {quote(resource.tenant)}"
             )
         grants = await self._grants_cache.of_namespace(resource.tenant, resource.namespace)
@@ -182,7 +196,7 @@ class AccessControl:
     async def _refusal_to_delete(
         self, role: str, operation: str, resource: Resource
     ) -> NotPermitted | None:
-        """Policies end with their topic or namespace, so deleting it would remove its limits."""
+        """Return an error if the deletion would remove policies that only superusers may change."""
         if not self._protect_limits or operation not in DELETES_POLICIES:
             return None
         assert self._grants_cache is not None
@@ -208,7 +222,11 @@ def _allows(grant: Grant, need: Need, resource: Resource) -> bool:
 
 
 def _missing(role: str, need: Need, resource: Resource, grants: Collection[Grant]) -> str:
-    """A grant replaces the role's earlier one at that place, so the command repeats that."""
+    """Describe the missing grant, and the command that adds it.
+
+    A new grant replaces the role's existing one on the same resource, so the command includes the
+    existing actions.
+    """
     held = next((one for one in grants if (one.role, one.topic) == (role, resource.topic)), None)
     action = "ACTION" if need is Need.USE else need.value
     if held is not None:
@@ -223,6 +241,6 @@ def _missing(role: str, need: Need, resource: Resource, grants: Collection[Grant
     subscription = f" with the subscription {resource.subscription!r}" * bool(resource.subscription)
     return (
         f"role {role!r} lacks the grant to {need.value} on {resource}{subscription}; an"
-        f" administrator of the tenant gives it: magnetar admin permissions grant {quote(role)}"
+        f" administrator of the tenant can run: magnetar admin permissions grant {quote(role)}"
         f" {action} {where}"
     )

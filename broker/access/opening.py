@@ -1,4 +1,7 @@
-"""Access control as an operator set it. A provider's libraries are imported only if it is used."""
+"""Builds access control from the settings.
+
+A provider's libraries are imported only if the provider is configured.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,10 @@ def access_control(
     broker_id: BrokerId,
     clock: Clock,
 ) -> AccessControl:
-    """Raises InvalidArgument for settings or files that cannot be used."""
+    """Create the access control for a broker.
+
+    Raises InvalidArgument for invalid settings or files.
+    """
     if settings.mode is AccessControlMode.OFF:
         return AccessControl()
     from broker.access.broker_tokens import BrokerTokens
@@ -35,7 +41,7 @@ def access_control(
     if not providers:
         raise InvalidArgument(
             f"--access-control {settings.mode} needs --token-key (`magnetar token create-key FILE`"
-            " makes one), --oidc-issuer, --certificate-role, --users-file, --ldap-url or"
+            " creates one), --oidc-issuer, --certificate-role, --users-file, --ldap-url or"
             " --authentication-provider"
         )
     return AccessControl(
@@ -55,8 +61,8 @@ def _role_and_tenant(text: str) -> tuple[str, str]:
     role, _, tenant = text.rpartition("=")
     if not role or not tenant:
         raise InvalidArgument(
-            f"--replication-role {text!r} is not ROLE=TENANT; for all tenants give"
-            f" ROLE={ALL_TENANTS}"
+            f"invalid --replication-role {text!r}: expected ROLE=TENANT, or ROLE={ALL_TENANTS} for"
+            " all tenants"
         )
     if tenant != ALL_TENANTS:
         check_name(tenant, "tenant")
@@ -64,7 +70,10 @@ def _role_and_tenant(text: str) -> tuple[str, str]:
 
 
 def providers_of(settings: AccessSettings, clock: Clock) -> Iterator[tuple[str, Provider]]:
-    """In the order in which they are asked, each with what it accepts."""
+    """Yield the configured providers in the order in which they are tried.
+
+    Each comes with a description of the credentials that it accepts.
+    """
     for text in settings.plugins:
         from broker.access.providers.plugins import load_provider
 
@@ -93,7 +102,7 @@ def providers_of(settings: AccessSettings, clock: Clock) -> Iterator[tuple[str, 
 
 
 def exposure_warning(mode: AccessControlMode, *listening: Address | None) -> str:
-    """What to tell operators of a process that other machines can use unchecked; else empty."""
+    """Return a warning if other machines can connect without authentication, or else ""."""
     hosts = {one.host for one in listening if one is not None and not is_loopback(one.host)}
     if mode is AccessControlMode.ENFORCE or not hosts:
         return ""

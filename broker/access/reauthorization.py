@@ -1,4 +1,4 @@
-"""What was allowed and goes on: judged again when credentials end or grants change."""
+"""Authorizes open streams again when credentials expire or grants change."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from magnetar.runtime.clock import Clock, yield_to_loop
 
 CHECK_INTERVAL_S: Final = 1.0
 BATCH_SIZE: Final = 500
-"""Judged before others get their turn."""
+"""Number of sessions to check before yielding to the event loop."""
 MAX_CONCURRENT_CHECKS: Final = 8
-"""Credentials checked again at a time, which leaves providers room for new clients."""
+"""Limits concurrent rechecks of credentials, so that providers have capacity for new clients."""
 
 Result = TypeVar("Result")
 
@@ -25,7 +25,7 @@ _log = logging.getLogger(__name__)
 
 
 class Session(Protocol):
-    """What goes on."""
+    """A long-lived operation, such as a producer or a consumer, that can be ended with an error."""
 
     @property
     def closed(self) -> bool: ...
@@ -41,35 +41,38 @@ class _Authorization(NamedTuple):
 
 
 class Ending:
-    """A `Session` that ends by a function."""
+    """A `Session` that calls a function when it is ended."""
 
     def __init__(self, end: Callable[[MagnetarError], None]) -> None:
         self._end = end
         self.closed = False
 
     def end(self, error: MagnetarError) -> None:
-        """Once."""
+        """Call the function, unless the session is closed already."""
         if not self.closed:
             self.closed = True
             self._end(error)
 
 
 class Reauthorizer:
-    """Those of one broker; nothing is remembered while everybody may do everything."""
+    """Tracks a broker's open sessions, and ends those that are no longer authorized.
+
+    It tracks nothing while access control is off.
+    """
 
     def __init__(self, access: AccessControl, clock: Clock) -> None:
         self._access = access
         self._clock = clock
         self._open: list[_Authorization] = []
         self._new: list[_Authorization] = []
-        """Judged once more, since a permission may have been revoked while they opened."""
+        """Sessions to check once more, in case a grant was revoked while they opened."""
         self._changed = False
         access.on_change(self._mark_changed)
 
     def add(
         self, principal: Principal, operation: str, resource: Resource, session: Session
     ) -> None:
-        """This was allowed, and lasts until the session is closed."""
+        """Track an authorized session until it is closed."""
         if self._access.on and not principal.is_broker:
             self._new.append(_Authorization(principal, operation, resource, session))
             if principal.login is not None:
@@ -82,7 +85,10 @@ class Reauthorizer:
         resource: Resource,
         work: Coroutine[Any, Any, Result],
     ) -> Result:
-        """Do the work as long as it is allowed; raises what it raises, and why it no longer is."""
+        """Run `work` and return its result.
+
+        If the principal loses its authorization meanwhile, cancel `work` and raise the reason.
+        """
         if not self._access.on or principal.is_broker:
             return await work
         task = asyncio.ensure_future(work)
@@ -104,13 +110,16 @@ class Reauthorizer:
             ending.closed = True
 
     async def run(self) -> None:
-        """Judge for ever."""
+        """Call `reauthorize` periodically until cancelled."""
         while True:
             await self._clock.sleep(CHECK_INTERVAL_S)
             await self.reauthorize()
 
     async def reauthenticate(self, interval_s: float) -> None:
-        """For ever. A task of its own, so that a slow provider delays no revocation."""
+        """Recheck the credentials of open sessions periodically until cancelled.
+
+        This runs in its own task, so that a slow provider does not delay revocations.
+        """
         while True:
             await self._clock.sleep(interval_s)
             self._mark_changed()  # so that log mode keeps listing streams that stay open
@@ -131,7 +140,7 @@ class Reauthorizer:
             await yield_to_loop()
 
     async def reauthorize(self) -> None:
-        """End what is no longer allowed."""
+        """End the sessions that are no longer authorized."""
         new, self._new = self._new, []
         first_new = len(self._open)
         self._open += new
@@ -154,9 +163,14 @@ class Reauthorizer:
             one.session.end(error)
         except Unauthorized as error:
             self._credentials_ended(one, checked, str(error))
-        except MagnetarError as error:  # nobody can tell now
+        except MagnetarError as error:  # the permissions cannot be read now
             self._changed = True
-            _log.info("%s of %s is judged later: %s", one.operation, one.principal.role, error)
+            _log.info(
+                "cannot reauthorize %s for %s, will retry: %s",
+                one.operation,
+                one.principal.role,
+                error,
+            )
 
     def _credentials_ended(self, one: _Authorization, checked: Principal, reason: str) -> None:
         if checked is not one.principal.current:  # renewed during the check

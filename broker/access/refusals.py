@@ -1,4 +1,4 @@
-"""Logs refusals for the audit, and remembers the latest for operators to list."""
+"""Writes refused requests to the audit log, and keeps the most recent ones for operators."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
 LOG_INTERVAL_S: Final = 60.0
-"""What would be refused again and again is logged once in this time."""
+"""In log mode, a repeated refusal is logged at most once per interval."""
 MAX_KEPT: Final = 1_000
 
 _log = logging.getLogger("audit")
 
 
 class Refusals:
-    """One entry for each role, host, operation and resource."""
+    """The most recent refusals, with one entry per role, host, operation and resource."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -1,4 +1,4 @@
-"""What each operation needs. One that is not here is for superusers."""
+"""The permission that each operation requires. Unlisted operations require a superuser."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tenants.policies import TopicPolicies
 
 
 class Need(Enum):
-    """From little to much; each role may do what needs less, within its tenant."""
+    """A permission that an operation can require, listed from least to most privileged."""
 
     NOTHING = "nothing"
     ROLE = "a role"
@@ -32,7 +32,7 @@ SET_RATES: Final = "policies.set_rates"
 RATE_POLICIES: Final = frozenset(
     field.name for field in fields(TopicPolicies) if "rate" in field.name.split("_")
 )
-"""They protect tenants from each other, so a tenant's administrator cannot change them."""
+"""The rate policies. They protect tenants from each other, so only superusers may change them."""
 SET_ISOLATION: Final = "policies.set_isolation"
 ISOLATION_POLICIES: Final = frozenset({"primary_brokers", "secondary_brokers"})
 SET_LIMITS: Final = "policies.set_limits"
@@ -41,7 +41,7 @@ LIMIT_POLICIES: Final = frozenset(
     for field in fields(TopicPolicies)
     if field.name.startswith(("max_", "backlog_quota_"))
 )
-"""For superusers only with --protect-limits."""
+"""The limit policies. With --protect-limits, only superusers may change them."""
 PROTECTED_POLICIES: Final = RATE_POLICIES | ISOLATION_POLICIES | LIMIT_POLICIES
 DELETES_POLICIES: Final = frozenset({"topics.delete", "namespaces.delete"})
 METRICS: Final = "cluster.metrics"
@@ -58,7 +58,7 @@ PEER_OPERATIONS: Final = frozenset(
         "topics.stats",
     }
 )
-"""What another cluster asks for in order to replicate a tenant and to fail over."""
+"""The operations that a peer cluster needs to replicate a tenant and to fail over."""
 
 RULES: Final[Mapping[str, Need]] = {
     "cluster.health": Need.NOTHING,
@@ -130,12 +130,12 @@ RULES: Final[Mapping[str, Need]] = {
 
 @dataclass(frozen=True, slots=True)
 class Resource:
-    """What an operation is about: the cluster, a tenant, a namespace, a topic or a subscription."""
+    """The target of an operation: the cluster, a tenant, a namespace, a topic or a subscription."""
 
     tenant: str = ""
     namespace: str = ""
     topic: str = ""
-    """Its full name; a partition belongs to its topic."""
+    """The full topic name. For a partition, this is the name of its partitioned topic."""
     subscription: str = ""
 
     @classmethod
@@ -147,8 +147,10 @@ class Resource:
     def named(
         cls, *, tenant: str = "", namespace: str = "", topic: str = "", subscription: str = ""
     ) -> Self:
-        """As requests name it; the narrowest counts, and a namespace is tenant/namespace. Raises
-        InvalidTopicName."""
+        """Build a resource from the narrowest name that a request gives.
+
+        `namespace` has the form tenant/namespace. Raises InvalidTopicName.
+        """
         if topic:
             return cls.of(TopicName.parse(topic), subscription)
         if namespace:
@@ -157,7 +159,7 @@ class Resource:
 
     @classmethod
     def parse(cls, name: str) -> Self:
-        """From a tenant, a tenant/namespace or a topic's full name. Raises InvalidTopicName."""
+        """Parse a tenant, a tenant/namespace or a full topic name. Raises InvalidTopicName."""
         return cls.named(topic=name) if "://" in name else cls.named(namespace=name)
 
     def __str__(self) -> str:

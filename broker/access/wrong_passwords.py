@@ -1,6 +1,7 @@
-"""Remembers refused passwords, so that repeating one costs no hash and no LDAP bind.
+"""Caches rejected passwords, so that a repeated attempt needs no hashing and no LDAP bind.
 
-Only the same name with the same password is refused again, so no guess can lock a user out.
+The cache matches only the same user name with the same password, so guessing cannot lock a user
+out.
 """
 
 from __future__ import annotations
@@ -17,10 +18,13 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 
 MAX_CHECKS: Final = 2
-"""A second connection has the password checked again, since its account may have been unlocked."""
+"""Number of connections for which the same wrong password is checked.
+
+It is above 1 because the account may have been unlocked meanwhile.
+"""
 PROMPT_REFUSALS: Final = 5
 DELAY_S: Final = 1.0
-"""Further wrong passwords of a user within `refused_s` are answered this much later."""
+"""Delay of each rejection after a user's first `PROMPT_REFUSALS` failures within `refused_s`."""
 MAX_REASON_CHARACTERS: Final = 1_000
 
 
@@ -28,11 +32,11 @@ class _Refusal(NamedTuple):
     until_s: float
     reason: str
     peers: tuple[str, ...]
-    """The connections for which it was checked."""
+    """The connections for which the password was checked."""
 
 
 class WrongPasswords:
-    """Keeps at most `limits.cached` digests, each for `limits.refused_s`."""
+    """Caches digests of rejected passwords: up to `limits.cached`, each for `limits.refused_s`."""
 
     def __init__(
         self, providers: Iterable[Provider], limits: AuthenticationLimits, clock: Clock
@@ -44,8 +48,10 @@ class WrongPasswords:
         self._failures = Recent(clock, limits.refused_s, limits.cached)
 
     def key(self, credentials: Credentials) -> str:
-        """Take it before the check, since the passwords may change during it. It is empty for
-        other credentials than a password."""
+        """Return the cache key of a password, or "" for other kinds of credentials.
+
+        Call this before the check, because the stored passwords may change during the check.
+        """
         if not credentials.password:
             return ""
         versions = [one.version() for one in self._versioned]
@@ -62,7 +68,7 @@ class WrongPasswords:
         self._refusals.pop(key, None)
 
     async def add(self, key: str, peer: str, username: str, reason: str) -> None:
-        """Remember a refusal, and wait if the user has had many."""
+        """Cache a rejection, and wait if the user has had too many recent failures."""
         refusals, now_s = self._refusals, self._clock.monotonic_s()
         last = refusals.pop(key, None)
         while refusals and (

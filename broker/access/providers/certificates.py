@@ -1,4 +1,4 @@
-"""Client certificates. The TLS handshake has verified them, so only the role is left to find."""
+"""Maps client certificates, which the TLS handshake has already verified, to roles."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ ALTERNATIVE_NAMES: Final[dict[str, Any]] = {
 
 
 class CertificateProvider:
-    """The role is the certificate's first name of this kind."""
+    """Uses the certificate's first name of the given `kind` (cn, dns, uri or email) as the role."""
 
     def __init__(self, kind: str) -> None:
         self._kind = kind.lower()
         if self._kind not in (COMMON_NAME, *ALTERNATIVE_NAMES):
-            raise InvalidArgument(f"--certificate-role is cn, dns, uri or email, not {kind!r}")
+            raise InvalidArgument(f"--certificate-role must be cn, dns, uri or email, not {kind!r}")
 
     def accepts(self, credentials: Credentials) -> bool:
         return bool(credentials.certificate)
@@ -32,8 +32,8 @@ class CertificateProvider:
         certificate = x509.load_der_x509_certificate(credentials.certificate)
         if not (names := self._names(certificate)):
             raise Unauthorized(
-                f"the certificate has no {self._kind.upper()} name, which would be the role; get"
-                " one that has"
+                f"the certificate has no {self._kind.upper()} name to use as the role; use a"
+                " certificate that has one"
             )
         return Identity(names[0], certificate.not_valid_after_utc.timestamp())
 

@@ -1,4 +1,4 @@
-"""Passwords of an LDAP directory: search for the user, bind as the user, and look at the groups."""
+"""Checks passwords with an LDAP directory: finds the user, reads the groups, and binds."""
 
 from __future__ import annotations
 
@@ -30,22 +30,24 @@ with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # p
     from ldap3.utils.dn import parse_dn
 
 ROLE_PREFIX: Final = "ldap:"
-"""Keeps a user of the directory who is called `root` from being the cluster's `root`."""
+"""Keeps a directory user named `root` distinct from the cluster's role `root`."""
 _ACCOUNT_REFUSED: Final = (
     exceptions.LDAPUnwillingToPerformResult,
     exceptions.LDAPConstraintViolationResult,
 )
-"""Results 53 and 19: FreeIPA and 389 Directory Server answer so for disabled and locked users."""
+"""The result codes (53, 19) of FreeIPA and 389 Directory Server for disabled or locked users."""
 
 _log = logging.getLogger(__name__)
 
 
 class LdapProvider:
-    """Servers are tried in turn, beginning with the last that answered."""
+    """Tries the LDAP servers in turn, starting with the last one that responded."""
 
     def __init__(self, settings: LdapSettings, limits: AuthenticationLimits) -> None:
         if bool(settings.bind_dn) != bool(settings.bind_password_file):
-            raise InvalidArgument("give both --ldap-bind-dn and --ldap-bind-password-file, or none")
+            raise InvalidArgument(
+                "--ldap-bind-dn and --ldap-bind-password-file must be given together"
+            )
         self._settings = settings
         self._base = _name(settings.base, "--ldap-base")
         self._servers = [_server(url) for url in settings.urls]
@@ -56,7 +58,7 @@ class LdapProvider:
         self._threads = ThreadPoolExecutor(limits.ldap_threads, "ldap")
 
     def accepts(self, credentials: Credentials) -> bool:
-        return bool(credentials.password)  # a bind without one succeeds, as anonymous
+        return bool(credentials.password)  # an empty password binds anonymously
 
     async def identify(self, credentials: Credentials) -> Identity | None:
         return await asyncio.wrap_future(self._threads.submit(self._check, credentials))
@@ -132,13 +134,13 @@ class LdapProvider:
 
 
 class _VerifiedTls(ldap3.Tls):  # type: ignore[misc]
-    """Has OpenSSL check the host name; ldap3 uses a function that Python 3.12 removed."""
+    """Lets OpenSSL verify the host name, because ldap3 uses a function that Python 3.12 removed."""
 
     def __init__(self, trust_certs: str) -> None:
         super().__init__(validate=ssl.CERT_REQUIRED)
         try:
             self._context = ssl.create_default_context(cafile=trust_certs or None)
-        except OSError:  # reads other encodings, or says what is wrong
+        except OSError:  # supports more encodings, and raises a clearer error
             self._context = client_context(TlsSettings(trust_certs=trust_certs))
         self._context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
 
@@ -150,7 +152,7 @@ class _VerifiedTls(ldap3.Tls):  # type: ignore[misc]
 
 def _bind(connection: Any, entry: str, password: str) -> bool:
     try:
-        # As bytes, or ldap3 would rewrite it with SASLprep.
+        # Pass bytes, because ldap3 rewrites a str with SASLprep.
         return bool(connection.rebind(entry, password.encode(), ldap3.SIMPLE))
     except exceptions.LDAPInvalidCredentialsResult:
         return False
@@ -175,7 +177,9 @@ def _server(url: str) -> SplitResult:
         parts = urlsplit(url.strip())
         if parts.scheme in ("ldap", "ldaps") and parts.hostname and parts.port != 0:
             return parts
-    raise InvalidArgument(f"--ldap-url is ldaps://HOST[:PORT] or ldap://HOST[:PORT], not {url!r}")
+    raise InvalidArgument(
+        f"--ldap-url must be ldaps://HOST[:PORT] or ldap://HOST[:PORT], not {url!r}"
+    )
 
 
 def _group(text: str) -> tuple[str, str]:
@@ -184,7 +188,7 @@ def _group(text: str) -> tuple[str, str]:
 
 
 def _name(text: str, option: str) -> str:
-    # ldap3 wants every `#` escaped, and RFC 4514 only one that begins a value.
+    # ldap3 requires every `#` to be escaped; RFC 4514 requires it only at the start of a value.
     escaped = re.sub(r"(\\.|=\s*#)|#", lambda found: found[1] or "\\#", text.strip())
     try:
         parts = parse_dn(escaped, strip=True)

@@ -1,4 +1,4 @@
-"""Tokens of an OpenID Connect provider, checked with the keys that it publishes (JWKS)."""
+"""Verifies OpenID Connect tokens with the keys that the issuer publishes (JWKS)."""
 
 from __future__ import annotations
 
@@ -23,14 +23,18 @@ from magnetar.runtime.tls import TlsSettings, client_context
 from magnetar.tokens import Key, Verifier, WrongKey
 
 PAUSE_S: Final = 1.0
-"""Least time between two downloads, however many tokens of unknown keys arrive."""
+"""Minimum time between two key downloads, however many tokens with unknown keys arrive."""
 MAX_KEYS: Final = 32
 
 _log = logging.getLogger(__name__)
 
 
 class OidcProvider:
-    """Downloads the keys when they are old or none fits. While that fails it keeps the last."""
+    """Verifies the tokens of one issuer.
+
+    The keys are downloaded again when they are stale or none of them matches a token. If a download
+    fails, the previous keys stay in use.
+    """
 
     def __init__(
         self, issuer: str, settings: OidcSettings, limits: AuthenticationLimits, clock: Clock
@@ -41,11 +45,11 @@ class OidcProvider:
                 " other service would be accepted"
             )
         if settings.jwks_url and len(settings.issuers) > 1:
-            raise InvalidArgument("--oidc-jwks-url goes with a single --oidc-issuer")
+            raise InvalidArgument("--oidc-jwks-url requires a single --oidc-issuer")
         if settings.token_file and len(settings.issuers) > 1:
             raise InvalidArgument(
-                "--oidc-token-file goes with a single --oidc-issuer; the others would get the token"
-                " too"
+                "--oidc-token-file requires a single --oidc-issuer, because the token would be"
+                " sent to every issuer"
             )
         self._settings = settings
         self._credentials()
@@ -62,7 +66,7 @@ class OidcProvider:
         self._download: asyncio.Future[None] | None = None
 
     def accepts(self, credentials: Credentials) -> bool:
-        """Checks the issuer, which the signature then confirms."""
+        """Return whether the token names this issuer. `identify` verifies the signature."""
         try:
             claims = jwt.decode(credentials.token, options={"verify_signature": False})
         except jwt.InvalidTokenError:
@@ -81,7 +85,7 @@ class OidcProvider:
         return self._verifier.identity(credentials.token, self._keys)
 
     async def _refresh(self) -> None:
-        """Concurrent callers share one download."""
+        """Download the keys. Concurrent callers share one download."""
         last = self._download
         if last is None or last.done():
             await self._clock.sleep(max(self._began_s + PAUSE_S - self._clock.monotonic_s(), 0))
@@ -92,7 +96,10 @@ class OidcProvider:
         await asyncio.shield(self._download)
 
     def _credentials(self) -> tuple[str, ssl.SSLContext | None]:
-        """Read for each download, since Kubernetes replaces both files."""
+        """Return the `Authorization` header and the TLS context for a key download.
+
+        Both files are read every time, because Kubernetes rotates them.
+        """
         file, trust_certs = self._settings.token_file, self._settings.trust_certs
         return (
             file and f"Bearer {AuthenticationToken(Path(file)).token()}",

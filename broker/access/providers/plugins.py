@@ -1,4 +1,4 @@
-"""Providers of other distributions."""
+"""Loads authentication providers from other installed packages."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ GROUP: Final = "magnetar.authentication"
 
 
 def load_provider(name: str, argument: str) -> Provider:
-    """Raises InvalidArgument."""
+    """Create the provider with this entry point name. Raises InvalidArgument on failure."""
     installed = entry_points(group=GROUP)
     if name not in installed.names:
         raise InvalidArgument(

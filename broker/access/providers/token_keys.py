@@ -1,4 +1,4 @@
-"""Tokens signed with the cluster's own keys, which operators replace while brokers run."""
+"""Verifies tokens signed with the cluster's own keys, which can be rotated without a restart."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from magnetar.runtime.small_files import ReloadedFile
 from magnetar.tokens import Key, Verifier, WrongKey
 
 SUFFIXES: Final = (".key", ".pub", ".pem", ".der")
-"""Any text is a valid secret, so a README in the folder must not count as one."""
+"""The suffixes of key files. Any text is a valid secret, so other files must not count as keys."""
 MAX_FORMER_KEYS: Final = 64
 REWRITE_S: Final = 1.0
-"""A key that is missing for less than this may be in a file that is being written again."""
+"""How long to wait for a key that has just disappeared, in case its file is being rewritten."""
 _MISNAMED: Final = f"is not named like a key ({', '.join(SUFFIXES)}); rename or remove it"
 
 _log = logging.getLogger(__name__)
 
 
 class TokenKeysProvider:
-    """The key in a variable or a file, or all keys in a folder."""
+    """Verifies tokens with keys from an environment variable, a file or a folder."""
 
     def __init__(self, settings: AccessSettings, clock: Clock) -> None:
         self._clock = clock
@@ -56,7 +56,7 @@ class TokenKeysProvider:
         if problem and (left_s := self._removed_s + REWRITE_S - self._clock.monotonic_s()) > 0:
             await self._clock.sleep(left_s)
             keys, problem = self._keys()
-        if not self._files and not keys:  # removed on purpose, so this is no outage
+        if not self._files and not keys:  # removed on purpose, so this is not an outage
             raise Unauthorized("the broker has no key for tokens; put one into its --token-key")
         try:
             return self._verifier.identity(credentials.token, keys)
@@ -70,7 +70,7 @@ class TokenKeysProvider:
             raise Unauthorized("the key of this token was removed; get a new token") from error
 
     def _keys(self) -> tuple[list[Key], InvalidArgument | None]:
-        """The keys that can be read now, and why another cannot."""
+        """Return the keys that are readable now, and an error if any key is not."""
         if self._fixed is not None:
             return [self._fixed], None
         paths = self._key_files() if self._path.is_dir() else [self._path]
@@ -97,7 +97,7 @@ class TokenKeysProvider:
         self._current, self._problem = keys, str(problem)
 
     def _key_files(self) -> list[Path]:
-        """Skips hidden files, which Kubernetes and editors leave in the folder."""
+        """List the key files, skipping the hidden files of Kubernetes and editors."""
         paths = {path for path in self._path.glob("[!.]*") if not path.is_dir()}
         misnamed = {path for path in paths if path.suffix.lower() not in SUFFIXES}
         for path in sorted(misnamed - self._misnamed):

@@ -1,4 +1,4 @@
-"""Passwords of the file that `magnetar users` maintains. It is read again when it changes."""
+"""Checks passwords against the file that `magnetar users` maintains, reloading it on change."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from magnetar.users import hash_of, matches, normalized, read_users
 
 
 class UsersFileProvider:
-    """The role is the user's name."""
+    """Checks passwords against a users file. The user name is the role."""
 
     def __init__(self, path: str, limits: AuthenticationLimits) -> None:
         self._path = Path(path)

@@ -1,4 +1,4 @@
-"""Brokers of these tests check the tokens of `guarded.KEY`, and judge open streams often."""
+"""Brokers of these tests check the tokens of `guarded.KEY`, and recheck open streams often."""
 
 from __future__ import annotations
 

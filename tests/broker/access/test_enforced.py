@@ -1,4 +1,4 @@
-"""Brokers that judge their clients: over gRPC, HTTP, and between each other."""
+"""Brokers that authorize their clients: over gRPC, HTTP, and between each other."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ async def test_a_producer_may_not_consume_and_learns_what_it_lacks(
             with pytest.raises(Unauthorized, match="superusers"):
                 await app.admin.tenants.create("mine")
         async with client(node) as nobody:
-            with pytest.raises(Unauthorized, match=r"asks who you are.*MAGNETAR_TOKEN"):
+            with pytest.raises(Unauthorized, match=r"authentication is required.*MAGNETAR_TOKEN"):
                 await nobody.create_producer(ORDERS)
 
     told = [record.getMessage() for record in caplog.records if record.name == "audit"]
@@ -107,7 +107,7 @@ async def test_brokers_pass_on_who_asks_and_not_the_token(made: Machine) -> None
         head, _, _ = passed.partition(".")
         _, claims, signature = KEY.sign({"sub": "b2", "iss": "magnetar-brokers"}).split(".")
         forged = await one.broker.access.principal("p", f"{head}.{claims}.{signature}")
-        assert "no token of a broker" in forged.problem and not forged.is_broker
+        assert "invalid broker token" in forged.problem and not forged.is_broker
 
 
 async def test_a_relay_says_who_asks(made: Machine, caplog: pytest.LogCaptureFixture) -> None:
@@ -135,11 +135,11 @@ async def test_what_is_revoked_while_a_stream_opens_ends_it() -> None:
         async def check(self, principal: Principal, operation: str, resource: Resource) -> None:
             raise NotPermitted("revoked")
 
-    admissions = Reauthorizer(Taken(AccessControlMode.ENFORCE), SystemClock())
+    reauthorizer = Reauthorizer(Taken(AccessControlMode.ENFORCE), SystemClock())
     ended: list[MagnetarError] = []
-    admissions.add(Principal("peer", "app"), "topics.produce", Resource(), Ending(ended.append))
-    await admissions.reauthorize()
-    await admissions.reauthorize()
+    reauthorizer.add(Principal("peer", "app"), "topics.produce", Resource(), Ending(ended.append))
+    await reauthorizer.reauthorize()
+    await reauthorizer.reauthorize()
     assert [str(one) for one in ended] == ["revoked"]
 
 

@@ -302,7 +302,7 @@ async def test_a_certificate_that_nobody_verified_gives_no_role(
     root, settings = authority.issue("root"), access(certificate_role="cn")
     async with made.broker("b1", access=settings, tls=root) as node, tls_client(node, root) as one:
         assert (await tls_get(node, TENANTS, root))[0] == 401
-        with pytest.raises(Unauthorized, match="asks who you are"):
+        with pytest.raises(Unauthorized, match="authentication is required"):
             await one.admin.tenants.list()
 
 
@@ -356,17 +356,17 @@ async def test_malformed_credentials_get_401(made: Machine) -> None:
         ({"oidc": OidcSettings(("http://login.invalid",), "a")}, "must be an https:// URL"),
         (
             {"oidc": OidcSettings(("https://a.invalid", "https://b.invalid"), "a", token_file="t")},
-            "--oidc-token-file goes with a single",
+            "--oidc-token-file requires a single",
         ),
         (
             {"oidc": OidcSettings(("https://a.invalid",), "a", trust_certs="none")},
             "cannot read none",
         ),
         ({"token_key": str(MANUAL.parent)}, "is not named like a key"),
-        ({"certificate_role": "ou"}, "is cn, dns, uri or email"),
+        ({"certificate_role": "ou"}, "must be cn, dns, uri or email"),
         ({"users_file": "missing"}, "cannot read missing"),
         ({"ldap": LdapSettings(("ldap://a.invalid",))}, "--ldap-base needs a distinguished name"),
-        ({"ldap": LdapSettings(("a.invalid:389",), "dc=a")}, "--ldap-url is ldaps://"),
+        ({"ldap": LdapSettings(("a.invalid:389",), "dc=a")}, "--ldap-url must be ldaps://"),
         (
             {"ldap": LdapSettings(("ldap://a.invalid",), "dc=a", group_roles=("cn=g,dc=a",))},
             "ROLE=DN",
