@@ -1,4 +1,4 @@
-"""Revokes tokens, and collects from all brokers whom they refused."""
+"""Revokes tokens, and collects the refused requests from all brokers."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from metadata.store import MetadataStore
 from tenants.administration import change_in_order
 
 MAX_REVOKED: Final = 10_000
-"""Keeps their record well below ZooKeeper's limit of 1 MB."""
+"""Keeps the record of revoked tokens well below ZooKeeper's limit of 1 MB."""
 KEPT_AFTER_EXPIRY_MS: Final = 3_600_000
-"""For brokers whose clocks are behind."""
+"""How long an expired token stays revoked, for brokers whose clocks are behind."""
 
 
 class AccessAdministration:
-    """See `magnetar.admin.access.Access`."""
+    """The broker's side of `magnetar.admin.access.Access`."""
 
     def __init__(self, broker: Broker, store: MetadataStore, peer: Callable[[str], Admin]) -> None:
         self._broker = broker
@@ -45,7 +45,10 @@ class AccessAdministration:
         return tuple(RevokedToken(*one) for one in record.tokens.items())
 
     async def refusals(self, *, only_here: bool = False) -> tuple[Refusal, ...]:
-        """Fails if a broker does not answer: an incomplete list would look like good news."""
+        """Return the recent refusals of all brokers, newest first.
+
+        Fails if a broker does not respond, because an incomplete list could hide refusals.
+        """
         me = self._broker.settings.broker_id
         here = [replace(one, broker_id=me) for one in self._broker.access.refusals.latest()]
         elsewhere = await asyncio.gather(
@@ -61,13 +64,13 @@ class AccessAdministration:
         token_id = token_id.strip().lower()
         if not re.fullmatch(f"[0-9a-f]{{{TOKEN_ID_CHARACTERS}}}", token_id):
             raise InvalidArgument(
-                f"the id of a token has {TOKEN_ID_CHARACTERS} hexadecimal digits; `magnetar token"
-                " show` and the audit log have it"
+                f"invalid token id: expected {TOKEN_ID_CHARACTERS} hexadecimal digits; find the id"
+                " with `magnetar token show` or in the audit log"
             )
         oldest_ms = self._broker.clock.wall_ms() - KEPT_AFTER_EXPIRY_MS
         if expires_ms and expires_ms <= oldest_ms:  # also catches a time in seconds
             raise InvalidArgument(
-                f"a token that expired at {expires_ms} ms since 1970 need not be revoked"
+                f"the token need not be revoked: it expired at {expires_ms} ms since 1970"
             )
 
         async def attempt() -> None:

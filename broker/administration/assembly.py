@@ -1,4 +1,4 @@
-"""Puts the parts of administration together for one broker, for whichever protocol asks."""
+"""Builds the administration of one broker, which all protocol handlers share."""
 
 from __future__ import annotations
 
@@ -49,8 +49,11 @@ def administration_of(
     defaults: TopicPolicies | None = None,
     links: PeerLinks | None = None,
 ) -> Administration:
-    """`peer` is another broker's administration, by its address; `defaults` are the policies where
-    nothing is stored; `links` reach other clusters."""
+    """Create a broker's administration, and start its background task.
+
+    `peer` returns the administration of the broker at an address. `defaults` are the policies that
+    apply where none are stored. `links` connect to other clusters.
+    """
     here = LocalAdministration(broker, store, clock)
     catalog = AdministeredCatalog(store, broker.catalog, broker.directory)
     routing = Routing(broker, here, peer, clock, catalog.partitions_of)

@@ -13,8 +13,10 @@ def missing_backlogs(
     before: Sequence[TopicStats],
     after: Sequence[TopicStats],
 ) -> list[str]:
-    """Return one line for each such subscription of a topic or partition. `before` and `after` are
-    the target's statistics from before and after those of the sources were read."""
+    """Describe each subscription whose backlog is incomplete at the target cluster.
+
+    `before` and `after` are the target's statistics, read before and after those of the sources.
+    """
     earlier = {topic.topic: topic for topic in before}
     published = {topic.topic: topic.incoming.messages for topic in after}
     found: list[str] = []
@@ -29,7 +31,10 @@ def missing_backlogs(
 
 
 def _gaps(here: TopicStats, there: TopicStats, new: int, target: str) -> Iterator[str]:
-    """Delayed messages count as backlog, since the two sites do not fire them at the same time."""
+    """Describe the subscriptions of one topic that are missing or incomplete at the target.
+
+    Delayed messages count as backlog, because the two sites do not deliver them at the same time.
+    """
     backlogs = {one.name: one.backlog_messages for one in there.subscriptions}
     for one in here.subscriptions:
         if not one.durable:

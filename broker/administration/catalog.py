@@ -1,4 +1,4 @@
-"""Which topics there are: what the metadata alone can answer."""
+"""The topic operations that need only the metadata, and no owner."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tenants.topic_settings import delete_topic_settings
 
 
 class AdministeredCatalog:
-    """Makes, lists and shows topics; loads none."""
+    """Creates, lists and describes topics without loading them."""
 
     def __init__(
         self, store: MetadataStore, catalog: TopicCatalog, brokers: BrokerDirectory
@@ -33,7 +33,10 @@ class AdministeredCatalog:
         self._brokers = brokers
 
     async def partitions_of(self, name: TopicName) -> int:
-        """0 for a topic without partitions. Raises TopicNotFound."""
+        """Return the number of partitions, or 0 for a non-partitioned topic.
+
+        Raises TopicNotFound.
+        """
         return await self._catalog.partitions_of(name)
 
     async def create(
@@ -52,16 +55,18 @@ class AdministeredCatalog:
         return await self.get(topic)
 
     async def close_partitions(self, name: TopicName) -> None:
-        """Begin the deletion of a partitioned topic: no partition comes into being any more."""
+        """Start deleting a partitioned topic, so that no further partition can be created."""
         await self._catalog.close_partitions(name)
 
     async def ends(self, name: TopicName) -> bool:
-        """Whether the partitioned topic is being deleted, or gone."""
+        """Return whether the partitioned topic is being deleted or is already gone."""
         return await self._catalog.ends(name)
 
     async def forget(self, name: TopicName) -> None:
-        """End it: its partitions are gone, now its settings and its record go. Raises
-        TopicNotFound when it is gone, or was made again."""
+        """Delete the settings and the record of a topic whose partitions are all deleted.
+
+        Raises TopicNotFound if the topic is already gone or was created again.
+        """
         if await self._catalog.ends(name):
             await self._marks.mark(name.full, 0)
         await delete_topic_settings(self._store, name, lambda: self._catalog.ends(name))
@@ -98,7 +103,7 @@ class AdministeredCatalog:
         try:
             await self._namespaces.get(tenant, name)
         except NotFound:
-            raise ResourceNotFound(f"there is no namespace {namespace}") from None
+            raise ResourceNotFound(f"namespace {namespace} does not exist") from None
         return page_of(
             [
                 TopicSummary(one.name, one.partitions)
@@ -123,5 +128,7 @@ def _persistent(topic: str) -> TopicName:
 def _checked_properties(properties: Mapping[str, str]) -> dict[str, str]:
     size = sum(len(key.encode()) + len(value.encode()) for key, value in properties.items())
     if size > PROPERTIES_BYTES:
-        raise InvalidArgument(f"a topic's properties have at most {PROPERTIES_BYTES} bytes")
+        raise InvalidArgument(
+            f"topic properties are too large: {size} bytes, the limit is {PROPERTIES_BYTES} bytes"
+        )
     return dict(properties)

@@ -1,9 +1,10 @@
-"""Makes one cluster the only one that takes a namespace's producers.
+"""Failover, which makes one cluster the only one that accepts a namespace's producers.
 
-    planned:  all links up ─▶ all clusters on standby ─▶ all sent ─▶ compared ─▶ target active
-    forced:                                                                      target active
+A planned failover checks that all replication links are up, puts all clusters on standby, waits
+until everything is replicated, compares the backlogs, and activates the target. A forced failover
+only activates the target.
 
-The state is in two policies of the namespace, so any broker of any cluster can take the next step.
+The state is stored in two namespace policies, so any broker of any cluster can run the next step.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ ACKNOWLEDGEMENT_WAITS_S: Final = (0.1, 0.4, 1.5)
 
 
 class Failover:
-    """`transport` reaches a peer by its name."""
+    """Runs failovers step by step. `transport` returns the connection to a named peer cluster."""
 
     def __init__(
         self,
@@ -51,7 +52,10 @@ class Failover:
         self._transport = transport
 
     async def step(self, namespace: str, target: str, *, force: bool) -> FailoverStatus:
-        """Go as far as possible in a short time. Raises InvalidArgument, ResourceNotFound."""
+        """Advance the failover as far as possible without a long wait, and return its status.
+
+        Raises InvalidArgument or ResourceNotFound.
+        """
         sources, _, _ = await self._state(namespace, target)
         await self._share(namespace, [target], target)
         gaps: list[str] = []
@@ -60,7 +64,7 @@ class Failover:
             await self._set(namespace, target, pending=False)
         elif waiting := await self._drain(namespace, sources, target):
             return FailoverStatus(target, waiting)
-        else:  # before the target takes producers, whose messages could hide a gap
+        else:  # compare first, because new messages at the target could hide a gap
             behind, gaps = await self._compare(namespace, sources, target)
             await self._activate(namespace, sources, target)
         await self._share(namespace, [target], target)
@@ -69,14 +73,17 @@ class Failover:
         return FailoverStatus(target, "", origins, (*behind, *gaps)[:MAX_GAPS], len(behind))
 
     async def _drain(self, namespace: str, sources: Sequence[str], target: str) -> str:
-        """What a planned failover waits for; empty once the sources have sent everything."""
+        """Put the clusters on standby, and return what the failover is still waiting for.
+
+        Returns "" once the sources have replicated everything.
+        """
         await self._share(namespace, sources, target)
         _, active, _ = await self._state(namespace, target)
         if active != target:
             for source in sources:
                 topics = await self._statistics(source, namespace, target)
                 if waiting := _first_obstacle(source, topics, _broken_link):
-                    return waiting  # producers are not stopped for a failover that cannot end
+                    return waiting  # do not stop producers for a failover that cannot finish
             await self._set(namespace, target, pending=True)
             await self._share(namespace, sources, target)
         return await self._left_to_send(namespace, sources, target)
@@ -94,7 +101,7 @@ class Failover:
     async def _compare(
         self, namespace: str, sources: Sequence[str], target: str
     ) -> tuple[list[str], list[str]]:
-        """Return the subscriptions whose backlog the target lacks in part, and the other gaps."""
+        """Describe the incomplete backlogs at the target, and the other missing messages."""
 
         async def at_sources() -> dict[str, list[TopicStats]]:
             return {one: await self._statistics(one, namespace, target) for one in sources}
@@ -102,10 +109,10 @@ class Failover:
         before = await self._statistics(target, namespace, target)
         found = await at_sources()
         behind = missing_backlogs(found, target, before, before)
-        if behind:  # or consumers and producers at the target are ahead of the sources
+        if behind:  # the target's clients may just be ahead of the sources, so check again
             before = await self._statistics(target, namespace, target)
             await self._acknowledgements_left(namespace, target, target, before)
-            for source in sources[:-1]:  # a ring passes them on
+            for source in sources[:-1]:  # a ring forwards acknowledgements
                 topics = await self._statistics(source, namespace, target)
                 await self._acknowledgements_left(namespace, source, target, topics)
             found = await at_sources()
@@ -119,8 +126,10 @@ class Failover:
         ]
 
     async def _state(self, namespace: str, target: str) -> tuple[tuple[str, ...], str, bool]:
-        """The other clusters, in the order in which a ring leads to the target; the active cluster;
-        and whether it is still pending."""
+        """Return the source clusters, the active cluster, and whether a failover is pending.
+
+        The sources are in ring order, ending with the one that sends to the target.
+        """
         policies = (await self._tenants.get_namespace(*_parts(namespace))).policies
         clusters = cluster_names(policies.get("replication_clusters", ""))
         if target not in clusters:
@@ -136,7 +145,7 @@ class Failover:
         )
 
     async def _set(self, namespace: str, target: str, *, pending: bool) -> None:
-        """Both policies get one stamp, so that two failovers never mix."""
+        """Write both failover policies with one timestamp, so that two failovers never mix."""
         await self._sharing.settings.merge(
             self._peers.own_name,
             namespace,
@@ -172,8 +181,11 @@ class Failover:
     async def _acknowledgements_left(
         self, namespace: str, cluster: str, target: str, topics: Sequence[TopicStats]
     ) -> str:
-        """Consumers go on at a standby, so some acknowledgements may always be on their way. Only
-        those that were made before `topics` were read are waited for."""
+        """Wait briefly for acknowledgements to replicate.
+
+        Returns a description of some that are still pending, or "". Consumers keep working at a
+        standby cluster, so this waits only for the acknowledgements made before `topics` was read.
+        """
         owed = {
             key: lag.confirmed_acknowledgements + lag.pending_acknowledgements
             for key, lag in _lagging(topics).items()
@@ -194,7 +206,7 @@ class Failover:
         return f"{topic} in {cluster} has acknowledgements of {name!r} left for {peer}"
 
     async def _statistics(self, cluster: str, namespace: str, target: str) -> list[TopicStats]:
-        """Those of each topic or partition in `cluster` that is replicated to the target."""
+        """Return `cluster`'s statistics for each topic or partition replicated to the target."""
         topics = (
             self._topics if cluster == self._peers.own_name else Topics(self._transport(cluster))
         )
@@ -235,7 +247,7 @@ def _first_obstacle(
 
 
 def _lagging(topics: Sequence[TopicStats]) -> dict[tuple[str, str, str], SubscriptionLag]:
-    """By topic, peer and subscription."""
+    """Return the pending acknowledgements, keyed by (topic, peer, subscription)."""
     return {
         (topic.topic, link.cluster, lag.name): lag
         for topic in topics
@@ -267,7 +279,7 @@ def _not_drained(topic: TopicStats) -> str:
 
 
 def _gaps(topic: TopicStats) -> Iterator[str]:
-    """What a peer lacks although the backlog is empty."""
+    """Describe the messages that a peer is missing although the replication backlog is empty."""
     for link in topic.replication:
         if link.dropped_messages:
             yield f"messages removed before {link.cluster} got them: {link.dropped_messages:,}"

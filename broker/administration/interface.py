@@ -1,12 +1,10 @@
-"""The port through which administration reaches topics, wherever they are served.
+"""The topic operations that routed, local and remote administration all implement.
 
-Brokers implement it (`broker.administration`); the gRPC service, and any other interface, calls it.
-Topics are named as users name them. For a partitioned topic a call applies to all partitions, and
-numbers are sums. A topic that does not exist raises TopicNotFound and is not created.
+Topic names may be short or full. On a partitioned topic, a call applies to all partitions and
+counts are summed. A missing topic raises TopicNotFound and is not created.
 
-Any call may raise ConnectionFailed or OperationTimeout: no owner was found in time, or it is
-unknown whether it did the work. `magnetar.admin` has the values, which clients use too. Clients of
-the gRPC service also match this port.
+Any call may raise ConnectionFailed or OperationTimeout if no owner was found in time, or if the
+outcome is unknown. The value types are in `magnetar.admin`.
 """
 
 from __future__ import annotations
@@ -21,45 +19,49 @@ from magnetar.scheduled_id import ScheduledId
 
 
 class SubscriptionOperations(Protocol):
-    """Subscriptions of a topic.
+    """Operations on the subscriptions of a topic.
 
-    One that does not exist raises SubscriptionNotFound. `member` selects a member of a broadcast
-    group; without it a call applies to all members.
+    A missing subscription raises SubscriptionNotFound. `member` selects one member of a broadcast
+    group; if it is empty, a call applies to all members.
     """
 
     async def create(self, topic: str, subscription: str, start: Where) -> None:
-        """Raises ResourceExists, InvalidArgument for a message of another topic."""
+        """Create a subscription.
+
+        Raises ResourceExists, or InvalidArgument if `start` is a message of another topic.
+        """
 
     async def list(self, topic: str) -> tuple[str, ...]:
-        """Names, sorted."""
+        """Return the sorted subscription names."""
 
     async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
-        """The statistics of the topic's owner."""
+        """Return the subscription's statistics."""
 
     async def delete(
         self, topic: str, subscription: str, force: bool = False, *, member: str = ""
     ) -> None:
-        """Delete it. Raises ResourceInUse while consumers are connected; `force` disconnects
-        them."""
+        """Delete the subscription.
+
+        Raises ResourceInUse while consumers are connected, unless `force` is set, which disconnects
+        them.
+        """
 
     async def seek(self, topic: str, subscription: str, where: Where, *, member: str = "") -> None:
-        """Continue from this position; connected consumers stay."""
+        """Move the subscription to a position. Its consumers stay connected."""
 
     async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
-        """Acknowledge this many next messages of each partition without consuming them; returns how
-        many."""
+        """Acknowledge the next `messages` messages of each partition, and return the total."""
 
     async def replicate(self, topic: str, subscription: str) -> None:
-        """Share its acknowledgements with the topic's other clusters from now on."""
+        """Start replicating the subscription's acknowledgements to the topic's other clusters."""
 
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
-        """Acknowledge all current messages without consuming them; returns how many."""
+        """Acknowledge the whole backlog, and return the number of messages."""
 
     async def expire(
         self, topic: str, subscription: str, older_than_ms: int, *, member: str = ""
     ) -> int:
-        """Acknowledge, without consuming, messages stored longer ago than this; returns how
-        many."""
+        """Acknowledge the messages older than `older_than_ms`, and return their number."""
 
     async def peek(
         self,
@@ -70,38 +72,46 @@ class SubscriptionOperations(Protocol):
         member: str = "",
         after: Sequence[MessageId] = (),
     ) -> PeekedMessages:
-        """The next unacknowledged messages, in each partition those `after` the id given for it;
-        none is consumed."""
+        """Return the next unacknowledged messages without consuming them.
+
+        `after` holds at most one id per partition; that partition is read from after this id.
+        """
 
 
 class MessageOperations(Protocol):
-    """Messages by id."""
+    """Operations that look up stored messages."""
 
     async def get(self, topic: str, message_id: MessageId) -> StoredMessage:
-        """Raises MessageNotFound, InvalidArgument for the id of another topic's message."""
+        """Return one message.
+
+        Raises MessageNotFound, or InvalidArgument if the id belongs to another topic.
+        """
 
     async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
-        """The first message of each partition stored at or after a time, where there is one."""
+        """Return the id of each partition's first message stored at or after `from_ms`, if any."""
 
     async def last_ids(self, topic: str) -> tuple[MessageId, ...]:
-        """The newest message of each partition that has one."""
+        """Return the id of the newest message of each non-empty partition."""
 
 
 class ScheduleOperations(Protocol):
-    """Delayed messages."""
+    """Operations on delayed messages."""
 
     async def list(
         self, topic: str, *, from_ms: int = 0, until_ms: int = 0, page_size: int = 0, page: str = ""
     ) -> SchedulePage:
-        """By time, those due from `from_ms` on and before `until_ms` (0: no end)."""
+        """List the messages due at or after `from_ms` and before `until_ms`, by due time.
+
+        An `until_ms` of 0 means no upper bound.
+        """
 
     async def count(self, topic: str) -> int:
-        """The number of waiting messages."""
+        """Return the number of delayed messages that are not due yet."""
 
     async def cancel(self, topic: str, scheduled_id: ScheduledId) -> ScheduleOutcome:
-        """Cancel the message."""
+        """Cancel a delayed message."""
 
     async def move(
         self, topic: str, scheduled_id: ScheduledId, deliver_at_ms: int
     ) -> ScheduleOutcome:
-        """Deliver it at this time instead."""
+        """Change the delivery time of a delayed message."""

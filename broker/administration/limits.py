@@ -1,4 +1,4 @@
-"""How much administration may ask for at once."""
+"""Size limits and timeouts of administration requests."""
 
 from __future__ import annotations
 
@@ -8,26 +8,26 @@ REQUEST_BYTES: Final = 1 << 20
 REQUEST_ITEMS: Final = 10_000
 """Maximum number of values in the lists and maps of a request."""
 MAX_CONCURRENT_PARTITIONS: Final = 16
-"""Partitions of a topic a call works on at a time."""
+"""Number of partitions that one call works on concurrently."""
 OWNER_ATTEMPTS: Final = 8
-"""How often an owner is looked for before the call fails."""
+"""Number of attempts to reach a topic's owner before the call fails."""
 OWNER_BACKOFF_S: Final = 0.05
-"""Before the second attempt; doubled before each later one, up to the next."""
+"""Pause before the second attempt. It doubles with each attempt, up to `OWNER_BACKOFF_MAX_S`."""
 OWNER_BACKOFF_MAX_S: Final = 0.5
 CONNECT_TIMEOUT_S: Final = 1.0
-"""For a link to another broker to come up."""
+"""Timeout for connecting to another broker."""
 ALL_BROKERS_TIMEOUT_S: Final = 3.0
-"""For a call that asks every broker, which goes on without those that do not answer."""
+"""Timeout for each broker in a call to all brokers. The call continues without slow ones."""
 PAGE_ITEMS: Final = 1_000
 PAGE_ITEMS_MAX: Final = 10_000
 PEEK_MESSAGES_MAX: Final = 1_000
 PEEK_BYTES: Final = 4 << 20
-"""Maximum total size of the payloads in one answer."""
+"""Maximum total size of the messages in one response."""
 PAYLOAD_BYTES: Final = 1 << 20
-"""Longer payloads are truncated."""
+"""Maximum size of one payload in a response. Longer payloads are truncated."""
 PEEK_ENTRIES: Final = 10_000
-"""Entries read to find unacknowledged messages."""
+"""Maximum number of entries that one peek reads to find unacknowledged messages."""
 PEEK_READ_BYTES: Final = 1 << 20
 PATTERN_CHARACTERS: Final = 1_024
 PROPERTIES_BYTES: Final = 64 << 10
-"""Maximum size of a topic's or tenant's properties."""
+"""Maximum total size of a topic's properties."""

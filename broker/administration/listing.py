@@ -1,4 +1,4 @@
-"""Pages of a namespace's topics."""
+"""Pagination of a namespace's topic list."""
 
 from __future__ import annotations
 
@@ -15,8 +15,10 @@ from magnetar.topic import check_name
 def page_of(
     topics: Iterable[TopicSummary], namespace: str, pattern: str, page_size: int, page: str
 ) -> TopicPage:
-    """Those of the namespace that match, by name, behind the name that `page` is; persistent ones
-    and others. Raises InvalidArgument."""
+    """Return one page of the namespace's topics that match `pattern`, sorted by name.
+
+    The page starts after the topic name `page`. Raises InvalidArgument.
+    """
     matches = check_page(pattern, page_size)
 
     def is_wanted(name: str) -> bool:
@@ -30,7 +32,7 @@ def page_of(
 
 
 def joined(pages: Iterable[TopicPage], page_size: int) -> TopicPage:
-    """One page of several that begin behind the same name; what two brokers have is told once."""
+    """Merge pages that start after the same name into one page without duplicates."""
     found: dict[str, TopicSummary] = {}
     is_more = False
     for page in pages:
@@ -43,8 +45,10 @@ def joined(pages: Iterable[TopicPage], page_size: int) -> TopicPage:
 
 
 def check_page(pattern: str, page_size: int) -> re.Pattern[str] | None:
-    """The pattern, None for all names; what `fnmatch` makes of it does not backtrack over a star.
-    Raises InvalidArgument."""
+    """Validate the listing arguments, and return the compiled pattern, or None if it is empty.
+
+    The expression that `fnmatch` generates does not backtrack over stars. Raises InvalidArgument.
+    """
     if not 0 <= page_size <= PAGE_ITEMS_MAX:
         raise InvalidArgument(f"page_size must be between 1 and {PAGE_ITEMS_MAX:,}")
     if not pattern:
@@ -55,10 +59,10 @@ def check_page(pattern: str, page_size: int) -> re.Pattern[str] | None:
 
 
 def split_namespace(namespace: str) -> tuple[str, str]:
-    """(tenant, namespace) of tenant/namespace; raises InvalidArgument."""
+    """Split "tenant/namespace" into its two names. Raises InvalidArgument."""
     tenant, separator, name = namespace.partition("/")
     if not separator:
-        raise InvalidArgument(f"{namespace!r} is not a namespace; write tenant/namespace")
+        raise InvalidArgument(f"invalid namespace {namespace!r}: expected tenant/namespace")
     check_name(tenant, "tenant")
     check_name(name, "namespace")
     return tenant, name

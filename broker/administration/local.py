@@ -1,4 +1,4 @@
-"""What this broker does with the topics that it serves, or takes when nobody does."""
+"""Administration of the topics that this broker owns. Unowned topics are loaded on demand."""
 
 from __future__ import annotations
 
@@ -27,12 +27,15 @@ from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 
 FIRST_BYTES: Final = 1
-"""An entry is read whole all the same."""
+"""The smallest read limit. A read always returns at least one whole entry."""
 
 
 class LocalAdministration:
-    """An `OwnerAdministration`. Every call takes one topic or partition by its full name, and
-    raises NotOwner, having done nothing, when another broker serves it."""
+    """Implements `OwnerAdministration` for the topics of this broker.
+
+    Every call takes the full name of one topic or partition. If another broker owns it, the call
+    raises NotOwner and changes nothing.
+    """
 
     def __init__(self, broker: Broker, store: MetadataStore, clock: Clock) -> None:
         self.topics = LocalTopics(broker, clock)
@@ -43,7 +46,7 @@ class LocalAdministration:
 
 
 class LocalTopics:
-    """Topics as a whole."""
+    """Operations on a whole topic or partition that this broker owns."""
 
     def __init__(self, broker: Broker, clock: Clock) -> None:
         self._broker = broker
@@ -64,7 +67,7 @@ class LocalTopics:
         found = await self._broker.existing_topic(topic)
         if found.memory is not None:
             raise NotSupported(
-                f"{topic} is only in memory: its messages would be lost, so it is not unloaded"
+                f"cannot unload {topic}: it is only in memory, so its messages would be lost"
             )
         await self._broker.unload(found)
 
@@ -91,7 +94,7 @@ class LocalTopics:
 
 
 class LocalMessages:
-    """Messages by id."""
+    """Looks up messages in a topic or partition that this broker owns."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker

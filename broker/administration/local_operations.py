@@ -1,4 +1,4 @@
-"""One partition's part of an operation on its whole topic; see `partitioned_operations`."""
+"""Runs one partition's share of an operation from `partitioned_operations`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from metadata.store import MetadataStore
 
 
 class LocalOperations:
-    """See `PartitionOperations`."""
+    """Implements `PartitionOperations` for the partitions that this broker owns."""
 
     def __init__(self, broker: Broker, store: MetadataStore, clock: Clock) -> None:
         self._broker = broker

@@ -1,4 +1,4 @@
-"""The schedules of the topics that this broker serves."""
+"""Administration of delayed messages in the topics that this broker owns."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from magnetar.topic import TopicName
 
 
 class LocalSchedule:
-    """Messages to be delivered later, of one topic or partition."""
+    """Implements `ScheduleOperations` for one topic or partition at a time."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -49,7 +49,7 @@ class LocalSchedule:
 def _place(topic: str, scheduled_id: ScheduledId) -> SchedulePlace:
     name = TopicName.parse(topic)
     if scheduled_id.partition != name.partition:
-        raise InvalidArgument(f"{scheduled_id} is not of {name.full}")
+        raise InvalidArgument(f"delayed message {scheduled_id} does not belong to {name.full}")
     return SchedulePlace(scheduled_id.ledger_id, scheduled_id.entry_id, scheduled_id.batch_index)
 
 

@@ -1,4 +1,4 @@
-"""The subscriptions of the topics that this broker serves."""
+"""Administration of subscriptions in the topics that this broker owns."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ from magnetar.topic import TopicName
 
 
 class Selection(NamedTuple):
-    """What a call is about: one subscription, or members of a broadcast group."""
+    """The target of a call: one subscription, or members of a broadcast group."""
 
     topic: Topic
     subscriptions: Sequence[Subscription]
 
 
 def select(topic: Topic, name: str, member: str) -> Selection:
-    """Raises SubscriptionNotFound."""
+    """Find a subscription, one broadcast member, or all members. Raises SubscriptionNotFound."""
     if member:
         one = topic.subscription_named(name, member)
         found = [one] if one is not None and one.member == member else []
@@ -63,10 +63,10 @@ def refuse_if_consumed(selected: Selection, allowed: int = 0) -> None:
 
 
 def has_consumers(topic: str, subscription: str, consumers: int) -> ResourceInUse:
-    """The refusal of a deletion."""
+    """Return the error for deleting a subscription that has connected consumers."""
     return ResourceInUse(
         f"subscription {subscription!r} of {topic} has {consumers} consumers; close them first, or"
-        " force it"
+        " delete by force"
     )
 
 
@@ -83,20 +83,20 @@ async def delete_selected(selected: Selection) -> None:
                     f"subscription {group_of(one.name)!r} of {topic.name} was deleted"
                 ),
             )
-    # Once begun it is done for all, also when nobody waits for it any more.
+    # Finish all deletions even if the caller is cancelled.
     await asyncio.shield(
         asyncio.gather(
             *(
                 topic.delete_subscription(one.name)
                 for one in subscriptions
-                if topic.state.subscriptions.get(one.name) is one  # lasting ones only
+                if topic.state.subscriptions.get(one.name) is one  # durable ones only
             )
         )
     )
 
 
 class LocalSubscriptions:
-    """See `SubscriptionOperations`; of one topic or partition."""
+    """Implements `SubscriptionOperations` for one topic or partition at a time."""
 
     def __init__(self, broker: Broker, clock: Clock) -> None:
         self._broker = broker
@@ -106,7 +106,7 @@ class LocalSubscriptions:
         self, topic: str, subscription: str, start: Where = InitialPosition.Latest
     ) -> None:
         if not subscription:
-            raise InvalidArgument("the name of the subscription is missing")
+            raise InvalidArgument("the subscription name is missing")
         found = await self._broker.existing_topic(topic)
         place = place_of(start, TopicName.parse(topic))
         if place.position is not None:
@@ -187,7 +187,9 @@ class LocalSubscriptions:
         after: Sequence[MessageId] = (),
     ) -> PeekedMessages:
         if not 1 <= max_messages <= PEEK_MESSAGES_MAX:
-            raise InvalidArgument(f"peek at 1 to {PEEK_MESSAGES_MAX} messages")
+            raise InvalidArgument(
+                f"max_messages must be from 1 to {PEEK_MESSAGES_MAX}, not {max_messages}"
+            )
         owner, selected = await self._select(topic, subscription, member)
         if len(selected) > 1:
             raise InvalidArgument(
@@ -204,7 +206,11 @@ class LocalSubscriptions:
 async def _sum_over(
     selected: Sequence[Subscription], discard: Callable[[Subscription], Awaitable[int]]
 ) -> int:
-    """Over the members of a group. Once one is done, NotOwner would have it done again."""
+    """Call `discard` for each subscription, and return the sum of the results.
+
+    After the first success, NotOwner becomes ConnectionFailed, because NotOwner would make the
+    caller repeat the whole operation.
+    """
     found: list[int] = []
     for one in selected:
         try:

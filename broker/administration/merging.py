@@ -1,4 +1,4 @@
-"""The stats of a partitioned topic: sums over its partitions."""
+"""Sums the statistics of partitions, and of the members of a broadcast group."""
 
 from __future__ import annotations
 
@@ -29,11 +29,14 @@ SUMMED: Final = (
     "held_keys",
     "draining_keys",
 )
-"""Numbers of a subscription that add up."""
+"""The fields of `SubscriptionStats` that are summed."""
 
 
 def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
-    """`partitions` is not empty. What is unknown of one is unknown of all."""
+    """Sum the statistics of one or more partitions.
+
+    A count that is unknown (-1) in any partition is unknown in the sum.
+    """
     by_name: dict[str, list[SubscriptionStats]] = {}
     for partition in partitions:
         for subscription in partition.subscriptions:
@@ -104,7 +107,7 @@ def _sum_of_lags(parts: Sequence[SubscriptionLag]) -> SubscriptionLag:
 
 
 def _origins(partitions: Sequence[TopicStats]) -> tuple[OriginStats, ...]:
-    """A topic is only as complete as its least complete partition."""
+    """Return, for each origin cluster, the earliest `complete_until_ms` of all partitions."""
     times = [{one.cluster: one.complete_until_ms for one in part.origins} for part in partitions]
     return tuple(
         OriginStats(cluster, min(one.get(cluster, 0) for one in times))
@@ -118,7 +121,7 @@ def _sum(numbers: Iterable[int]) -> int:
 
 
 def sum_of_partitions(partitions: Sequence[SubscriptionStats]) -> SubscriptionStats:
-    """One subscription on all partitions; at least one has it."""
+    """Sum the statistics of one subscription over one or more partitions."""
     members: dict[str, list[SubscriptionStats]] = {}
     for partition in partitions:
         for member in partition.members:
@@ -130,7 +133,7 @@ def sum_of_partitions(partitions: Sequence[SubscriptionStats]) -> SubscriptionSt
 
 
 def group_of_members(name: str, members: Sequence[SubscriptionStats]) -> SubscriptionStats:
-    """A broadcast group; it has a member."""
+    """Combine the statistics of one or more members into those of their broadcast group."""
     return replace(
         _sum_of(name, members),
         members=tuple(members),

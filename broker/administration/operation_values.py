@@ -1,4 +1,4 @@
-"""What the broker that runs an operation on a partitioned topic asks of each partition's owner."""
+"""The requests and responses between an operation's coordinator and the partitions' owners."""
 
 from __future__ import annotations
 
@@ -14,20 +14,26 @@ from metadata.subscriptions import SubscriptionSettings
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """An operation for a partition to check. Without a `kind` it only lists its subscriptions."""
+    """An operation for a partition to validate.
+
+    If `kind` is None, the partition only lists its subscriptions.
+    """
 
     kind: OperationKind | None = None
     subscription: str = ""
-    """With the member, if one member of a broadcast group is meant."""
+    """The subscription name, including the member if one broadcast member is meant."""
     amount: int | None = None
-    """The messages to skip, the age in ms to expire, or the consumers that may be connected when
-    the subscription is deleted. None: no limit."""
+    """An argument that depends on `kind`; None means no limit.
+
+    It is the number of messages to skip, the age in ms at which messages expire, or the number of
+    consumers that may be connected when the subscription is deleted.
+    """
     initial: InitialPosition = InitialPosition.LATEST
     time_ms: int = 0
-    """Where to seek or start; above 0 it takes the place of `initial`."""
+    """The time to seek to or start at. If it is above 0, `initial` is ignored."""
     type: SubscriptionKind = SubscriptionKind.EXCLUSIVE
     settings: SubscriptionSettings | None = None
-    """What a consumer asks for; None if there is no consumer."""
+    """The settings that a joining consumer requests, or None if there is no consumer."""
     joining: Joining = Joining.NEW
 
 
@@ -41,29 +47,31 @@ class PartitionSubscription:
     in_use: bool
     replicated: bool
     settings: SubscriptionSettings
-    """After the consumer of the proposal, if any, has joined."""
+    """The settings that will apply once the proposal's consumer, if any, has joined."""
 
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """A partition's answer to a proposal that it accepts."""
+    """A partition's response to a proposal that it accepts."""
 
     targets: Targets = field(default_factory=dict)
     subscriptions: tuple[PartitionSubscription, ...] = ()
     terminated: bool = False
     skipped_messages: int = 0
-    """The stored messages that a new subscription does not get."""
+    """The number of stored messages that a new subscription will not receive."""
 
 
 class PartitionOperations(Protocol):
     """The two steps of an operation at the owner of one partition."""
 
     async def prepare(self, topic: str, proposal: Proposal) -> Prepared:
-        """Raise if the operation must be refused. Changes nothing that a client can see."""
+        """Validate the proposal, and raise if it must be refused. Clients see no change."""
 
     async def apply(self, topic: str, key: str, operation_id: str) -> int:
-        """Apply the recorded operation, and return the number of discarded messages. Repeating this
-        affects no later messages."""
+        """Apply the recorded operation, and return the number of discarded messages.
+
+        Repeating the call does not affect messages that were published after `prepare`.
+        """
 
 
 class PeerAdministration(Admin):

@@ -1,13 +1,13 @@
 """Runs an operation on all partitions of a topic, or on none.
 
-    lock       record the operation; others on the same subscription wait
-    prepare    each owner checks it, and says how far it goes there; a refusal ends it
-    decide     add those targets to the record
-    apply      each owner does its part
-    unlock     delete the record
+1. Lock: record the operation. Other operations on the same subscription wait.
+2. Prepare: each owner validates it and returns its target position. Any refusal ends it.
+3. Decide: add the targets to the record.
+4. Apply: each owner changes its partition.
+5. Unlock: delete the record.
 
-A decided operation is always finished: by its broker, or after a crash by another one. Since its
-targets are fixed, finishing it late does not affect messages that were published meanwhile.
+A decided operation is always finished: by its broker or, after a crash, by another one. Its targets
+are fixed, so finishing it late does not affect messages that were published meanwhile.
 """
 
 from __future__ import annotations
@@ -38,23 +38,25 @@ LOCK_TIMEOUT_S: Final = 20.0
 LOCK_POLL_S: Final = 0.02
 LOCK_POLL_MAX_S: Final = 1.0
 RETRY_S: Final = 0.5
-"""The pause before a broker continues operations that failed or whose broker is gone."""
+"""The pause before a broker resumes failed or abandoned operations."""
 
 _log = logging.getLogger(__name__)
 
 
 class Plan(NamedTuple):
-    """The answers of all partitions, and the record to store for a subscription."""
+    """The responses of all partitions, and the subscription record to store, if any."""
 
     partitions: Sequence[Prepared]
     record: SubscriptionRecord | None = None
 
 
 Planner = Callable[[PartitionedTopicRecord, Proposal], Awaitable[Plan | None]]
-"""Checks the partitions; returns None if there is nothing to do."""
+"""A function that checks the partitions and returns a plan, or None if there is nothing to do."""
 
 
 class PartitionedOperations:
+    """Coordinates operations on partitioned topics, and finishes interrupted ones."""
+
     def __init__(self, broker: Broker, store: MetadataStore, routing: Routing) -> None:
         self._broker = broker
         self._routing = routing
@@ -64,15 +66,21 @@ class PartitionedOperations:
         self._needs_resume = asyncio.Event()
 
     async def topic(self, topic: str) -> PartitionedTopicRecord | None:
-        """Return the record of a partitioned topic. None for any other name, and while a broker of
-        release 0.2 runs: callers then go to each partition themselves."""
+        """Return the record of a partitioned topic, or None for any other name.
+
+        Also returns None while a broker of release 0.2 is running. Callers must then call each
+        partition themselves.
+        """
         name = TopicName.parse(topic)
         if not name.persistent or name.partition >= 0 or not self._subscriptions.supported:
             return None
         return await self._subscriptions.base_of(name)
 
     async def prepare(self, topic: PartitionedTopicRecord, proposal: Proposal) -> list[Prepared]:
-        """Return the answer of each partition; raises the first refusal."""
+        """Send the proposal to every partition, and return the responses.
+
+        Raises the first refusal.
+        """
 
         async def ask(owner: Owner, name: str) -> Prepared:
             with acting_as(SYSTEM):
@@ -87,8 +95,8 @@ class PartitionedOperations:
     ) -> int:
         """Run the operation, and return the number of messages that it discarded or skipped.
 
-        Raises a partition's refusal, with nothing changed. If the operation fails after it was
-        decided, the ConnectionFailed says that it will be finished.
+        If a partition refuses, its error is raised and nothing changes. A failure after the
+        decision raises ConnectionFailed, and the operation is finished later.
         """
         assert proposal.kind is not None
         broker = self._broker
@@ -173,8 +181,11 @@ class PartitionedOperations:
     async def _store_subscription(
         self, topic: PartitionedTopicRecord, operation: Operation
     ) -> None:
-        """Comes before the partitions are counted again, so that none is missed: one that is added
-        later reads the result when it loads."""
+        """Write or delete the topic-wide subscription record.
+
+        Call this before the partitions are listed again, so that none is missed. A partition that
+        is added later reads the record when it loads.
+        """
         records = self._subscriptions.records
         if operation.record is not None:
             await records.put(topic, operation.record)
@@ -213,7 +224,7 @@ class PartitionedOperations:
             cancel()
 
     async def resume_all(self) -> bool:
-        """Go through the recorded operations once; returns whether none failed."""
+        """Try to finish each recorded operation once, and return whether none failed."""
         done = True
         try:
             keys = await self._operations.keys()
@@ -232,8 +243,10 @@ class PartitionedOperations:
         return done
 
     async def _resume(self, key: str) -> bool:
-        """Finish or drop the operation with this key. Returns False if another broker runs it. The
-        caller holds this broker's lock of the key."""
+        """Finish or drop the operation with this key. Return False if another broker runs it.
+
+        The caller must hold this broker's lock for the key.
+        """
         found = await self._operations.find(key)
         if found is None:
             return True
@@ -260,5 +273,5 @@ class PartitionedOperations:
 
 
 def _creates_partitions(kind: OperationKind | None) -> bool:
-    """Whether the operation also concerns partitions that were never used."""
+    """Return whether the operation also applies to partitions that were never used."""
     return kind in (OperationKind.SUBSCRIBE, OperationKind.TERMINATE)

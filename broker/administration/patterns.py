@@ -13,7 +13,7 @@ from metadata.tenants import NamespaceRepository
 
 
 class Patterns:
-    """A pattern subscription is named by its namespace, pattern, name and broadcast member."""
+    """Stores pattern subscriptions, keyed by namespace, pattern, name and broadcast member."""
 
     def __init__(
         self, store: MetadataStore, subscriptions: TopicSubscriptions, clock: Clock
@@ -24,14 +24,20 @@ class Patterns:
         self._clock = clock
 
     async def subscribe(self, namespace: str, *names: str) -> int:
-        """Return when the subscription began. Raises ResourceNotFound or NotSupported."""
+        """Record the subscription if it is new, and return its start time in ms.
+
+        Raises ResourceNotFound or NotSupported.
+        """
         if not self._subscriptions.supported:
-            raise NotSupported("a broker of release 0.2 still runs, or stopped minutes ago")
+            raise NotSupported(
+                "cannot store pattern subscriptions: a broker of release 0.2 is running, or"
+                " stopped only minutes ago"
+            )
         tenant, local = split_namespace(namespace)
         try:
             await self._namespaces.get(tenant, local)
         except NotFound:
-            raise ResourceNotFound(f"there is no namespace {namespace}") from None
+            raise ResourceNotFound(f"namespace {namespace} does not exist") from None
         return await self._records.begin(tenant, local, paths.key_of(*names), self._clock.wall_ms())
 
     async def unsubscribe(self, namespace: str, *names: str) -> None:

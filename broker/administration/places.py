@@ -1,4 +1,4 @@
-"""Places in a topic, as people name them, in the broker's own terms."""
+"""Converts between the SDK's message ids and positions and the broker's own types."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from magnetar.topic import TopicName
 
 
 class Place(NamedTuple):
-    """One of: a position, a time above 0, an end."""
+    """A point in a topic: `position` if set, else `time_ms` if above 0, else `initial`."""
 
     position: MessagePosition | None
     initial: InitialPosition
@@ -21,7 +21,10 @@ class Place(NamedTuple):
 
 
 def place_of(where: Where, topic: TopicName) -> Place:
-    """Raises InvalidArgument for the id of another partition's message."""
+    """Convert a message id, time or initial position to a `Place`.
+
+    Raises InvalidArgument if a message id belongs to another partition.
+    """
     if isinstance(where, MessageId):
         return Place(position_of(where, topic), InitialPosition.LATEST, 0)
     if isinstance(where, enums.InitialPosition):
@@ -32,9 +35,9 @@ def place_of(where: Where, topic: TopicName) -> Place:
 
 
 def position_of(message_id: MessageId, topic: TopicName) -> MessagePosition:
-    """Raises InvalidArgument for the id of another partition's message."""
+    """Convert a message id to a position. Raises InvalidArgument for another partition's id."""
     if message_id.partition != topic.partition:
-        raise InvalidArgument(f"message {message_id} is not of {topic.full}")
+        raise InvalidArgument(f"message {message_id} does not belong to {topic.full}")
     return MessagePosition(
         message_id.ledger_id, message_id.entry_id, max(message_id.batch_index, -1)
     )

@@ -1,4 +1,4 @@
-"""The port, implemented: any broker does any call, wherever the topic is served."""
+"""The topic operations that any broker accepts and routes to the topic's owner."""
 
 from __future__ import annotations
 
@@ -139,8 +139,8 @@ class RoutedTopics:
         name = TopicName.parse(topic)
         if name.partition >= 0:
             raise InvalidArgument(
-                f"{name.full} is a partition, and goes with {name.base.full}; truncate it, if only"
-                " its messages are to go"
+                f"cannot delete {name.full}: it is a partition; delete {name.base.full}, or"
+                " truncate the partition to delete only its messages"
             )
         if not await self._catalog.partitions_of(name):
             await self._routing.at_owner(
@@ -149,12 +149,12 @@ class RoutedTopics:
             return
         if not force:
             _refuse_if_used(await self.stats(topic))
-        # From here on no partition comes into being, and the deletion is to be finished.
+        # After this, no partition can be created, and the deletion is always finished.
         await self._catalog.close_partitions(name)
         await self._end_partitions(name)
 
     async def finish_deletion(self, topic: str) -> None:
-        """Go on with that of a partitioned topic, if it was interrupted."""
+        """Finish the deletion of a partitioned topic, if it was interrupted."""
         name = TopicName.parse(topic)
         if await self._catalog.ends(name):
             await self._end_partitions(name)
@@ -180,7 +180,10 @@ class RoutedTopics:
 
 
 def _refuse_growth_during_upgrade(stats: TopicStats) -> None:
-    """Brokers of release 0.2 give new partitions only the subscriptions of running consumers."""
+    """Raise ResourceInUse if a subscription has no consumer.
+
+    Brokers of release 0.2 give new partitions only the subscriptions of connected consumers.
+    """
     for one in stats.subscriptions:
         if not one.consumers:
             raise ResourceInUse(
@@ -206,7 +209,7 @@ def _refuse_if_used(stats: TopicStats) -> None:
 
 
 class RoutedMessages:
-    """See `MessageOperations`."""
+    """Implements `MessageOperations` for any topic."""
 
     def __init__(self, routing: Routing) -> None:
         self._routing = routing

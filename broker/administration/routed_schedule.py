@@ -1,4 +1,4 @@
-"""Schedules of any topic, wherever it is served."""
+"""Routes operations on delayed messages to the topic's owner."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ FIRST = SchedulePage(())
 
 
 class RoutedSchedule:
-    """See `ScheduleOperations`. A page of a partitioned topic is named PARTITION/PAGE."""
+    """Implements `ScheduleOperations` for any topic.
+
+    The page tokens of a partitioned topic have the form PARTITION/PAGE.
+    """
 
     def __init__(self, routing: Routing) -> None:
         self._routing = routing
@@ -77,5 +80,5 @@ def _parse_page(page: str, partitions: int) -> tuple[int, str]:
         return 0, ""
     at, separator, rest = page.partition("/")
     if not (separator and at.isascii() and at.isdigit() and int(at) < partitions):
-        raise InvalidArgument(f"{page!r} is not a page; use one from an earlier reply")
+        raise InvalidArgument(f"invalid page token {page!r}; use one from an earlier response")
     return int(at), rest

@@ -1,4 +1,4 @@
-"""Subscriptions of any topic, wherever it is served."""
+"""Routes subscription operations to the topic's owner."""
 
 from __future__ import annotations
 
@@ -21,8 +21,11 @@ from metadata.operations import OperationKind
 
 
 class RoutedSubscriptions:
-    """See `SubscriptionOperations`. What changes a partitioned topic is an operation on all its
-    partitions. Otherwise the call goes to each one that has the subscription."""
+    """Implements `SubscriptionOperations` for any topic.
+
+    Changes to a partitioned topic run through `PartitionedOperations`, so that they apply to all
+    partitions or none. Other calls go to each partition that has the subscription.
+    """
 
     def __init__(
         self, routing: Routing, operations: PartitionedOperations, subscribing: Subscribing
@@ -160,7 +163,7 @@ class RoutedSubscriptions:
             names = {name.partition: name.full for name in await self._routing.names(topic)}
             for one in after:
                 if one.partition not in names:
-                    raise InvalidArgument(f"message {one} is not of {topic}")
+                    raise InvalidArgument(f"message {one} does not belong to {topic}")
                 starts.setdefault(names[one.partition], []).append(one)
         found = await self._routing.at_subscribed_partitions(
             topic,
@@ -179,12 +182,12 @@ class RoutedSubscriptions:
         names = await self._routing.names(topic)
         if isinstance(where, MessageId) and len(names) > 1:
             raise InvalidArgument(
-                f"a message id is a place in one partition, {topic} has {len(names)}; name the"
-                f" partition, such as {names[0].full}, or a time"
+                f"a message id applies to one partition, but {topic} has {len(names)}; name the"
+                f" partition, such as {names[0].full}, or give a time"
             )
 
 
 def _name(subscription: str, member: str) -> str:
     if not subscription:
-        raise SubscriptionNotFound("the name of the subscription is missing")
+        raise SubscriptionNotFound("the subscription name is missing")
     return f"{subscription}{SEPARATOR}{member}" if member else subscription

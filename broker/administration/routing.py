@@ -1,4 +1,4 @@
-"""Finds who serves a topic and has the work done there: here, or at another broker."""
+"""Finds the owner of a topic or partition and runs work there, locally or at another broker."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class OwnerTopicOperations(Protocol):
     async def list(
         self, namespace: str, pattern: str = "", *, page_size: int = 0, page: str = ""
     ) -> TopicPage:
-        """Those that this broker has in memory only."""
+        """List the non-persistent topics that this broker holds."""
 
 
 class OwnerAdministration(Protocol):
@@ -80,25 +80,25 @@ class OwnerAdministration(Protocol):
 
 
 class Owner(OwnerAdministration, Protocol):
-    """A topic's owner as other brokers see it."""
+    """A topic's owner, including the calls that only other brokers make."""
 
     @property
     def operations(self) -> PartitionOperations: ...
 
 
 class OwnerUnreachable(ConnectionFailed):
-    """No link to the owner came up, so it has certainly done nothing."""
+    """The connection to the owner failed before the call was sent, so nothing was changed."""
 
 
 NOT_EXECUTED = (NotOwner, NotServing)
-"""These mean that nothing was done to the topic or partition, so the client retries."""
+"""The errors that guarantee that nothing was changed, so that a client may retry."""
 
 Work = Callable[[Owner, str], Awaitable[Result]]
-"""Is given the owner and the topic's full name."""
+"""A coroutine function that takes the owner and the full name of a topic or partition."""
 
 
 class Routing:
-    """`peer` is another broker's administration, by its address."""
+    """Runs work at the owners of topics. `peer` returns the broker at an address."""
 
     def __init__(
         self,
@@ -115,8 +115,11 @@ class Routing:
         self._partitions_of = partitions_of
 
     async def names(self, topic: str) -> list[TopicName]:
-        """The topic's partitions in order; itself alone when it has none, or is one. Raises
-        TopicNotFound."""
+        """Return the names of the topic's partitions, in order.
+
+        For a non-partitioned topic or a single partition, return only its own name. Raises
+        TopicNotFound.
+        """
         name = TopicName.parse(topic)
         if not name.persistent:
             return [name]
@@ -132,12 +135,13 @@ class Routing:
     async def at_owner(
         self, name: TopicName, work: Work[Result], *, create: bool = False, load: bool = True
     ) -> Result:
-        """Have the owner do it, whoever that turns out to be. Without `load`, the work is also
-        given a topic that cannot be loaded.
+        """Run `work` at the owner of one topic or partition, and return its result.
 
-        Does it again only while it is certain that nobody has. Raises what the work raises,
-        TopicNotFound (with `create` a partition comes into being instead), and ConnectionFailed
-        when no owner is found."""
+        The work is retried only when it has certainly not run. `create` creates a partition that
+        was never used. With `load=False`, the work also runs for a topic that cannot be loaded.
+
+        Raises TopicNotFound, ConnectionFailed if no owner is found, or the error of `work`.
+        """
         failure: MagnetarError | None = None
         unreachable = ""
         pause_s = OWNER_BACKOFF_S
@@ -159,8 +163,10 @@ class Routing:
         raise ConnectionFailed(f"no broker could serve {name.full}: {failure}")
 
     async def at_all_partitions(self, topic: str, work: Work[Result]) -> list[Result]:
-        """As `at_owner` for every partition, in their order; those never used come into being.
-        All are tried; then the first error is raised."""
+        """Run `work` at every partition, creating unused ones, and return the results in order.
+
+        All partitions are tried before the first error is raised.
+        """
         names = await self.names(topic)
         results = await self._at_owners(
             names, lambda name: self.at_owner(name, work, create=name.partition >= 0)
@@ -183,7 +189,10 @@ class Routing:
     async def at_used_partitions(
         self, topic: str, work: Work[Result], absent: Callable[[str], Result], *, load: bool = True
     ) -> list[Result]:
-        """As `at_all_partitions`, with `absent` in the place of partitions that were never used."""
+        """Run `work` at every existing partition, and return the results in order.
+
+        `absent` supplies the result for a partition that was never used.
+        """
 
         async def at(name: TopicName) -> Result:
             try:
@@ -220,8 +229,10 @@ class Routing:
         return results
 
     async def at_subscribed_partitions(self, topic: str, work: Work[Result]) -> list[Result]:
-        """As `at_all_partitions`, passing over partitions that do not have the subscription (yet).
-        Raises SubscriptionNotFound when none has it."""
+        """Run `work` at every partition, and drop the results of those without the subscription.
+
+        Raises SubscriptionNotFound if no partition has the subscription.
+        """
         results = await self._at_owners(
             await self.names(topic), lambda name: self.at_owner(name, work)
         )
@@ -235,7 +246,10 @@ class Routing:
     async def at_every_broker(
         self, work: Callable[[OwnerAdministration], Awaitable[Result]]
     ) -> tuple[list[Result], tuple[str, ...]]:
-        """What the brokers answer, and the ids of those that do not."""
+        """Run `work` at every broker.
+
+        Return the results, and the ids of the unreachable brokers.
+        """
 
         async def at(broker: BrokerRegistration) -> Result | None:
             mine = broker.broker_id == self._broker.settings.broker_id
@@ -266,8 +280,10 @@ class Routing:
 
 
 def _all_done(results: Sequence[Result | BaseException]) -> list[Result]:
-    """The results, or the first error with how far it came, one that leaves open whether it was
-    done before others. With something done none says that nothing was: clients would do it again.
+    """Return the results, or raise an error that says how many partitions succeeded.
+
+    Errors with an unknown outcome take precedence over `NOT_EXECUTED` errors. If any partition
+    succeeded, a `NOT_EXECUTED` error becomes ConnectionFailed, so that clients do not retry.
     """
     failures = [one for one in results if isinstance(one, BaseException)]
     done = [one for one in results if not isinstance(one, BaseException)]
@@ -281,7 +297,7 @@ def _all_done(results: Sequence[Result | BaseException]) -> list[Result]:
 
 
 def _with_suffix(error: MagnetarError, more: str) -> MagnetarError:
-    """The same error with more to say; one that takes other arguments is left as it is."""
+    """Return a copy of the error with `more` appended, or the original if it cannot be copied."""
     try:
         return type(error)(f"{error}{more}")
     except TypeError:

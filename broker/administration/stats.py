@@ -1,4 +1,4 @@
-"""What goes on in a topic, for people."""
+"""Collects the statistics of a loaded topic and its subscriptions."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ UNKNOWN = -1
 
 
 async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
-    """The statistics of a topic that this broker, named `owner`, serves."""
+    """Return the statistics of a loaded topic. `owner` is this broker's id."""
     log, record = topic.log.managed, topic.log.managed.record
     subscriptions = _subscriptions(topic, now_s)
     return TopicStats(
@@ -94,7 +94,7 @@ async def _stored_messages(topic: Topic) -> int:
         return 0
     try:
         first = await topic.log.first_ordinal_of(ledgers[0].ledger_id)
-    except MagnetarError:  # the bookies do not answer now, which `blocked` may tell more about
+    except MagnetarError:  # the bookies are unavailable; `blocked` may give the reason
         return UNKNOWN
     return 0 if first is None else topic.log.end_ordinal - first
 
@@ -118,7 +118,7 @@ def _blocked(topic: Topic) -> tuple[Blocked, ...]:
         reasons.append(Blocked("bookies", topic.log.managed.blocked_reason))
     if topic.schedule.blocked_reason is not None:
         reasons.append(Blocked("schedule", topic.schedule.blocked_reason))
-    held = topic.publishing.congested  # looks at the backlog too, before its status is told
+    held = topic.publishing.congested  # also refreshes the quota status, which is read next
     problem = topic.quota.status().problem
     if problem is not None:
         reasons.append(Blocked("backlog_quota", problem))
@@ -143,7 +143,7 @@ def _blocked(topic: Topic) -> tuple[Blocked, ...]:
 
 
 def _throttled(topic: Topic, now_s: float) -> Iterator[Blocked]:
-    """Who a rate holds back, except subscriptions, which report it themselves."""
+    """Yield the rate limits that are slowing down clients. Subscriptions report their own."""
     throttle = topic.publishing.throttle
     if throttle.on and throttle.throttled:
         names = ", ".join(session.producer_name for session in throttle.throttled)
@@ -179,7 +179,7 @@ def stats_of(
     *,
     as_group: bool = True,
 ) -> SubscriptionStats:
-    """The statistics of one subscription, or of a broadcast group with these members."""
+    """Return the statistics of one subscription, or of a broadcast group with these members."""
     found = [_stats(one, topic, now_s) for one in subscriptions]
     if as_group and subscriptions[0].member:
         return group_of_members(name, found)
@@ -230,7 +230,7 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
 
 
 def space_value(found: space_report.SpaceReport) -> SpaceReport:
-    """As clients see it."""
+    """Convert the broker's space report to the SDK's type."""
     return SpaceReport(
         found.topic,
         found.size_bytes,

@@ -1,4 +1,4 @@
-"""Reading messages for people: by id, and the next ones of a subscription, consuming nothing."""
+"""Reads stored messages without consuming them: by id, or from a subscription's backlog."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from magnetar.topic import TopicName
 def message_of(
     entry: StoredEntry, view: EntryView, index: int, topic: TopicName, redelivery_count: int = 0
 ) -> StoredMessage:
-    """One message of an entry; raises InvalidFrame when it does not read."""
+    """Decode one message of an entry. Raises InvalidFrame if the entry is malformed."""
     payload, origin = view.payload(index), view.origin(index)
     place = origin.scheduled
     return StoredMessage(
@@ -51,7 +51,7 @@ def _view_of(entry: StoredEntry) -> EntryView:
 
 
 def check_ledger_of(topic: Topic, position: MessagePosition) -> None:
-    """Raises InvalidArgument for a ledger that is certainly no ledger of this topic's log."""
+    """Raise InvalidArgument if the position's ledger certainly never belonged to this topic."""
     ledger_id, log = position.ledger_id, topic.log
     deleted = log.was_trimmed(ledger_id) and log.managed.record.trimmed_ledgers > 0
     if ledger_id < 0 or not (log.has_ledger(ledger_id) or deleted):
@@ -59,8 +59,11 @@ def check_ledger_of(topic: Topic, position: MessagePosition) -> None:
 
 
 async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:
-    """By position; the first of its entry without a batch index. Raises MessageNotFound when it
-    is deleted or never was, InvalidArgument for a ledger that is not this topic's."""
+    """Return the message at a position, or the entry's first message if there is no batch index.
+
+    Raises MessageNotFound if the message was deleted or never existed, or InvalidArgument if the
+    ledger does not belong to this topic.
+    """
     log, name = topic.log, TopicName.parse(topic.name)
     shown = f"{position.ledger_id}:{position.entry_id}"
     check_ledger_of(topic, position)
@@ -70,7 +73,9 @@ async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:
         entry = await log.entry_at(position.ledger_id, position.entry_id)
         index = max(position.batch_index, 0)
         if index >= entry.count:
-            raise InvalidArgument(f"entry {shown} has {entry.count} messages")
+            raise InvalidArgument(
+                f"batch index {index} is out of range: entry {shown} has {entry.count} messages"
+            )
     except InvalidArgument as error:
         raise MessageNotFound(f"{name.full} has no message {position}: {error}") from None
     return message_of(entry, _view_of(entry), index, name)
@@ -82,8 +87,10 @@ async def peek(
     max_messages: int,
     start: MessagePosition | None = None,
 ) -> PeekedMessages:
-    """The next messages after `start` that are neither acknowledged nor passed over by the filter;
-    says where it stopped when it did before their end."""
+    """Return the next unacknowledged messages after `start` that match the subscription's filter.
+
+    If a read limit ends the search early, the result's `stopped_at` says where to continue.
+    """
     found: list[StoredMessage] = []
     read: Sequence[StoredEntry] = ()
     size_bytes = entries = 0
@@ -119,7 +126,7 @@ def _last_of(entry: StoredEntry, topic: Topic) -> MessageId:
 
 
 def _size_of(message: StoredMessage) -> int:
-    """Its part of an answer, about: what a producer can make long."""
+    """Estimate the size of a message in a response, counting its variable-length fields."""
     properties = sum(len(name) + len(text) for name, text in message.properties.items())
     keys = len(message.partition_key or "") + len(message.ordering_key or "")
     return len(message.data) + properties + keys + len(message.tag or "")

@@ -29,6 +29,8 @@ from metadata.subscriptions import SubscriptionRecord, SubscriptionSettings
 
 
 class Subscribing:
+    """Keeps a subscription and its settings the same on all partitions of a topic."""
+
     def __init__(
         self, operations: PartitionedOperations, subscriptions: TopicSubscriptions
     ) -> None:
@@ -38,12 +40,14 @@ class Subscribing:
     async def join(
         self, topic: PartitionedTopicRecord, request: OpenConsumer, is_done: Callable[[], bool]
     ) -> int:
-        """Create or change the subscription as a consumer asks, and return how many messages a new
-        one skips. Raises the errors of `agreed_settings`, and SubscriptionNotFound if the consumer
-        reconnects and it is gone.
+        """Create or update the subscription for a joining consumer.
 
-        A consumer asks at many partitions at once. `is_done` is called when this request has its
-        turn, so that only the first one goes to all partitions.
+        Returns the number of messages that a new subscription skips. Raises the errors of
+        `agreed_settings`, or SubscriptionNotFound if a consumer reconnects to a deleted
+        subscription.
+
+        A consumer joins many partitions at once. `is_done` is called once this request holds the
+        lock, so that only the first of those requests contacts all partitions.
         """
         proposal = Proposal(
             OperationKind.SUBSCRIBE,
@@ -60,11 +64,16 @@ class Subscribing:
         )
 
     async def leave(self, topic: str, subscription: str, member: str) -> None:
-        """Delete the subscription for a consumer that is still connected. Raises ConsumerBusy if
-        others use it, and NotSupported if the consumer must go to each partition itself."""
+        """Delete the subscription on behalf of a consumer that is still connected.
+
+        Raises ConsumerBusy if other consumers use it, or NotSupported if the consumer must
+        unsubscribe from each partition itself.
+        """
         whole = await self._operations.topic(topic)
         if whole is None:
-            raise NotSupported(f"unsubscribe from each partition of {topic}")
+            raise NotSupported(
+                f"cannot unsubscribe from {topic} as a whole; unsubscribe from each partition"
+            )
         name = member_name(subscription, member) if member else subscription
         try:
             await self._operations.run(
@@ -85,9 +94,12 @@ class Subscribing:
         )
 
     async def before_growth(self, topic: PartitionedTopicRecord) -> None:
-        """Store each subscription that all partitions have as one of the whole topic, since release
-        0.2, its clients and other clusters create them partition by partition. Raises
-        TopicTerminated, because new partitions would take messages again."""
+        """Store a topic-wide record for each subscription that exists on all partitions.
+
+        Release 0.2, its clients and other clusters create subscriptions one partition at a time, so
+        the record may be missing. Raises TopicTerminated for a terminated topic, because new
+        partitions would accept messages again.
+        """
         partitions = await self._operations.prepare(topic, Proposal())
         if all(one.terminated for one in partitions):
             raise TopicTerminated(f"{topic.name} was terminated, so it cannot get more partitions")
@@ -117,7 +129,7 @@ class Subscribing:
         if not found and request.joining is Joining.RECONNECTING and not request.must_exist:
             raise missing_subscription(topic.name, group_of(request.subscription))
         assert proposal.settings is not None
-        # A partition that is in use answers with the settings that its consumers keep.
+        # Prefer the settings of a partition that has consumers.
         agreed = sorted(found, key=lambda one: not one.in_use)
         replicated = request.replicated or any(one.replicated for one in found)
         return Plan(
@@ -134,7 +146,9 @@ class Subscribing:
     async def _plan_creating(self, topic: PartitionedTopicRecord, proposal: Proposal) -> Plan:
         partitions, found = await self._prepare(topic, proposal)
         if len(found) == len(partitions):
-            raise ResourceExists(f"{topic.name} has a subscription {proposal.subscription!r}")
+            raise ResourceExists(
+                f"{topic.name} already has a subscription {proposal.subscription!r}"
+            )
         return Plan(partitions, _record_of(proposal, len(partitions), found))
 
     async def _plan_storing(self, topic: PartitionedTopicRecord, proposal: Proposal) -> Plan | None:
@@ -144,8 +158,11 @@ class Subscribing:
     async def _prepare(
         self, topic: PartitionedTopicRecord, proposal: Proposal
     ) -> tuple[list[Prepared], list[PartitionSubscription]]:
-        """If only some partitions have the subscription, the others owe it what was published since
-        it was created."""
+        """Prepare all partitions, and return their responses and the existing subscriptions.
+
+        If only some partitions have the subscription, the others start it no later than its
+        creation time, so that it misses no message.
+        """
         partitions = await self._operations.prepare(topic, proposal)
         found = [one for prepared in partitions for one in prepared.subscriptions]
         is_earliest = proposal.initial is InitialPosition.EARLIEST and not proposal.time_ms
@@ -158,7 +175,7 @@ class Subscribing:
 
 def _require_name(name: str) -> str:
     if not name:
-        raise InvalidArgument("the name of the subscription is missing")
+        raise InvalidArgument("the subscription name is missing")
     return name
 
 

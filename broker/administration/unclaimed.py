@@ -1,4 +1,4 @@
-"""Ledgers that metadata restored from a backup lack: listed, adopted, or dropped (R19)."""
+"""Lists, adopts or drops the ledgers that are missing from restored metadata (R19)."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from metadata.unclaimed_ledgers import UnclaimedLedgers
 from tenants.resolver import PolicyResolver
 
 MESSAGES = "messages"
-OTHER = "what a topic remembers beside its messages"
+OTHER = "topic state, not messages"
 
 
 class UnclaimedAdministration:
-    """What an operator does about them; any broker does it."""
+    """The operations on unclaimed ledgers. Any broker can run them."""
 
     def __init__(
         self,
@@ -47,14 +47,17 @@ class UnclaimedAdministration:
         self._resolver = resolver
 
     async def list(self) -> Sequence[UnclaimedLedger]:
-        """What is known of each."""
+        """Describe each unclaimed ledger."""
         return [
             _described(ledger_id, *await self._ledgers.inspect(ledger_id))
             for ledger_id in await self._unclaimed.list()
         ]
 
     async def drop(self, ledger_ids: Sequence[int]) -> int:
-        """Delete them, and return how many. Raises InvalidArgument, ResourceNotFound."""
+        """Delete the ledgers, and return their number.
+
+        Raises InvalidArgument or ResourceNotFound.
+        """
         wanted = await self._checked_ids(ledger_ids)
         for ledger_id in wanted:
             await self._unclaimed.drop(ledger_id)
@@ -62,9 +65,11 @@ class UnclaimedAdministration:
         return len(wanted)
 
     async def adopt(self, topic: str, wanted: Sequence[int]) -> int:
-        """Make a topic of them, and return how many messages it has. It must be a new one, since
-        its numbering goes on where theirs ends. Raises InvalidArgument, ResourceNotFound,
-        ResourceExists."""
+        """Create a topic from the ledgers, and return its number of messages.
+
+        The topic must be new, because its ordinals continue from those in the ledgers. Raises
+        InvalidArgument, ResourceNotFound or ResourceExists.
+        """
         ledger_ids = await self._checked_ids(wanted)
         name = TopicName.parse(topic)
         try:
@@ -72,7 +77,7 @@ class UnclaimedAdministration:
         except TopicNotFound:
             pass
         else:
-            raise ResourceExists(f"{name.full} exists already; name a topic that does not")
+            raise ResourceExists(f"{name.full} already exists; choose a new topic name")
         policies = await self._resolver.resolve(name)
         quorums = Quorums(policies.ensemble_size, policies.write_quorum, policies.ack_quorum)
         infos: list[LedgerInfo] = []
@@ -84,7 +89,7 @@ class UnclaimedAdministration:
         return end - infos[0].first_ordinal
 
     async def _create_topic(self, name: TopicName, infos: Sequence[LedgerInfo], end: int) -> None:
-        """Make the topic with these ledgers, which nobody else can take meanwhile."""
+        """Claim the ledgers, so that no concurrent call can use them, and create the topic."""
         taken: list[LedgerId] = []
         may_have_them = False
         try:
@@ -110,9 +115,12 @@ class UnclaimedAdministration:
             raise
 
     async def _checked_ids(self, wanted: Sequence[int]) -> Sequence[LedgerId]:
-        """In order. Raises InvalidArgument, ResourceNotFound."""
+        """Return the ids sorted.
+
+        Raises InvalidArgument or ResourceNotFound unless all are unclaimed.
+        """
         if not wanted:
-            raise InvalidArgument("name at least one ledger")
+            raise InvalidArgument("no ledger ids were given; name at least one ledger")
         unclaimed = set(await self._unclaimed.list())
         for number in wanted:
             if number not in unclaimed:
@@ -134,8 +142,11 @@ def _described(ledger_id: LedgerId, entries: int, first: bytes | None) -> Unclai
 
 
 async def _measured(found: ReadHandle, follows: int) -> tuple[LedgerInfo, int]:
-    """The ledger as its topic lists it, and the number after its last message. `follows`: the
-    number that its first message must have; -1: any. Raises InvalidArgument."""
+    """Return the ledger's `LedgerInfo`, and the ordinal after its last message.
+
+    `follows` is the ordinal that its first message must have, or -1 for any. Raises
+    InvalidArgument.
+    """
     ledger_id, last = found.ledger_id, found.last_entry
     if last < 0:
         raise InvalidArgument(f"ledger {ledger_id} is empty; drop it")
@@ -143,11 +154,13 @@ async def _measured(found: ReadHandle, follows: int) -> tuple[LedgerInfo, int]:
         first_ordinal, _, _ = await _numbers(found, EntryId(0))
         ordinal, count, append_time_ms = await _numbers(found, last)
     except InvalidFrame:
-        raise InvalidArgument(f"ledger {ledger_id} holds {OTHER}; drop it") from None
+        raise InvalidArgument(
+            f"ledger {ledger_id} holds topic state, not messages; drop it"
+        ) from None
     if follows not in (-1, first_ordinal):
         raise InvalidArgument(
-            f"ledger {ledger_id} begins with message {first_ordinal}, and the one before it ends"
-            f" before {follows}: they are not neighbours in one topic; adopt them apart"
+            f"the ledgers are not consecutive: ledger {ledger_id} begins with message"
+            f" {first_ordinal}, expected {follows}; adopt them separately"
         )
     info = LedgerInfo(
         ledger_id,
@@ -161,7 +174,7 @@ async def _measured(found: ReadHandle, follows: int) -> tuple[LedgerInfo, int]:
 
 
 async def _numbers(found: ReadHandle, entry_id: EntryId) -> tuple[int, int, int]:
-    """An entry's first ordinal, message count and append time."""
+    """Return an entry's first ordinal, message count and append time."""
     entry = (await found.read(entry_id, 1, 1))[0]
     prefix, batch = parse_prefix(entry.body)
     return prefix.first_ordinal, parse_header(batch).count, prefix.append_time_ms
