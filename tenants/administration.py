@@ -1,5 +1,4 @@
-"""Changes tenants, namespaces and policies: each change is checked, then written by
-compare-and-set."""
+"""Changes tenants, namespaces and policies, with validation and compare-and-set writes."""
 
 from __future__ import annotations
 
@@ -45,27 +44,27 @@ from tenants.roles import check_roles
 MAX_SHOWN: Final = 3
 """Maximum number of names in an error text."""
 MAX_CONFLICTS: Final = 50
-"""How often a change is repeated because another process was faster."""
+"""Number of attempts at a change that keeps conflicting with other processes."""
 
 Result = TypeVar("Result")
 Check = Callable[[Mapping[str, Any]], None]
-"""Is given the policies that a change is about to replace, and may refuse it."""
+"""A function that receives the stored policies before a change, and raises to reject the change."""
 
 _locks: WeakValueDictionary[tuple[MetadataStore, str], asyncio.Lock] = WeakValueDictionary()
-"""By session and record, for as long as a change holds or awaits the lock."""
+"""One lock per (session, record). A lock exists only while a change holds or awaits it."""
 
 
 async def _permit_all(_names: Iterable[str]) -> None:
-    """For callers with direct access to the metadata."""
+    """Allow every policy change, for callers that have direct access to the metadata."""
 
 
 class TenantAdministration:
-    """The changes that an administrator can make.
+    """Creates, reads, changes and deletes tenants, namespaces and policies.
 
-    Policies are given as changes, in which None removes one. A policy change is refused with
-    PolicyError when a value is outside its limits, or when the policies of the level would not fit
-    together with those above it. `permit` is given the names of the policies that are to change in
-    a namespace or topic, and raises if the caller may not change them.
+    Policies are passed as changes, in which None removes a policy. A change raises PolicyError if a
+    value is out of range or conflicts with the policies of a wider level. `permit` receives the
+    names of the namespace or topic policies to change, and raises if the caller may not change
+    them.
     """
 
     def __init__(
@@ -99,7 +98,7 @@ class TenantAdministration:
         allowed_clusters: Sequence[str] = (),
         properties: Mapping[str, str] | None = None,
     ) -> TenantInfo:
-        """Raises ResourceExists."""
+        """Create a tenant. Raises ResourceExists."""
         check_name(name, "tenant")
         check_roles(admin_roles)
         record = TenantRecord(
@@ -115,11 +114,11 @@ class TenantAdministration:
         return _tenant_info(record)
 
     async def list_tenants(self) -> tuple[str, ...]:
-        """Names, sorted."""
+        """Return the sorted tenant names."""
         return tuple(await self._tenants.list())
 
     async def get_tenant(self, name: str) -> TenantInfo:
-        """Raises ResourceNotFound."""
+        """Return a tenant. Raises ResourceNotFound."""
         check_name(name, "tenant")
         try:
             return _tenant_info((await self._tenants.get(name))[0])
@@ -133,9 +132,11 @@ class TenantAdministration:
         admin_roles: Sequence[str] | None = None,
         allowed_clusters: Sequence[str] | None = None,
     ) -> TenantInfo:
-        """Change the tenant; None leaves a field as it is. Raises ResourceNotFound, ResourceInUse
-        for a peer that it would lose and replicates to, and BadVersion when somebody else changed
-        it meanwhile."""
+        """Change a tenant. None leaves a field unchanged.
+
+        Raises ResourceNotFound, BadVersion after a concurrent change, or ResourceInUse if the
+        change would disallow a cluster that the tenant replicates to.
+        """
         check_name(name, "tenant")
         try:
             record, version = await self._tenants.get(name)
@@ -153,12 +154,15 @@ class TenantAdministration:
             raise tenant_not_found(name) from None
         except BadVersion:
             raise BadVersion(
-                f"tenant {name} was changed meanwhile; look at it, then change it again"
+                f"tenant {name} was changed concurrently; read it again, then repeat the change"
             ) from None
         return _tenant_info(changed)
 
     async def _refuse_losing_peers(self, before: TenantRecord, after: TenantRecord) -> None:
-        """Replication follows the policies alone, so it would go on to a forbidden cluster."""
+        """Raise ResourceInUse if the change disallows a peer that the tenant replicates to.
+
+        Replication follows only the policies, so it would continue to the disallowed cluster.
+        """
         peers = {*(await self._peers.get())[0].peers}
         allowed = peers.intersection(before.allowed_clusters or peers)
         lost = allowed.difference(after.allowed_clusters or peers)
@@ -172,7 +176,7 @@ class TenantAdministration:
                 )
 
     async def _own_policies(self, tenant: str) -> AsyncIterator[tuple[str, Mapping[str, object]]]:
-        """What is set for each of the tenant's namespaces and topics."""
+        """Yield the name and stored policies of each of the tenant's namespaces and topics."""
         for namespace in await self._namespaces.list(tenant):
             record, _ = await self._namespace_record(tenant, namespace)
             yield f"{tenant}/{namespace}", record.policies
@@ -180,7 +184,7 @@ class TenantAdministration:
                 yield topic, (await self._topic_record(topic))[0].policies
 
     async def delete_tenant(self, name: str) -> None:
-        """Raises ResourceInUse while it has namespaces, and ResourceNotFound."""
+        """Delete a tenant. Raises ResourceNotFound, or ResourceInUse if it has namespaces."""
         check_name(name, "tenant")
         try:
             record, _ = await self._tenants.get(name)
@@ -202,14 +206,17 @@ class TenantAdministration:
     async def create_namespace(
         self, tenant: str, name: str, policies: Mapping[str, object] | None = None
     ) -> NamespaceInfo:
-        """Raises ResourceExists, and ResourceNotFound without its tenant."""
+        """Create a namespace.
+
+        Raises ResourceExists, or ResourceNotFound if the tenant is missing.
+        """
         check_name(tenant, "tenant")
         check_name(name, "namespace")
         stored = _changed({}, policies or {}, Level.NAMESPACE)
         await self._permit(stored)
         await self._check_clusters(tenant, stored)
         self._defaults.overlay({**await self._cluster(), **stored})
-        await self._delete_orphans(tenant, name)  # of a deletion that was interrupted
+        await self._delete_orphans(tenant, name)  # left by an interrupted deletion
         try:
             await self._namespaces.create(
                 NamespaceRecord(tenant, name, stored, created_ms=self._clock.wall_ms())
@@ -221,20 +228,22 @@ class TenantAdministration:
         return NamespaceInfo(f"{tenant}/{name}", stored)
 
     async def list_namespaces(self, tenant: str) -> tuple[str, ...]:
-        """As tenant/namespace, sorted. Raises ResourceNotFound."""
+        """Return the sorted namespace names, as tenant/namespace. Raises ResourceNotFound."""
         await self.get_tenant(tenant)
         return tuple(f"{tenant}/{name}" for name in await self._namespaces.list(tenant))
 
     async def get_namespace(self, tenant: str, name: str) -> NamespaceInfo:
-        """Raises ResourceNotFound."""
+        """Return a namespace with its stored policies. Raises ResourceNotFound."""
         record, _ = await self._existing_namespace(tenant, name)
         return NamespaceInfo(
             f"{tenant}/{name}", checked_from_store(record.policies, Level.NAMESPACE)
         )
 
     async def delete_namespace(self, tenant: str, name: str) -> None:
-        """Delete it with the policies of its topics. Raises ResourceInUse while it has topics or is
-        replicated, and ResourceNotFound."""
+        """Delete a namespace and the policies of its topics.
+
+        Raises ResourceNotFound, or ResourceInUse if it has topics or is replicated.
+        """
         record, version = await self._existing_namespace(tenant, name)
         if len(cluster_names(record.policies.get("replication_clusters", ""))) > 1:
             raise ResourceInUse(
@@ -248,7 +257,8 @@ class TenantAdministration:
             raise namespace_not_found(tenant, name) from None
         except BadVersion:
             raise ResourceInUse(
-                f"namespace {tenant}/{name} was changed meanwhile; look, then delete it again"
+                f"namespace {tenant}/{name} was changed concurrently; check it, then delete it"
+                " again"
             ) from None
         try:
             # A topic may have been created between the check and the deletion.
@@ -260,8 +270,10 @@ class TenantAdministration:
         await self._delete_orphans(tenant, name)
 
     async def _delete_orphans(self, tenant: str, name: str) -> None:
-        """Delete the namespace's pattern subscriptions and the policies of its topics, as long as
-        it does not exist."""
+        """Delete the pattern subscriptions and topic policies that a deleted namespace left behind.
+
+        Stops as soon as the namespace exists again.
+        """
         with contextlib.suppress(NotFound):
             await self._namespaces.get(tenant, name)
             return
@@ -308,7 +320,7 @@ class TenantAdministration:
     async def change_namespace_policies(
         self, tenant: str, name: str, changes: Mapping[str, object], check: Check | None = None
     ) -> None:
-        """Raises ResourceNotFound."""
+        """Set or remove policies of a namespace. Raises ResourceNotFound."""
         await self._permit(changes)
         await self._check_clusters(tenant, changes)
         if "active_cluster" in changes:  # an interrupted failover would keep it on standby
@@ -326,9 +338,11 @@ class TenantAdministration:
     async def change_topic_policies(
         self, topic: TopicName, changes: Mapping[str, object], check: Check | None = None
     ) -> None:
-        """Set policies for the topic and all its partitions. Raises NamespaceNotFound, and
-        InvalidArgument for `global_order` on a topic with several partitions. The topic need not
-        exist yet."""
+        """Set or remove policies of a topic and all its partitions. The topic need not exist yet.
+
+        Raises NamespaceNotFound, or InvalidArgument for `global_order` on a topic with several
+        partitions.
+        """
         await self._permit(changes)
         await self._check_clusters(topic.tenant, changes)
         name = topic.base.full
@@ -351,10 +365,10 @@ class TenantAdministration:
         await change_in_order(self._store, attempt, f"the policies of {name}")
 
     async def _check_clusters(self, tenant: str, changes: Mapping[str, object]) -> None:
-        """Policies may name only clusters that are registered, and that the tenant may use."""
+        """Raise PolicyError if a policy names an unknown cluster, or one the tenant may not use."""
         for policy in filter(changes.get, ("replication_clusters", "active_cluster")):
             if not tenant:
-                raise PolicyError(policy, "is set for a namespace, not for the cluster")
+                raise PolicyError(policy, "must be set for a namespace, not for the cluster")
             names = cluster_names(changes[policy])
             if policy == "active_cluster" and len(names) > 1:
                 raise PolicyError(policy, "must name one cluster")
@@ -370,8 +384,8 @@ class TenantAdministration:
                     )
                     raise PolicyError(
                         policy,
-                        f"there is no cluster {name}, only {', '.join(known)}; {first}"
-                        "register peers with `magnetar admin clusters create`",
+                        f"unknown cluster {name}; known clusters: {', '.join(known)};"
+                        f" {first}register peers with `magnetar admin clusters create`",
                     )
                 if name not in (*allowed, registry.own_name):
                     raise PolicyError(
@@ -417,12 +431,10 @@ def _tenant_info(record: TenantRecord) -> TenantInfo:
 
 
 def tenant_not_found(name: str) -> ResourceNotFound:
-    """The error for a tenant that is missing."""
     return ResourceNotFound(f"tenant {name} does not exist; create it, or correct the name")
 
 
 def namespace_not_found(tenant: str, name: str) -> ResourceNotFound:
-    """The error for a namespace that is missing."""
     return ResourceNotFound(f"namespace {tenant}/{name} does not exist; create it first")
 
 
@@ -432,7 +444,7 @@ def _changed(
     level: Level,
     check: Check | None = None,
 ) -> dict[str, Any]:
-    """The policies to store. Those stored by a newer version are kept."""
+    """Apply changes to the stored policies, keeping unknown ones that a newer version stored."""
     removed = [name for name, value in changes.items() if value is None]
     check_names(name for name in removed if name not in stored)
     if check is not None:
@@ -454,9 +466,11 @@ async def change_in_order(
 
 
 async def retry_on_conflict(attempt: Callable[[], Awaitable[Result]], record: str) -> Result:
-    """Read and change `record` again as long as somebody else changes it between. Raises
-    BadVersion."""
+    """Repeat a read-modify-write `attempt` until it does not conflict with another writer.
+
+    Raises BadVersion, naming `record`, after `MAX_CONFLICTS` attempts.
+    """
     for _ in range(MAX_CONFLICTS):
         with contextlib.suppress(BadVersion, AlreadyExists):
             return await attempt()
-    raise BadVersion(f"others keep changing {record}; try again")
+    raise BadVersion(f"too many concurrent changes to {record}; try again")

@@ -18,19 +18,22 @@ from tenants.administration import change_in_order
 
 MAX_PEERS: Final = 16
 MAX_FIELD_BYTES: Final = 8_192
-"""Together they keep the record below ZooKeeper's limit of 1 MB."""
+"""With `MAX_PEERS`, this keeps the record of peers below ZooKeeper's limit of 1 MB."""
 _ADMIN_URL: Final = re.compile(r"(https?://[^@\s]+)?", re.IGNORECASE)
 
 
 class ClusterAdministration:
-    """See `magnetar.admin.clusters.Clusters`. `fields` are those of a `Peer`."""
+    """The broker's side of `magnetar.admin.clusters.Clusters`.
+
+    The `fields` arguments map the field names of `Peer` to new values.
+    """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
         self._peers = PeerRepository(store)
 
     async def list(self) -> tuple[ClusterInfo, ...]:
-        """This cluster first."""
+        """Return this cluster, followed by its peers sorted by name."""
         record, _ = await self._peers.get()
         return ClusterInfo(record.own_name, local=True), *(
             ClusterInfo(name, False, peer.service_url, peer.admin_url, bool(peer.token))
@@ -41,8 +44,8 @@ class ClusterAdministration:
         def renamed(record: PeersRecord) -> PeersRecord:
             if record.name_fixed and name != record.own_name:
                 raise ResourceInUse(
-                    f"this cluster keeps the name {record.own_name}: it has had a peer, and copied"
-                    " messages are recognised by the name of their origin"
+                    f"cannot rename cluster {record.own_name}: it has had a peer, and replicated"
+                    " messages are identified by the name of their origin"
                 )
             return replace(record, own_name=name)
 
@@ -53,8 +56,8 @@ class ClusterAdministration:
         def created(record: PeersRecord) -> PeersRecord:
             if name == record.own_name:
                 raise ResourceExists(
-                    f"this cluster is called {name} itself; give each cluster a name of its own"
-                    " with `magnetar admin clusters rename`"
+                    f"{name} is the name of this cluster; give each cluster a name of its own with"
+                    " `magnetar admin clusters rename`"
                 )
             if name in record.peers:
                 raise ResourceExists(f"cluster {name} is already registered; update it instead")
@@ -91,7 +94,7 @@ class ClusterAdministration:
 
 
 def peer_of(record: PeersRecord, name: str) -> Peer:
-    """Raises ResourceNotFound."""
+    """Return the peer with this name. Raises ResourceNotFound."""
     if name not in record.peers:
         raise ResourceNotFound(
             f"cluster {record.own_name} has no peer {name} (it has"
@@ -105,19 +108,21 @@ def _changed(before: Peer, fields: Mapping[str, Any]) -> Peer:
     for name, value in fields.items():
         if name not in PEER_FIELDS or len(value.encode()) > MAX_FIELD_BYTES:
             raise InvalidArgument(
-                f"cannot store {name}: a peer has {', '.join(PEER_FIELDS)}, each of up to"
-                f" {MAX_FIELD_BYTES:,} bytes"
+                f"cannot store {name}: the fields of a peer are {', '.join(PEER_FIELDS)}, each of"
+                f" up to {MAX_FIELD_BYTES:,} bytes"
             )
     peer = replace(before, **{name: value.strip() for name, value in fields.items()})
     url = ServiceUrl.parse(peer.service_url)
     if url.other_sites:
-        raise InvalidArgument("a peer is one site; separate its brokers with commas")
+        raise InvalidArgument(
+            "a peer's service URL must name one site; separate its brokers with commas"
+        )
     if not _ADMIN_URL.fullmatch(peer.admin_url):
-        raise InvalidArgument("write the admin URL as http(s)://host:port, without a password")
+        raise InvalidArgument("invalid admin URL: expected http(s)://host:port, without a password")
     if (peer.tls_trust_certs or peer.tls_certificate) and not url.tls:
         raise InvalidArgument("TLS files need a service URL that begins with magnetar+tls://")
     if peer.tls_key and not peer.tls_certificate:
         raise InvalidArgument("a TLS key needs its certificate")
     if peer.token:
-        AuthenticationToken(lambda: peer.token).token()  # as a text, `file:` would read a file
+        AuthenticationToken(lambda: peer.token).token()  # a str could name a `file:` to read
     return peer

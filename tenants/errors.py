@@ -1,10 +1,4 @@
-"""Errors of tenants and their policies.
-
-InvalidArgument
-└── PolicyError              a setting is unknown, out of bounds, or set at the wrong level
-TopicNotFound
-└── NamespaceNotFound        the topic's namespace does not exist, so neither can the topic
-"""
+"""Errors of tenants and their policies."""
 
 from __future__ import annotations
 
@@ -12,7 +6,7 @@ from magnetar.errors import InvalidArgument, TopicNotFound
 
 
 class PolicyError(InvalidArgument):
-    """A policy cannot be used as written; `setting` is its name."""
+    """A policy is unknown, out of range, or set at the wrong level. `setting` is its name."""
 
     def __init__(self, setting: str, problem: str) -> None:
         super().__init__(f"policy {setting}: {problem}")

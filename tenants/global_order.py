@@ -1,4 +1,4 @@
-"""Global order: a topic that keeps one order of all its messages has a single log."""
+"""Checks the policy `global_order`, which requires a topic to have a single log."""
 
 from __future__ import annotations
 
@@ -8,10 +8,9 @@ from tenants.policies import TopicPolicies
 
 
 def check_partitions_keep_order(topic: TopicName, policies: TopicPolicies, partitions: int) -> None:
-    """Raise InvalidArgument for several partitions of a topic with `global_order`."""
+    """Raise InvalidArgument if a topic with `global_order` would have several partitions."""
     if policies.global_order and partitions > 1:
         raise InvalidArgument(
-            f"{topic.full} keeps one order of all its messages (policy global_order), so it cannot"
-            f" have {partitions} partitions; take the policy back first, if order within a"
-            " partition is enough"
+            f"{topic.full} cannot have {partitions} partitions, because the policy global_order"
+            " requires a single log; remove the policy if order within a partition is enough"
         )

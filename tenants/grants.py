@@ -1,4 +1,4 @@
-"""Administrators, grants and revoked tokens, as the metadata have it now."""
+"""A cache of tenant administrators, grants and revoked tokens for access control."""
 
 from __future__ import annotations
 
@@ -13,11 +13,15 @@ from metadata.tenants import Grant, NamespaceRepository, PolicyRepository, Tenan
 from tenants.record_cache import RecordCache
 
 MAX_CACHED: Final = 50_000
-"""Tenants, and namespaces, kept at a time."""
+"""Maximum number of cached tenants, and separately of cached namespaces."""
 
 
 class GrantCache:
-    """What does not exist has no administrators and no grants."""
+    """Caches permissions, and keeps them current through metadata watches.
+
+    A missing tenant or namespace has no administrators and no grants. The methods raise the
+    metadata store's error if a record cannot be read.
+    """
 
     def __init__(self, store: MetadataStore) -> None:
         self._tenants = TenantRepository(store)
@@ -29,15 +33,13 @@ class GrantCache:
         self._grants: RecordCache[tuple[Grant, ...]] = RecordCache(MAX_CACHED)
 
     async def is_revoked(self, token_id: str) -> bool:
-        """Raises as `administrators`."""
-
         async def read() -> Mapping[str, int]:
             return (await self._tokens.get())[0].tokens
 
         return token_id in await self._revoked.get("", read, self._tokens.watch)
 
     async def administrators(self, tenant: str) -> tuple[str, ...]:
-        """Their roles. Raises what the metadata store raises when it does not answer."""
+        """Return the roles that administer the tenant."""
 
         async def read() -> tuple[str, ...]:
             try:
@@ -50,7 +52,7 @@ class GrantCache:
         )
 
     async def of_namespace(self, tenant: str, name: str) -> tuple[Grant, ...]:
-        """Those of its topics too; raises as `administrators`."""
+        """Return the grants on the namespace and on its topics."""
 
         async def read() -> tuple[Grant, ...]:
             try:
@@ -65,8 +67,10 @@ class GrantCache:
         )
 
     async def policy_names(self, tenant: str, namespace: str, topic: str = "") -> set[str]:
-        """Return the policies that are set for the topic itself or, without one, for the namespace
-        and its topics. Reads the metadata each time; raises as `administrators`."""
+        """Return the names of the policies set on a topic, bypassing the cache.
+
+        If `topic` is empty, return those set on the namespace and on all its topics.
+        """
         names: set[str] = set()
         if not topic:
             try:
@@ -79,13 +83,13 @@ class GrantCache:
         return names
 
     def on_change(self, callback: Callable[[], None]) -> None:
-        """Call back after something that was answered changed, or may have."""
+        """Register a callback for when a cached record changes, or may have changed."""
         for records in (self._revoked, self._administrators, self._grants):
             records.on_change(callback)
             records.on_dropped = callback
 
     def stop(self) -> None:
-        """End every watch."""
+        """Cancel all watches."""
         self._administrators.stop()
         self._grants.stop()
         self._revoked.stop()

@@ -1,4 +1,4 @@
-"""The processes of the cluster, according to the metadata."""
+"""Lists the cluster's brokers and bookies from the metadata."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from metadata.store import MetadataStore
 
 
 class ClusterMembers:
-    """Reads the metadata on every call."""
+    """Lists brokers and bookies, reading the metadata on every call."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._brokers = BrokerRepository(store)
         self._bookies = BookieRepository(store)
 
     async def brokers(self) -> tuple[BrokerInfo, ...]:
-        """Live brokers, by id."""
+        """Return the live brokers, sorted by id."""
         brokers = await self._brokers.list()
         leader = leader_of(brokers)
         return tuple(
@@ -32,11 +32,11 @@ class ClusterMembers:
         )
 
     async def registrations(self) -> list[BrokerRegistration]:
-        """Live brokers with all their addresses, by id."""
+        """Return the registrations of the live brokers, sorted by id."""
         return await self._brokers.list()
 
     async def bookies(self) -> tuple[BookieInfo, ...]:
-        """All bookies that ever joined, by id, including those that are down."""
+        """Return all bookies that ever joined, sorted by id, including those that are down."""
         alive = {one.bookie_id: one for one in await self._bookies.list()}
         names = sorted({*alive, *await self._bookies.known()})
         return tuple(_bookie(name, alive.get(name)) for name in names)

@@ -1,4 +1,4 @@
-"""Changes who may administer a tenant and use its namespaces."""
+"""Changes the administrators of tenants, and the grants on namespaces and topics."""
 
 from __future__ import annotations
 
@@ -17,14 +17,17 @@ from tenants.roles import check_roles
 ADMIN: Final = "admin"
 ACTIONS: Final = ("produce", "consume")
 MAX_GRANTS: Final = 1_000
-"""Per namespace, since its record holds them all."""
+"""Maximum number of grants per namespace, since one record holds them all."""
 MAX_PREFIX_BYTES: Final = 1_024
-"""As long as the name of a subscription can be."""
+"""Maximum size of a subscription prefix, which equals that of a subscription name."""
 MAX_SHOWN: Final = 3
 
 
 class PermissionAdministration:
-    """Names a tenant, or a namespace as tenant/namespace, or a topic of it."""
+    """Grants, revokes and lists permissions.
+
+    Each call names one target: a tenant, a namespace as tenant/namespace, or a topic.
+    """
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
@@ -41,21 +44,24 @@ class PermissionAdministration:
         topic: str = "",
         subscription_prefix: str = "",
     ) -> tuple[Permission, ...]:
-        """In the place of what the role might do there before. Answers all permissions of the
-        tenant or namespace. Raises InvalidArgument, ResourceNotFound."""
+        """Grant actions to a role, replacing its previous grant on the same target.
+
+        Returns all permissions of the tenant or namespace. Raises InvalidArgument or
+        ResourceNotFound.
+        """
         if not role.strip():
-            raise InvalidArgument("a permission is for a role, whose name is not empty")
+            raise InvalidArgument("the role must not be empty")
         wanted = {one.strip().lower() for one in actions}
         possible = (ADMIN,) if tenant else ACTIONS
         if not wanted or not wanted.issubset(possible):
             shown = [one[:80] for one in sorted(wanted.difference(possible))[:MAX_SHOWN]]
             raise InvalidArgument(
-                f"what can be granted there is {' and '.join(possible)}, not"
-                f" {', '.join(shown) or 'nothing'}"
+                f"invalid actions for this target: expected {' or '.join(possible)}, got"
+                f" {', '.join(shown) or 'none'}"
             )
         check_prefix(subscription_prefix)
         if subscription_prefix and "consume" not in wanted:
-            raise InvalidArgument("a prefix of subscriptions goes with consume")
+            raise InvalidArgument("a subscription prefix requires the action consume")
         if tenant:
             return await self._change_tenant(tenant, lambda roles: (*roles, role))
         namespace, topic = _place(namespace, topic)
@@ -65,7 +71,7 @@ class PermissionAdministration:
         return await self._change_namespace(namespace, {(role, topic): grant})
 
     async def grant_all(self, namespace: str, permissions: Iterable[Permission]) -> None:
-        """Grant them in one write. The caller has checked their actions, prefixes and topics."""
+        """Store several grants in one write. The caller must have validated them."""
         grants = (
             Grant(
                 one.role,
@@ -80,7 +86,10 @@ class PermissionAdministration:
     async def revoke(
         self, role: str, *, tenant: str = "", namespace: str = "", topic: str = ""
     ) -> tuple[Permission, ...]:
-        """All that it was granted right there; nothing is fine. Raises ResourceNotFound."""
+        """Remove the role's grant on exactly this target, if it has one.
+
+        Returns the remaining permissions of the tenant or namespace. Raises ResourceNotFound.
+        """
         if tenant:
             return await self._change_tenant(
                 tenant, lambda roles: tuple(one for one in roles if one != role)
@@ -89,7 +98,7 @@ class PermissionAdministration:
         return await self._change_namespace(namespace, {(role, topic): None})
 
     async def list(self, *, tenant: str = "", namespace: str = "") -> tuple[Permission, ...]:
-        """Raises ResourceNotFound."""
+        """Return the permissions of a tenant or a namespace. Raises ResourceNotFound."""
         if tenant:
             try:
                 return _administrators((await self._tenants.get(tenant))[0].admin_roles)
@@ -120,7 +129,7 @@ class PermissionAdministration:
     async def _change_namespace(
         self, namespace: str, changes: Mapping[tuple[str, str], Grant | None]
     ) -> tuple[Permission, ...]:
-        """`changes` are by role and topic; None revokes."""
+        """Apply `changes`, which are keyed by (role, topic). A value of None revokes the grant."""
         granted = [one for one in changes.values() if one is not None]
         tenant, _, name = namespace.partition("/")
 
@@ -132,8 +141,8 @@ class PermissionAdministration:
                 grants = (*kept, *granted)
                 if len(grants) > max(MAX_GRANTS, len(record.grants)):
                     raise InvalidArgument(
-                        f"namespace {namespace} has {MAX_GRANTS:,} grants, the most there can be;"
-                        " let several users share a role"
+                        f"limit of grants reached in namespace {namespace} ({MAX_GRANTS:,}); let"
+                        " several users share a role"
                     )
                 if grants != record.grants:
                     await self._namespaces.update(replace(record, grants=grants), version)
@@ -145,10 +154,10 @@ class PermissionAdministration:
 
 
 def check_prefix(prefix: str) -> None:
-    """Raise InvalidArgument for a prefix that no subscription can have."""
+    """Raise InvalidArgument if the prefix is longer than a subscription name can be."""
     if (size := len(prefix.encode())) > MAX_PREFIX_BYTES:
         raise InvalidArgument(
-            f"the prefix of subscriptions has {size:,} bytes; use at most {MAX_PREFIX_BYTES:,}"
+            f"the subscription prefix has {size:,} bytes; use at most {MAX_PREFIX_BYTES:,}"
         )
 
 
@@ -164,11 +173,11 @@ def _permissions(grants: Sequence[Grant]) -> tuple[Permission, ...]:
 
 
 def _place(namespace: str, topic: str) -> tuple[str, str]:
-    """The namespace, and the full name of the topic if there is one. Raises InvalidArgument."""
+    """Return the namespace, and the full topic name or "". Raises InvalidArgument."""
     if topic and not namespace:
         name = TopicName.parse(topic).base
         return f"{name.tenant}/{name.namespace}", name.full
     if topic or not namespace:
-        raise InvalidArgument("name one of a tenant, a namespace and a topic")
+        raise InvalidArgument("exactly one of tenant, namespace and topic must be given")
     TopicName.parse(f"{namespace}/any")
     return namespace, ""

@@ -1,13 +1,13 @@
-"""The table of policies: name, type, default, limits, level and meaning of each setting.
+"""The table of policies, with the name, type, default, limits, level and meaning of each.
 
-`TopicPolicies` is the table. `_setting` declares every field, and validation, listings and
-documentation are derived from the fields.
+`TopicPolicies` is the table. Validation, listings and documentation are derived from its fields.
 
-Policies are stored as JSON objects at three levels, cluster < namespace < topic. A level names only
-what it changes, and the narrower level applies. Validation runs twice. A change is refused if a
-policy is unknown, has another type, is outside its limits or is set below its level. Stored
-policies are checked again when they are read, because another version may have written them; then
-unknown policies belong to a newer version and are ignored.
+Policies are stored as JSON objects at three levels: cluster, namespace and topic. Each level stores
+only its overrides, and the narrowest level wins.
+
+A change is rejected if a policy is unknown, has the wrong type, is out of range, or is set at too
+narrow a level. Stored policies are validated again when they are read, because another version may
+have written them. Unknown stored policies belong to a newer version and are ignored.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from magnetar.quantity import count_of, unit_of
 from tenants.errors import PolicyError
 
 UNLIMITED: Final = -1
-"""No limit, for settings whose meaning says so."""
+"""The value that means no limit, in the policies that support it."""
 
 INT64_MAX: Final = 2**63 - 1
 MAX_MESSAGE_SIZE_BYTES: Final = 8 << 20
@@ -49,7 +49,7 @@ class Level(IntEnum):
 
 
 class BacklogQuotaPolicy(StrEnum):
-    """What happens when a topic's backlog is above its quota."""
+    """The action to take when a topic's backlog exceeds its quota."""
 
     PRODUCER_HOLD = "producer_hold"
     PRODUCER_REJECT = "producer_reject"
@@ -64,7 +64,7 @@ class ReplicationTopology(StrEnum):
 
 
 class ReplicationStart(StrEnum):
-    """Where replication to a newly added cluster begins."""
+    """The position at which replication to a newly added cluster starts."""
 
     EARLIEST = "earliest"
     LATEST = "latest"
@@ -72,8 +72,11 @@ class ReplicationStart(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One line of the table. Limits are inclusive, and None except for numbers; the type of a
-    choice is a StrEnum, and that of a list of clusters is `str`."""
+    """The definition of one policy.
+
+    `minimum` and `maximum` are inclusive, and None unless the policy is a number. `type` is a
+    StrEnum for a choice, and `str` for a list of clusters.
+    """
 
     name: str
     type: type[PolicyValue]
@@ -83,7 +86,7 @@ class Setting:
     narrowest: Level
     doc: str
     local: bool = False
-    """Whether it depends on the cluster's own machines, and so is not shared with peers."""
+    """Whether the policy depends on this cluster's machines, and so is not shared with peers."""
 
     @property
     def choices(self) -> tuple[str, ...]:
@@ -93,11 +96,11 @@ class Setting:
         return tuple(choice.value for choice in self.type)
 
     def check(self, value: object, level: Level) -> PolicyValue:
-        """The value, if it is valid; raises PolicyError otherwise."""
+        """Validate and return the normalized value. Raises PolicyError."""
         if level > self.narrowest:
             raise PolicyError(
                 self.name,
-                f"is set for a {self.narrowest.name.lower()}, not for a {level.name.lower()}",
+                f"must be set for a {self.narrowest.name.lower()}, not for a {level.name.lower()}",
             )
         if self.type is bool:
             if not isinstance(value, bool):
@@ -131,7 +134,10 @@ class Setting:
         return value
 
     def _number(self, text: str) -> object:
-        """The number in a text, in the unit at the end of the setting's name, if there is one."""
+        """Parse a quantity such as "5m" into the unit that the policy's name ends with.
+
+        The text is returned unchanged if the name has no unit.
+        """
         unit = unit_of(self.name)
         if unit is None:
             return text
@@ -140,7 +146,7 @@ class Setting:
         except InvalidArgument as error:
             raise PolicyError(self.name, str(error)) from None
         if isinstance(number, float):
-            raise PolicyError(self.name, f"{text!r} is no whole number of {unit.plural}")
+            raise PolicyError(self.name, f"{text!r} is not a whole number of {unit.plural}")
         return number
 
 
@@ -158,7 +164,7 @@ def _setting(
 
 
 def _limit(doc: str, narrowest: Level = Level.TOPIC) -> Any:
-    """Off by default. Pulsar's tools write both 0 and -1 for that."""
+    """Declare a limit that is off by default. Both 0 and -1 mean no limit, as in Pulsar's tools."""
     return _setting(
         UNLIMITED,
         f"{doc}; 0 or -1 means no limit.",
@@ -174,8 +180,7 @@ def _period(doc: str) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class TopicPolicies:
-    """The effective policies of a topic, always valid. Create them with `overlay` or keyword
-    arguments."""
+    """The effective policies of a topic, validated on construction."""
 
     ensemble_size: int = _setting(
         3,
@@ -196,7 +201,7 @@ class TopicPolicies:
     retention_minutes: int = _setting(
         0,
         "How long messages are kept after every subscription has acknowledged them; -1 means"
-        " for ever. If it is not set at any level, only `retention_bytes` applies.",
+        " forever. If it is not set at any level, only `retention_bytes` applies.",
         minimum=UNLIMITED,
         maximum=INT64_MAX // 60_000,
     )
@@ -298,15 +303,15 @@ class TopicPolicies:
     )
     consumer_return_ms: int = _setting(
         10_000,
-        "Milliseconds for which a consumer that lost its connection keeps its messages;"
-        " then others get them.",
+        "Milliseconds for which a consumer that lost its connection keeps its messages before"
+        " they go to other consumers.",
         minimum=0,
         maximum=3_600_000,
     )
     primary_brokers: str = _setting(
         "",
-        "Ids of the brokers that serve the namespace, as patterns with commas between them:"
-        " `gold-*`, or `!gold-*` for all others; empty means all.",
+        "Ids of the brokers that serve the namespace, as comma-separated patterns: `gold-*`, or"
+        " `!gold-*` for all others; empty means all.",
         narrowest=Level.NAMESPACE,
         local=True,
     )
@@ -319,14 +324,14 @@ class TopicPolicies:
     )
     anti_affinity_group: str = _setting(
         "",
-        "Namespaces of a tenant with the same group are served by different brokers, as far as"
-        " there are enough.",
+        "Namespaces of a tenant with the same group are served by different brokers, if there are"
+        " enough brokers.",
         narrowest=Level.NAMESPACE,
     )
     global_order: bool = _setting(
         False,
-        "Whether the topic keeps one order of all its messages; then it cannot be"
-        " partitioned, whatever `auto_create_partitions` says.",
+        "Whether all messages of the topic are totally ordered. Such a topic cannot be"
+        " partitioned, regardless of `auto_create_partitions`.",
     )
     deduplication: bool = _setting(
         True, "Whether a batch that is sent again is recognised and stored only once."
@@ -394,22 +399,22 @@ class TopicPolicies:
     )
     active_cluster: str = _setting(
         "",
-        "The only one of `replication_clusters` that takes producers; empty means all. A"
+        "The only one of `replication_clusters` that accepts producers; empty means all. A"
         " failover changes it.",
         narrowest=Level.NAMESPACE,
     )
     failover_pending: bool = _setting(
         False,
-        "Set during a planned failover: `active_cluster` takes no producers yet.",
+        "Set during a planned failover: `active_cluster` does not accept producers yet.",
         narrowest=Level.NAMESPACE,
     )
 
     kept_by_size: bool = False
-    """Not a setting: `retention_bytes` is set at some level, and `retention_minutes` at none."""
+    """Whether `retention_bytes` is set at some level and `retention_minutes` at none (derived)."""
     set_for_topic: frozenset[str] = dataclasses.field(default=frozenset(), compare=False)
-    """Not a setting: the names of the policies that are set for the topic itself."""
+    """The names of the policies that are set for the topic itself (derived)."""
     keeps_unsubscribed: bool = False
-    """Not a setting: retention does not apply while the topic has no subscription."""
+    """Whether retention is suspended while the topic has no subscription (derived)."""
 
     def __post_init__(self) -> None:
         for setting in SETTINGS:
@@ -430,7 +435,7 @@ class TopicPolicies:
         return tuple(self.replication_clusters.split(",")) if self.replication_clusters else ()
 
     def standby(self, cluster: str) -> str:
-        """Why that cluster takes no producers; empty if it does."""
+        """Return why `cluster` does not accept producers, or "" if it does."""
         active = self.active_cluster
         if not {cluster, active} <= {*self.clusters} or len(self.clusters) < 2:
             return ""
@@ -441,8 +446,7 @@ class TopicPolicies:
             if cluster == active
             else (
                 f"cluster {cluster} is on standby; publish to {active}, or run `magnetar admin"
-                " clusters"
-                " failover`"
+                " clusters failover`"
             )
         )
 
@@ -453,7 +457,7 @@ class TopicPolicies:
 
     @property
     def retention_ms(self) -> float:
-        """Maximum age of consumed messages; infinite when their age does not count."""
+        """The maximum age of acknowledged messages, or infinity if there is no age limit."""
         if self.kept_by_size and not self.retention_minutes:
             return math.inf
         unlimited = self.retention_minutes == UNLIMITED
@@ -465,7 +469,7 @@ class TopicPolicies:
         return bool(self.retention_minutes) and not self.keeps_unsubscribed
 
     def for_dead_letters(self) -> TopicPolicies:
-        """These policies without the inherited limits that would discard unconsumed messages."""
+        """Return these policies without the inherited limits that would discard dead letters."""
         own = self.set_for_topic
         lifted: dict[str, Any] = {"message_ttl_ms": 0}
         if (
@@ -482,8 +486,10 @@ class TopicPolicies:
     def overlay(
         self, changes: Mapping[str, PolicyValue], set_for_topic: frozenset[str] = frozenset()
     ) -> TopicPolicies:
-        """These policies with the changes of all levels together; raises PolicyError when they do
-        not fit together."""
+        """Return these policies with the merged overrides of all levels applied.
+
+        Raises PolicyError if the result is inconsistent.
+        """
         policies = dataclasses.replace(self, **changes)  # type: ignore[arg-type]
         by_size = policies.retention_bytes > 0 and "retention_minutes" not in changes
         return dataclasses.replace(policies, kept_by_size=by_size, set_for_topic=set_for_topic)
@@ -503,24 +509,23 @@ _BY_NAME: Final = {setting.name: setting for setting in SETTINGS}
 
 
 def checked_to_store(changes: Mapping[str, object], level: Level) -> dict[str, PolicyValue]:
-    """The policies to store at a level, if all names and values are valid; raises PolicyError
-    otherwise."""
+    """Validate and return the policies to store at a level. Raises PolicyError."""
     check_names(changes)
     return checked_from_store(changes, level)
 
 
 def check_names(names: Iterable[str]) -> None:
-    """Raise PolicyError for a name that is no policy."""
+    """Raise PolicyError for an unknown policy name."""
     for name in names:
         if name not in _BY_NAME:
             name = name[:SHOWN_CHARACTERS]
             near = get_close_matches(name, _BY_NAME, 1)
             meant = f"; did you mean {near[0]}?" if near else "."
-            raise PolicyError(name, f"unknown{meant} Known are {', '.join(_BY_NAME)}")
+            raise PolicyError(name, f"unknown{meant} Known policies: {', '.join(_BY_NAME)}")
 
 
 def checked_from_store(stored: Mapping[str, object], level: Level) -> dict[str, PolicyValue]:
-    """The known settings of a stored level; raises PolicyError for an invalid value."""
+    """Validate and return the known policies stored at a level. Raises PolicyError."""
     return {
         name: _BY_NAME[name].check(value, level)
         for name, value in stored.items()
@@ -529,8 +534,10 @@ def checked_from_store(stored: Mapping[str, object], level: Level) -> dict[str, 
 
 
 def parse_changes(texts: Iterable[str]) -> dict[str, PolicyValue | None]:
-    """Changes as people type them, see `policy_changes`. Raises InvalidArgument; names, and what
-    level a policy is for, are checked when it is stored."""
+    """Parse policy changes in the text form of `policy_changes`. Raises InvalidArgument.
+
+    Names and levels are validated later, when the changes are stored.
+    """
     return {
         name: _BY_NAME[name].check(value, Level.CLUSTER)
         if name in _BY_NAME and value is not None

@@ -1,4 +1,4 @@
-"""Shows policies: those set at a level, and the effective ones with the level they come from."""
+"""Reads the policies stored at each level, and the effective policies with their sources."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from metadata.tenants import NamespaceRepository, PolicyRepository
 from tenants.policies import SETTINGS, Level, TopicPolicies, checked_from_store
 
 DEFAULT: Final = "default"
-"""The source of a policy that nobody set."""
+"""The source of a policy that is not set at any level."""
 
 
 class PolicyView:
-    """Reads the metadata on every call.
+    """Reads policies from the metadata on every call.
 
-    Raises PolicyError for a stored value that cannot be used, and ResourceNotFound without the
-    namespace. A topic need not exist.
+    The methods raise PolicyError for an invalid stored value, and ResourceNotFound if the namespace
+    is missing. A topic need not exist.
     """
 
     def __init__(self, store: MetadataStore, *, defaults: TopicPolicies | None = None) -> None:
@@ -29,7 +29,7 @@ class PolicyView:
         self._defaults = defaults if defaults is not None else TopicPolicies()
 
     async def of_cluster(self) -> dict[str, PolicyValue]:
-        """Policies set for the cluster."""
+        """Return the policies set for the cluster."""
         try:
             record, _ = await self._policies.get_cluster()
         except NotFound:
@@ -37,7 +37,7 @@ class PolicyView:
         return {**checked_from_store(record.policies, Level.CLUSTER)}
 
     async def of_namespace(self, tenant: str, name: str) -> dict[str, PolicyValue]:
-        """Policies set for the namespace."""
+        """Return the policies set for the namespace."""
         try:
             record, _ = await self._namespaces.get(tenant, name)
         except NotFound:
@@ -47,7 +47,7 @@ class PolicyView:
         return {**checked_from_store(record.policies, Level.NAMESPACE)}
 
     async def of_topic(self, topic: TopicName) -> dict[str, PolicyValue]:
-        """Policies set for the topic, the same for all partitions."""
+        """Return the policies set for the topic, which all its partitions share."""
         await self.of_namespace(topic.tenant, topic.namespace)
         try:
             record, _ = await self._policies.get_topic(topic.base.full)
@@ -56,14 +56,14 @@ class PolicyView:
         return {**checked_from_store(record.policies, Level.TOPIC)}
 
     async def of_topics(self, tenant: str, namespace: str) -> list[dict[str, PolicyValue]]:
-        """Policies set for each of the namespace's topics that has any."""
+        """Return the policies of each topic in the namespace that has its own."""
         names = await self._policies.topics(tenant, namespace)
         return [await self.of_topic(TopicName.parse(name)) for name in names]
 
     async def effective(
         self, *, namespace: tuple[str, str] | None = None, topic: TopicName | None = None
     ) -> tuple[EffectivePolicy, ...]:
-        """Effective policies of a topic, a namespace, or, without either, the cluster."""
+        """Return the effective policies of a topic, a namespace or, by default, the cluster."""
         levels: dict[Level, Mapping[str, PolicyValue]] = {Level.CLUSTER: await self.of_cluster()}
         if topic is not None:
             namespace = topic.tenant, topic.namespace

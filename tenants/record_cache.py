@@ -1,7 +1,7 @@
-"""Records that were read once and are kept while a watch stands guard over each.
+"""A cache of metadata records, which watches invalidate.
 
-The watch is set before the read, so a change either shows in what is read or drops what was kept;
-after a lost link every watch fires, so nothing stale outlives a reconnect.
+The watch is set before the read, so a change is either included in the read or invalidates it.
+Every watch fires after a lost connection, so no stale value survives a reconnect.
 """
 
 from __future__ import annotations
@@ -19,19 +19,22 @@ Watch = Callable[[Callable[[], None]], Cancel]
 
 @dataclass(slots=True, eq=False)
 class _Entry(Generic[Value]):
-    """One value, once read, and the watch over it."""
+    """A cached value and its watch."""
 
     cancel: Cancel | None = None
     value: Value | None = None
     changes: int = 0
-    """How often the watch called back."""
+    """The number of times that the watch has fired."""
     reported: bool = False
-    """Whether changes are reported. One during the first read only repeats that read: ZooKeeper
-    calls back every new watch, and a report has the broker visit all its topics."""
+    """Whether changes are reported to the callbacks; False during the first read.
+
+    ZooKeeper fires every new watch, and a report makes the broker visit all its topics. So a change
+    during the first read only repeats that read.
+    """
 
 
 class RecordCache(Generic[Value]):
-    """Bounded: past `max_size` the one used longest ago is read anew when needed."""
+    """A cache of up to `max_size` records, which evicts the least recently used one."""
 
     def __init__(self, max_size: int) -> None:
         self._max_size = max_size
@@ -39,13 +42,13 @@ class RecordCache(Generic[Value]):
         self._callbacks: dict[int, Callable[[], None]] = {}
         self._next_callback = 0
         self.on_dropped: Callable[[], None] = lambda: None
-        """Called when a record loses its watch, so that its next change would go unnoticed."""
+        """Called when a record is evicted, because its later changes will not be reported."""
 
     def __len__(self) -> int:
         return len(self._cache)
 
     def on_change(self, callback: Callable[[], None]) -> Cancel:
-        """Call back after a record that was read changed, or may have."""
+        """Register a callback for when a cached record changes, or may have changed."""
         key = self._next_callback
         self._next_callback += 1
         self._callbacks[key] = callback
@@ -56,13 +59,16 @@ class RecordCache(Generic[Value]):
         return cancel
 
     def stop(self) -> None:
-        """End every watch; nothing is called back any more."""
+        """Cancel all watches and remove the `on_change` callbacks."""
         self._callbacks.clear()
         while self._cache:
             self._drop(next(iter(self._cache)))
 
     async def get(self, name: str, read: Callable[[], Awaitable[Value]], watch: Watch) -> Value:
-        """What is kept under the name, else what `read` answers. Raises what that raises."""
+        """Return the cached value.
+
+        On a miss, set a `watch` and call `read`, whose errors propagate.
+        """
         entry = self._cache.get(name)
         if entry is None:
             entry = self._add(name, watch)
@@ -77,10 +83,10 @@ class RecordCache(Generic[Value]):
                 seen = entry.changes
                 value = await read()
         except BaseException:
-            if self._cache.get(name) is entry:  # else it is gone, or another stands in its place
+            if self._cache.get(name) is entry:  # it may have been evicted or replaced
                 self._drop(name)
             raise
-        if entry.changes == seen:  # otherwise it may be older than the change: not kept
+        if entry.changes == seen:  # otherwise the value may be stale, so do not cache it
             entry.value = value
         return value
 
@@ -90,7 +96,7 @@ class RecordCache(Generic[Value]):
         entry = self._cache[name] = _Entry[Value]()
 
         def changed() -> None:
-            # The watch stays: setting it anew may call back without a change, hence for ever.
+            # Keep the watch: a new one may fire without a change, which would loop forever.
             entry.changes += 1
             entry.value = None
             if entry.reported and self._cache.get(name) is entry:

@@ -1,8 +1,7 @@
-"""Determines the effective policies of a topic: those of the cluster, its namespace and the topic,
-merged.
+"""Merges the cluster, namespace and topic policies into a topic's effective policies.
 
-Each level is read once and kept while a watch is set on it. If a level cannot be read, resolving
-fails: policies are never guessed.
+Each level is cached and watched. If a level cannot be read, resolving fails rather than falling
+back to defaults.
 """
 
 from __future__ import annotations
@@ -20,19 +19,17 @@ from tenants.policies import Level, PolicyValue, TopicPolicies, checked_from_sto
 from tenants.record_cache import RecordCache, Watch
 
 MAX_CACHED_LEVELS: Final = 200_000
-"""Number of levels kept. Above it, the one used longest ago is removed and read again when
-needed."""
+"""Maximum number of cached policy records. The least recently used one is evicted."""
 _SHARED_POLICIES: Final = 1_024
-"""Most topics have the same policies, which are slow to validate, so they share one value."""
+"""Size of the cache of merged policies. Most topics share theirs, and validation is slow."""
 
 Read = Callable[[], Awaitable[Mapping[str, Any]]]
 
 
 class PolicyResolver:
-    """Returns the policies of topics; ask again after `on_change` called back.
+    """Resolves the effective policies of topics. Resolve again after an `on_change` callback.
 
-    `defaults` apply where no level sets a value: a cluster in one process starts with quorums of
-    one.
+    `defaults` apply where no level sets a value. A standalone cluster uses them for quorums of one.
     """
 
     def __init__(
@@ -51,9 +48,11 @@ class PolicyResolver:
         )
 
     async def resolve(self, topic: TopicName) -> TopicPolicies:
-        """Partitions have the policies of their topic. Raises NamespaceNotFound, PolicyError for
-        stored values that cannot be used, and the errors of a metadata store that does not
-        answer."""
+        """Return the effective policies of a topic or partition.
+
+        Raises NamespaceNotFound, PolicyError for an invalid stored value, or a metadata store
+        error.
+        """
         inherited = await self.stored_for_namespace(topic.tenant, topic.namespace)
         # A topic that is not persistent has no record.
         own = await self._topic_level(topic.base.full) if topic.persistent else {}
@@ -63,16 +62,19 @@ class PolicyResolver:
             raise _of_level(error, f"topic {topic.full}") from None
 
     async def max_topics(self, tenant: str, namespace: str) -> int:
-        """`max_topics_per_namespace`, without a watch on any topic; raises as `resolve`."""
+        """Return the effective `max_topics_per_namespace`. Raises like `resolve`."""
         changes = await self.stored_for_namespace(tenant, namespace)
         return int(changes.get("max_topics_per_namespace", self._defaults.max_topics_per_namespace))
 
     async def of_cluster(self) -> TopicPolicies:
-        """The policies where no namespace or topic sets others; raises as `resolve`."""
+        """Return the effective policies at the cluster level. Raises like `resolve`."""
         return self._defaults.overlay(await self._cluster_level())
 
     async def stored_for_namespace(self, tenant: str, name: str) -> dict[str, PolicyValue]:
-        """What the cluster and the namespace set, without defaults; raises as `resolve`."""
+        """Return the cluster and namespace policies merged, without defaults.
+
+        Raises like `resolve`.
+        """
         return {**await self._cluster_level(), **await self._namespace_level(tenant, name)}
 
     async def namespace_created_ms(self, tenant: str, name: str) -> int | None:
@@ -92,11 +94,11 @@ class PolicyResolver:
         return int(found["created_ms"])
 
     def on_change(self, callback: Callable[[], None]) -> Cancel:
-        """Call back after a change, or a possible change, of a level that was resolved."""
+        """Register a callback for when a cached level changes, or may have changed."""
         return self._cache.on_change(callback)
 
     def stop(self) -> None:
-        """End all watches; no callback runs any more."""
+        """Cancel all watches and callbacks."""
         self._cache.stop()
 
     async def _cluster_level(self) -> dict[str, PolicyValue]:

@@ -1,8 +1,9 @@
 """Merges the settings of a tenant, namespace or topic with those of another cluster.
 
-Each policy, grant and tenant field is merged on its own, and the later change wins. A record keeps
-a stamp for each: when and where it last changed, and a digest of the value. Whoever changes a
-record need not know about stamps, because a value that differs from its digest is a new change.
+Each policy, grant and tenant field is merged separately, and the latest change wins. The record
+holds a stamp for each: the time and cluster of its last change, and a digest of its value. Other
+code can change a record without updating the stamps, because a value that differs from its digest
+counts as a new change.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from tenants.policies import SETTINGS, Level, checked_from_store
 POLICY: Final = "policy "
 _GRANT: Final = "grant "
 _ENDED: Final = "ended_grants"
-"""The field with the last stamp's time of each grant that ended here with its topic."""
+"""The record field that holds the last stamp time of each grant deleted with its topic."""
 _TENANT_FIELDS: Final = ("admin_roles", "allowed_clusters", "properties")
 _LOCAL: Final = frozenset(POLICY + setting.name for setting in SETTINGS if setting.local)
 CLUSTERS: Final = POLICY + "replication_clusters"
@@ -39,7 +40,10 @@ _log = logging.getLogger(__name__)
 
 
 class Stamped(NamedTuple):
-    """Sorts by age. `value` is JSON, and `null` once the setting is removed."""
+    """A setting with the time and cluster of its last change. Later changes sort higher.
+
+    `value` is JSON, and is `null` for a removed setting.
+    """
 
     time_ms: int
     cluster: str
@@ -48,7 +52,10 @@ class Stamped(NamedTuple):
 
 
 class SharedSettings:
-    """A `name` is that of a tenant, a tenant/namespace, or a topic's full name."""
+    """Merges settings with a peer's.
+
+    The `name` arguments are a tenant, a tenant/namespace, or a full topic name.
+    """
 
     def __init__(self, store: MetadataStore, clock: Clock) -> None:
         self._store = store
@@ -65,11 +72,11 @@ class SharedSettings:
         changes: Mapping[str, object] | None = None,
         sender: str = "",
     ) -> list[Stamped]:
-        """Stamp local changes, adopt those of `theirs` that are later, and return all settings.
-        `changes` are made and stamped in the same write, even if their values are not new.
-        `sender` is given if it may change this record only while replication_clusters lists it.
+        """Stamp local changes, adopt the newer settings in `theirs`, and return all settings.
 
-        Raises NotFound, InvalidArgument, InvalidFrame.
+        `changes` are applied and stamped in the same write, even if their values are not new. If
+        `sender` is given, its changes count only while `replication_clusters` lists that cluster.
+        Raises NotFound, InvalidArgument or InvalidFrame.
         """
         path, empty = _place(name)
         shared = [one for one in theirs if one.key not in _LOCAL]
@@ -112,7 +119,7 @@ class SharedSettings:
     async def _after_deletion(
         self, name: str, mark: DeletionMark, offered: list[Stamped]
     ) -> list[Stamped]:
-        """Leave out the settings that belong to what was deleted here under this name."""
+        """Drop the offered settings that belong to a resource that was deleted in this cluster."""
         if not mark.created_ms:
             return offered
         if "://" in name:
@@ -130,7 +137,7 @@ class SharedSettings:
         settings: Mapping[str, Stamped],
         record: Mapping[str, Any],
     ) -> list[Stamped]:
-        """Leave out what the sender has changed since it left replication_clusters."""
+        """Drop the settings that the sender changed after it left `replication_clusters`."""
         inherited: tuple[str, ...] = ()
         if "://" in name:
             topic = TopicName.parse(name)
@@ -166,8 +173,11 @@ class SharedSettings:
 
 
 def without_grants_of(record: NamespaceRecord, topic: str) -> NamespaceRecord:
-    """Return the record without the grants of a deleted topic. A peer keeps them for its own topic:
-    their end is not stamped as a change, and they are not adopted again unless they change."""
+    """Return the record without the grants on a deleted topic.
+
+    The removal is not stamped as a change, so a peer keeps the grants for its own copy of the
+    topic. This cluster adopts them again only if they change.
+    """
     fields = dict(record.unknown_fields)
     for one in record.grants:
         if one.topic == topic and (key := _grant_key(one.role, topic)) in fields.get(STAMPS, {}):
@@ -189,7 +199,7 @@ def clusters_in(setting: Stamped | None) -> tuple[str, ...]:
 
 
 def _place(name: str) -> tuple[str, dict[str, Any]]:
-    """The path of the record, and the fields of an empty one."""
+    """Return the metadata path of the record, and the fields of an empty record."""
     if "://" in name:
         return paths.topic_policies(TopicName.parse(name).base.full), {}
     tenant, slash, namespace = name.partition("/")
@@ -224,7 +234,7 @@ def _stamped(
 
 
 def _checked(name: str, record: Mapping[str, Any], settings: Iterable[Stamped]) -> bytes:
-    """The record with these settings, if this cluster can read it."""
+    """Encode the record with these settings, and raise if this cluster could not read it."""
     values, stamps = _values(record), {}
     for one in settings:
         stamps[one.key] = [one.time_ms, one.cluster, _digest(one.value)]

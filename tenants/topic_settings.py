@@ -1,4 +1,4 @@
-"""Deletes what is stored under a topic's name outside its own record: policies and grants."""
+"""Deletes a topic's policies and grants, which are stored outside the topic's record."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ from tenants.shared_settings import without_grants_of
 async def delete_topic_settings(
     store: MetadataStore, topic: TopicName, still_deleting: Callable[[], Awaitable[bool]]
 ) -> None:
-    """Call this before the topic's record is deleted, so that it is repeated after a crash.
+    """Delete the policies and grants of a topic that is being deleted.
 
-    `still_deleting` is asked between each read and its write. That keeps a broker that is late from
-    deleting the settings of the next topic of this name. Raises BadVersion.
+    Call this before deleting the topic's record, so that it is repeated after a crash.
+    `still_deleting` is checked between each read and its write, so that a slow broker does not
+    delete the settings of a new topic with the same name. Raises BadVersion.
     """
     policies, namespaces = PolicyRepository(store), NamespaceRepository(store)
 
@@ -38,7 +39,7 @@ async def delete_topic_settings(
         await retry_on_conflict(delete_policies, f"the policies of {topic.full}")
     with suppress(NotFound):
         record, _ = await namespaces.get(topic.tenant, topic.namespace)
-        if any(one.topic == topic.full for one in record.grants):  # else it need not wait
+        if any(one.topic == topic.full for one in record.grants):  # otherwise skip the lock
             await change_in_order(
                 store, delete_grants, f"namespace {topic.tenant}/{topic.namespace}"
             )

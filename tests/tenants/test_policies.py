@@ -162,7 +162,7 @@ def test_a_level_takes_units_and_stores_numbers(typed: str, stored: dict[str, ob
 @pytest.mark.parametrize(
     ("name", "text", "told"),
     [
-        ("retention_minutes", "90s", "no whole number of minutes"),
+        ("retention_minutes", "90s", "not a whole number of minutes"),
         ("retention_minutes", "10MB", "write a number of minutes"),
         ("max_ledger_entries", "1h", "must be a whole number"),
         ("max_message_size_bytes", "1GB", "must be from"),

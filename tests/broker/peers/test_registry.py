@@ -62,8 +62,8 @@ async def test_mistakes_are_refused_and_change_nothing():
         await admin.tenants.create("local", allowed_clusters=["east"])
         before = await clusters.list()
         for call, kind, text in [
-            (clusters.rename("north"), ResourceInUse, "keeps the name east"),
-            (clusters.create("east", west.url), ResourceExists, "called east itself"),
+            (clusters.rename("north"), ResourceInUse, "cannot rename cluster east"),
+            (clusters.create("east", west.url), ResourceExists, "east is the name of this cluster"),
             (clusters.create("west", west.url), ResourceExists, "already registered"),
             (clusters.create("a,b", west.url), InvalidArgument, "not a cluster name"),
             (clusters.update("west", "pulsar://b"), InvalidArgument, "write magnetar://b"),
@@ -76,7 +76,7 @@ async def test_mistakes_are_refused_and_change_nothing():
             (
                 admin.policies.set({"replication_clusters": "wset"}, topic="t"),
                 InvalidArgument,
-                "no cluster wset, only east, west",
+                "unknown cluster wset; known clusters: east, west",
             ),
             (admin.namespaces.create("local/n", BOTH), InvalidArgument, "may use only east"),
         ]:

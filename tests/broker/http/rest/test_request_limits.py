@@ -61,7 +61,7 @@ async def test_rest_refuses_large_bodies_briefly() -> None:
         for method, path, body, text in [
             ("POST", f"{NAMESPACE}/permissions/app", [0] * 200_000, "more than 10,000 values"),
             ("POST", f"{NAMESPACE}/permissions/app", [[[[]]]] * 3_000, "more than 10,000 values"),
-            ("POST", f"{NAMESPACE}/permissions/app", [*map(str, range(9_000))], "produce and"),
+            ("POST", f"{NAMESPACE}/permissions/app", [*map(str, range(9_000))], "produce or"),
             ("POST", f"{NAMESPACE}/policies", {LONG: 1}, "unknown"),
             ("POST", f"{NAMESPACE}/policies", {LONG: []}, "valid"),
             ("POST", f"{NAMESPACE}/policies", {"deduplication": LONG}, "true or false"),
@@ -82,10 +82,10 @@ async def test_grpc_refuses_large_requests_briefly() -> None:
         grant = client.admin.permissions.grant
         for request, text in [
             (lambda: grant("app", ["a"] * 90_000, **place), "at most 10,000"),
-            (lambda: grant("app", [*map(str, range(9_000))], **place), "produce and consume"),
+            (lambda: grant("app", [*map(str, range(9_000))], **place), "produce or consume"),
             (lambda: grant(LONG, ["produce"], **place), "at most 1,024"),
             (lambda: grant(LONG, ["admin"], tenant="public"), "at most 1,024"),
-            (lambda: grant("team.*", ["produce"], **place), "no wildcards"),
+            (lambda: grant("team.*", ["produce"], **place), "wildcards are not supported"),
             (lambda: grant("a", ["consume"], subscription_prefix=LONG, **place), "at most 1,024"),
             (lambda: client.admin.tenants.create("new", admin_roles=[LONG]), "at most 1,024"),
             (lambda: client.admin.policies.set({"deduplication": LONG}), "true or false"),
