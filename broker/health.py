@@ -1,4 +1,4 @@
-"""Whether the broker's process can do its work, and what prevents it."""
+"""The health checks of a broker process."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from metadata.store import MetadataStore
 from tenants.resolver import PolicyResolver
 
 METADATA_TIMEOUT_S: Final = 2.0
-"""How long the metadata store may take to answer before the broker is not ready."""
+"""The broker is not ready if the metadata store takes longer than this to respond."""
 LINK_CHECK_S: Final = 2.0
 
 
 class BrokerHealth:
-    """Can be asked before the broker has started."""
+    """Checks the metadata store and the bookies. It also works before the broker has started."""
 
     def __init__(
         self,
@@ -42,8 +42,10 @@ class BrokerHealth:
         report: Callable[[tuple[str, ...]], Awaitable[None]],
         clock: Clock,
     ) -> None:
-        """Report the bookies that two checks in a row found unreachable; one check also finds
-        those that have just restarted. Runs until it is cancelled."""
+        """Report the unreachable bookies whenever they change, until cancelled.
+
+        A bookie counts only after two failed checks in a row, because a restart can fail one check.
+        """
         failed: set[BookieId] = set()
         reported: tuple[BookieId, ...] | None = ()
         while True:
@@ -58,23 +60,23 @@ class BrokerHealth:
 
     @property
     def link_problem(self) -> str:
-        """Which running bookies this broker cannot connect to; empty if there are none."""
+        """A warning that names the running bookies that this broker cannot reach, or ""."""
         names = ", ".join(self._unreachable)
         return names and f"this broker cannot connect to these bookies: {names}"
 
     async def metadata_problem(self) -> str:
-        """Why nobody can look up or make a topic; empty when the metadata answer."""
+        """Return why the metadata store is unavailable, or "" if it responds."""
         try:
             async with asyncio.timeout(METADATA_TIMEOUT_S):
                 await read_cluster(self._store)
         except TimeoutError:
-            return f"the metadata do not answer within {METADATA_TIMEOUT_S:g} s"
+            return f"the metadata store does not respond within {METADATA_TIMEOUT_S:g} s"
         except MagnetarError as error:
-            return f"the metadata do not answer: {error}"
+            return f"the metadata store does not respond: {error}"
         return ""
 
     async def storage_problem(self) -> str:
-        """Why new messages cannot be stored with the cluster's policies; empty when they can."""
+        """Return why messages cannot be stored under the cluster's policies, or "" if they can."""
         try:
             needed = (await self._resolver.of_cluster()).ack_quorum
         except MagnetarError as error:
@@ -82,6 +84,6 @@ class BrokerHealth:
         writable = sum(one.bookie_id not in self._unreachable for one in self._bookies.writable())
         if writable >= needed:
             return ""
-        text = f"{needed} bookies must take a message, and {writable} do"
+        text = f"too few writable bookies: {needed} needed, {writable} available"
         why = self._bookies.why_read_only()
         return f"{text}; {why}" if why else text

@@ -1,4 +1,4 @@
-"""What a door is to the broker's process: one port, where it serves one protocol."""
+"""The interface between a broker process and the handlers that serve its protocols."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from magnetar.runtime.network import Address
 
 @dataclass(frozen=True, slots=True)
 class HandlerCounters:
-    """What a door tells of its work; the metrics have the sums over all doors."""
+    """The counters of one protocol handler. The metrics report their sums over all handlers."""
 
     streams: int = 0
     relays: int = 0
@@ -23,30 +23,30 @@ class HandlerCounters:
 
 @dataclass(frozen=True, slots=True)
 class HandlerContext:
-    """Everything that a door offers to its clients."""
+    """The parts of the broker that a protocol handler uses to serve its clients."""
 
     cluster_id: str
     broker: Broker
     administration: Administration
     handlers: Sequence[ProtocolHandler]
-    """All doors of this broker."""
+    """All protocol handlers of this broker."""
 
 
 class ProtocolHandler(Protocol):
-    """Translates one protocol; the rules are in `Broker` and `Administration`."""
+    """Serves one protocol by translating its requests for `Broker` and `Administration`."""
 
     @property
     def protocol(self) -> str:
-        """The name under which the broker's registration has the address."""
+        """The protocol's name, under which the broker registers the handler's address."""
 
     @property
     def counters(self) -> HandlerCounters: ...
 
     async def open(self) -> Address:
-        """Take the port and return its address. Raises OSError."""
+        """Bind the port and return its address. Raises OSError."""
 
     async def serve(self, context: HandlerContext) -> None:
-        """Serve clients from now on. The broker may still be joining the cluster."""
+        """Start serving clients. The broker may still be joining the cluster."""
 
     async def close(self, grace_s: float | None) -> None:
-        """Close the port, if it is open, leaving streams this long to deliver their last frames."""
+        """Close the port if it is open. Streams get `grace_s` seconds to finish."""

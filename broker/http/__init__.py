@@ -1,1 +1,12 @@
-"""HTTP for operators: health and metrics."""
+"""The HTTP protocol handler: health checks, metrics and the REST API.
+
+Modules, in reading order:
+
+- `server`: the HTTP server and its status pages
+- `credentials`: authenticates requests and authorizes the pages
+- `rest`: the REST API for administration
+- `metrics`: the broker-wide metrics
+- `topic_metrics`: metrics by namespace, topic, subscription and peer
+- `dispatch_metrics`: totals over the dispatchers
+- `pulsar_metrics`: the metrics under Pulsar's names
+"""

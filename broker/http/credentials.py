@@ -1,4 +1,4 @@
-"""Credentials as HTTP carries them, and the pages that ask for some."""
+"""Authenticates HTTP requests, and authorizes the pages outside the REST API."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 async def principal_of(access: AccessControl, request: web.Request) -> Principal:
-    """Who sent it. Raises ConnectionFailed if that cannot be found out now."""
+    """Return the sender's principal. Raises ConnectionFailed if a provider is unavailable."""
     tls = request.get_extra_info("ssl_object")
     return await access.principal(
         request.remote or "",
@@ -41,8 +41,11 @@ async def principal_of(access: AccessControl, request: web.Request) -> Principal
 
 
 def authorize_pages(control: Callable[[], AccessControl | None]) -> Any:
-    """The middleware for `OPERATIONS`, also of bookies and the served metadata. A broker has no
-    `control` while it starts, when its pages know nothing."""
+    """Return a middleware that authorizes the pages listed in `OPERATIONS`.
+
+    Bookies and the metadata server use it too. `control` returns None while a broker is starting;
+    its pages are then open, because they have no data yet.
+    """
 
     @web.middleware
     async def authorize(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -70,7 +73,10 @@ def authorize_pages(control: Callable[[], AccessControl | None]) -> Any:
 
 
 async def add_challenges(request: web.Request, response: web.StreamResponse) -> None:
-    """For `on_response_prepare`. Some clients send a password only after such a challenge."""
+    """Add `WWW-Authenticate` headers to a 401 response, as an `on_response_prepare` hook.
+
+    Some clients send their password only after such a challenge.
+    """
     if response.status == 401:
         response.headers["WWW-Authenticate"] = 'Bearer realm="magnetar"'
         if "X-Requested-With" not in request.headers:  # /docs wants the reason, not a login dialog

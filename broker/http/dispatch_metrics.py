@@ -1,4 +1,4 @@
-"""What the subscriptions of a broker have out, hold back and wait for, as metrics."""
+"""Metrics about the messages that a broker's subscriptions have in flight or waiting."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ WAITS = {
 
 
 def dispatch_metrics(subscriptions: Sequence[Subscription]) -> dict[str, Value]:
-    """Totals over all subscriptions, without a series for each."""
+    """Return the dispatch metrics, summed over all subscriptions."""
     dispatchers = [one.dispatcher for one in subscriptions]
     orders = [one.order for one in dispatchers if one.order is not None]
     met = Counter(block for one in subscriptions for block in bounds_met(one))

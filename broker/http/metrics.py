@@ -28,9 +28,9 @@ BROKER_METRICS: Final = MetricTable(
             "producers": "Connected producers.",
             "consumers": "Connected consumers.",
             "streams": "Open gRPC streams from clients.",
-            "relays": "Streams passed on to another broker because the client cannot reach it.",
-            "topic_watchers": "Clients following which topics are created and deleted.",
-            "takeovers_total": "Topics taken over from brokers that stopped answering.",
+            "relays": "Streams forwarded to another broker because the client cannot reach it.",
+            "topic_watchers": "Clients that watch for created and deleted topics.",
+            "takeovers_total": "Topics taken over from brokers that stopped responding.",
             "hand_offs_total": "Topics handed over to another broker.",
             "failed_hand_offs_total": "Hand-offs that were refused or did not finish.",
             "failed_topics_total": "Topics closed because their data could not be written."
@@ -48,7 +48,7 @@ BROKER_METRICS: Final = MetricTable(
             "refused_batches_total": "Batches refused with an error to the producer.",
             "pending_publish_bytes": "Bytes sent to bookies and not acknowledged yet.",
             "blocked_topics": (
-                "Topics that cannot store messages because too few bookies take them."
+                "Topics that cannot store messages because too few bookies are writable."
             ),
             "held_topics": "Topics whose producers wait because the backlog quota is reached.",
             "sources": "Producer names remembered to recognize duplicates.",
@@ -59,7 +59,7 @@ BROKER_METRICS: Final = MetricTable(
         "Storage and memory": {
             "stored_bytes": "Bytes of the loaded topics' entries, counting one copy.",
             "tail_cache_bytes": "Memory used to cache the newest entries for consumers.",
-            "tail_cache_entries": "Entries in that cache.",
+            "tail_cache_entries": "Entries in the tail cache.",
             "cursor_chunks": "Blocks of memory that record individual acknowledgements.",
         },
         "Consuming": {
@@ -67,13 +67,11 @@ BROKER_METRICS: Final = MetricTable(
             "unacknowledged_messages": "Messages delivered to consumers and not acknowledged yet.",
             "in_flight_entries": "Entries delivered to consumers and not fully acknowledged yet.",
             "waiting_messages{wait}": (
-                "Messages waiting to be delivered. `again`: redelivered as soon"
-                " as a consumer takes them; `delayed`: redelivered later; `set_aside`: skipped"
-                " until"
-                " their"
-                " key or consumer is free; `dead_letter`: on their way to the dead-letter topic."
+                "Messages waiting to be delivered. `again`: redelivered as soon as a consumer"
+                " takes them; `delayed`: redelivered later; `set_aside`: skipped until their key"
+                " or consumer is free; `dead_letter`: on their way to the dead-letter topic."
             ),
-            "waiting_entries": "Entries with such messages.",
+            "waiting_entries": "Entries with messages that wait to be delivered.",
             "bounded_subscriptions{bound}": "Subscriptions that have reached a limit, by limit.",
             "ordered_keys": "Keys with messages that are delivered, waiting or failed.",
             "held_keys": (
@@ -96,8 +94,9 @@ BROKER_METRICS: Final = MetricTable(
             "forward_problems": (
                 "Subscriptions whose messages cannot be copied to another topic now."
             ),
-            "shortened_reasons": "Failure reasons cut short to save memory,"
-            " since their topics were loaded.",
+            "shortened_reasons": (
+                "Failure reasons truncated to save memory, since their topics were loaded."
+            ),
         },
         "Delayed messages": {
             "scheduled_messages": "Delayed messages that are not due yet.",
@@ -110,15 +109,17 @@ BROKER_METRICS: Final = MetricTable(
             "schedule_held_topics": "Topics whose producers wait"
             " because delayed messages use too much memory.",
             "blocked_schedules": "Topics whose delayed messages cannot be stored"
-            " because too few bookies take them.",
+            " because too few bookies are writable.",
         },
     },
 )
 
 
 class BrokerMetrics(Collector):
-    """Reads the counters when asked, so that counting costs nothing. `others` are the collectors of
-    other parts of this process."""
+    """Collects the broker's metrics at scrape time.
+
+    `others` are the collectors of other components in this process.
+    """
 
     def __init__(
         self, context: Callable[[], HandlerContext | None], others: Sequence[Collector]

@@ -1,4 +1,4 @@
-"""The same measurements under Pulsar's names and in its units, for its Grafana dashboards."""
+"""Metrics with Pulsar's names and units, so that Pulsar's Grafana dashboards work."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ PULSAR_METRICS: Final = MetricTable(
 
 
 def pulsar_values(snapshot: TopicSnapshot, now_s: float) -> dict[str, Value]:
-    """The values of `PULSAR_METRICS`."""
+    """Return the values of `PULSAR_METRICS`."""
     recent: dict[str, dict[Labels, float]] = defaultdict(dict)
     for labels, series in snapshot.series.items():
         for name, value in _last_minute(series.meters, now_s):
@@ -112,7 +112,10 @@ def _last_minute(meters: Meters, now_s: float) -> Iterator[tuple[str, float]]:
 def _ranges(
     histogram: Histogram, bounds: Mapping[str, float], now_s: float
 ) -> Iterator[tuple[str, float]]:
-    """Despite their names, Pulsar's buckets are not cumulative."""
+    """Yield the last minute's count for each bucket.
+
+    Pulsar's buckets are not cumulative, despite the `le` in their names.
+    """
     counts, start = histogram.last_minute(now_s), 0
     for name, bound in bounds.items():
         end = bisect_left(histogram.bounds, bound) + 1

@@ -1,11 +1,11 @@
-"""HTTP for operators: health and metrics.
+"""The broker's HTTP server.
 
-GET  /healthz     200 while the process is worth keeping
-GET  /readyz      200 while it is registered, serves, and reaches the metadata, else 503; the
-                  text says when no messages can be stored: consumers are to come all the same
-GET  /metrics     Prometheus text
-GET  /v1/broker   state as JSON
-/admin/v2, /lookup/v2, /openapi.json, /docs: see `broker.http.rest`
+- ``/healthz``: 200 while the process is running
+- ``/readyz``: 200 while the broker serves and reaches the metadata store, otherwise 503. If
+  messages cannot be stored, the text says so, but the status stays 200 for the consumers.
+- ``/metrics``: metrics in the Prometheus text format
+- ``/v1/broker``: the broker's state as JSON
+- ``/admin/v2``, ``/lookup/v2``, ``/openapi.json``, ``/docs``: see `broker.http.rest`
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from serverlib.operator_pages import add_operator_pages
 
 
 class BrokerHttp:
-    """The HTTP protocol handler. It responds at once, so that operators can watch a start."""
+    """The HTTP protocol handler. It serves health checks even while the broker is starting."""
 
     protocol: Final = HTTP
 
@@ -52,7 +52,7 @@ class BrokerHttp:
         self._health = health
         self._context: HandlerContext | None = None
         self.collectors: list[Collector] = []
-        """More metrics to show beside the broker's."""
+        """Additional collectors to include in `/metrics`."""
         application = web.Application(client_max_size=REQUEST_BYTES, middlewares=[self._identify])
         application.add_routes(
             [
@@ -92,7 +92,7 @@ class BrokerHttp:
 
     @web.middleware
     async def _identify(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Run the request under the id that it came with, or a new one, and answer with the id."""
+        """Run the request under its request id, or a new one, and add the id to the response."""
         if self._context is None:
             return await handler(request)
         chosen = request_id.given_or_new(
@@ -104,11 +104,11 @@ class BrokerHttp:
         return response
 
     async def _alive(self, _: web.Request) -> web.Response:
-        """Whether the process runs."""
+        """Report that the process is running."""
         return web.Response(text="ok\n")
 
     async def _readiness(self, _: web.Request) -> web.Response:
-        """Whether it serves, and if not, why."""
+        """Report whether the broker is ready, and if not, why."""
         if self._context is None or not self._context.broker.serving:
             return web.Response(text="not ready\n", status=503)
         if problem := await self._health.metadata_problem():
@@ -121,7 +121,7 @@ class BrokerHttp:
         return web.Response(text=f"{text}\n")
 
     async def _state(self, _: web.Request) -> web.Response:
-        """State of this broker and its topics as JSON."""
+        """Show the state of this broker and its topics as JSON."""
         broker = None if self._context is None else self._context.broker
         topics = [] if broker is None else broker.registry.all()
         return web.json_response(

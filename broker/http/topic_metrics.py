@@ -1,4 +1,4 @@
-"""Metrics by namespace, topic and subscription; `broker.meters` decides which series there are."""
+"""Metrics by namespace, topic, subscription and peer. `broker.meters` chooses the labels."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Labels = tuple[str, ...]
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """The topics that share a pair of labels."""
+    """The topics that are reported under the same namespace and topic labels."""
 
     meters: Meters
     topics: list[Topic]
@@ -131,11 +131,11 @@ _PEER: Final[Mapping[str, _Line[list[ReplicationStats]]]] = {
         lambda links: sum(one.backlog_messages for one in links),
     ),
     "replication_backlog_bytes": _Line(
-        "Size of those messages, without delayed ones.",
+        "Size of the messages that the peer has not confirmed, without delayed ones.",
         lambda links: sum(one.backlog_bytes for one in links),
     ),
     "replication_backlog_seconds": _Line(
-        "Age of the oldest of those messages.",
+        "Age of the oldest message that the peer has not confirmed.",
         lambda links: max(one.backlog_seconds for one in links),
     ),
     "replication_pending_acknowledgements": _Line(
@@ -183,7 +183,8 @@ TOPIC_METRICS: Final = MetricTable(
         "By peer": {
             **{name + BY_PEER: one.text for name, one in _PEER.items()},
             _DISCARDED + "{namespace,peer}": "Messages that this broker has dropped before the peer"
-            " confirmed them. Unlike the gauge above, it does not change when a topic moves.",
+            " confirmed them. Unlike `magnetar_replication_dropped_messages`, it does not change"
+            " when a topic moves.",
             **{name + BY_PEER: one.text for name, one in _ORIGIN.items()},
             **{name + BY_SUBSCRIPTION_AND_PEER: one.text for name, one in _LAG.items()},
         },

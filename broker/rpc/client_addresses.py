@@ -13,7 +13,11 @@ from metadata.brokers import BrokerRegistration, broker_at
 
 @dataclass(frozen=True, slots=True)
 class ClientAddresses:
-    """A client uses the `listener` that it names, or else the ports of its own transport."""
+    """The broker addresses as one client sees them.
+
+    A client that names a `listener` gets that listener's addresses. Other clients get the TLS or
+    plaintext addresses, matching their own connection.
+    """
 
     brokers: Sequence[BrokerRegistration]
     listener: str
@@ -25,7 +29,7 @@ class ClientAddresses:
         return cls(brokers, str(listener).lower(), is_encrypted(context))
 
     def outward(self, registered: str) -> str | None:
-        """The client's address for this broker; None if it needs a relay."""
+        """Convert a registered address to the one for this client, or None if it needs a relay."""
         broker = broker_at(self.brokers, registered)
         if broker is None:
             return None if self.listener else registered
@@ -34,7 +38,7 @@ class ClientAddresses:
         return None if self.listener and len(self._brokers_at(address)) > 1 else address
 
     def inward(self, address: str) -> str:
-        """The registered address of the broker that the client knows by `address`."""
+        """Convert an address that the client uses to the broker's registered address."""
         found = self._brokers_at(address) if address else []
         return str(found[0].address) if len(found) == 1 else address
 

@@ -1,4 +1,4 @@
-"""The Consume stream: frames to a ConsumerSession and back."""
+"""The Consume stream, which connects a client's frames to a `ConsumerSession`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ MAX_PERMITS = 1 << 31
 
 
 class ConsumerStream:
-    """One stream; it ends with an error frame, a `closed` frame, or the client's leaving."""
+    """One Consume stream. It ends with an error frame, a `closed` frame, or a disconnect."""
 
     def __init__(self, broker: Broker, principal: Principal, context: Context) -> None:
         self._broker = broker
@@ -36,7 +36,7 @@ class ConsumerStream:
         self._writer = StreamWriter(context, self._drained, low_bytes)
         self._session: ConsumerSession | None = None
         self._early: list[Notification] = []
-        """What happened before the client knew that its consumer is open."""
+        """Events that are held back until the `opened` frame has been sent."""
 
     async def run(self, opening: pb.OpenConsumer, frames: AsyncIterator[bytes]) -> None:
         """Serve until the stream ends."""

@@ -1,4 +1,4 @@
-"""Credentials as gRPC carries them, in the metadata of each call."""
+"""Reads and writes the credentials in the metadata of a gRPC call."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Metadata = tuple[tuple[str, str], ...] | None
 
 
 async def principal_of(access: AccessControl, context: Context) -> Principal:
-    """Who makes this call. Raises ConnectionFailed if that cannot be found out now."""
+    """Return the caller's principal. Raises ConnectionFailed if a provider is unavailable."""
     if not access.on:
         return Principal(context.peer())
     return await access.principal(context.peer(), *presented(context))
@@ -32,7 +32,7 @@ def presented(context: Context) -> tuple[str, bytes]:
 
 
 def forwarding_metadata(access: AccessControl, principal: Principal) -> Metadata:
-    """What goes with a call to another broker on behalf of `principal`."""
+    """Return the gRPC metadata for calling another broker on behalf of `principal`."""
     headers = {
         AUTHORIZATION: access.forwarding_header(principal),
         request_id.HEADER: request_id.current(),

@@ -1,4 +1,4 @@
-"""Which operation each gRPC method is, as `broker.access.rules` names them."""
+"""Maps each gRPC method to its operation in `broker.access.rules`."""
 
 from __future__ import annotations
 

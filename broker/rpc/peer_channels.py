@@ -1,4 +1,4 @@
-"""Opens gRPC channels to other brokers, with TLS wherever both have it."""
+"""Opens gRPC channels to other brokers, with TLS if both sides support it."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from magnetar.wire.options import CLIENT_OPTIONS
 from metadata.brokers import BrokerRegistration, broker_at
 
 OpenChannel = Callable[[str], grpc.aio.Channel]
-"""Takes the address under which a broker is registered."""
+"""A function that opens a channel to the broker with the given registered address."""
 
 
 def plain_channel(address: str) -> grpc.aio.Channel:
-    """The `OpenChannel` of a broker without TLS."""
+    """Open a channel without TLS."""
     return grpc.aio.insecure_channel(address, options=CLIENT_OPTIONS)
 
 
 def tls_channels(tls: Tls, brokers: Callable[[], Iterable[BrokerRegistration]]) -> OpenChannel:
-    """The `OpenChannel` of a broker with TLS."""
+    """Return a function that opens channels with TLS if the peer supports it or TLS is required."""
 
     def open_channel(address: str) -> grpc.aio.Channel:
         peer = broker_at(brokers(), address)

@@ -17,7 +17,10 @@ def is_encrypted(context: Context) -> bool:
 
 
 class PlainClientLog(grpc.aio.ServerInterceptor):
-    """Looks at every call, because a channel that reconnects does not say Hello again."""
+    """Logs plaintext clients.
+
+    It checks every call, because a reconnecting channel sends no Hello.
+    """
 
     def __init__(self, tls: Tls) -> None:
         self._tls = tls

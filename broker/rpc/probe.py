@@ -1,4 +1,4 @@
-"""Asks another broker for a sign of life over gRPC."""
+"""Checks over gRPC whether another broker is alive."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from magnetar.wire import broker_pb2 as pb
 
 
 class GrpcProbe:
-    """A Hello with a short deadline, on a connection of its own."""
+    """Probes a broker by calling Hello on a new connection, with a short deadline."""
 
     def __init__(self, open_channel: OpenChannel = plain_channel) -> None:
         self._open_channel = open_channel
 
     async def probe(self, address: Address, timeout_s: float) -> ProbeResult:
-        """REFUSED only when the port itself said no; every doubt is SILENT."""
+        """Return ALIVE, REFUSED if the connection was refused, or SILENT for any other failure."""
         try:
             await self._hello(address, timeout_s)
         except grpc.aio.AioRpcError as error:

@@ -1,4 +1,4 @@
-"""The Produce stream: frames to a ProducerSession and back."""
+"""The Produce stream, which connects a client's frames to a `ProducerSession`."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_batches
 
 MAX_RECEIPTS_WAITING = 10_000
-"""A client that does not read its receipts is not read from either."""
+"""Above this many unsent receipts, the broker stops reading from the client."""
 
 
 class ProducerStream:
-    """One stream; it ends with an error frame, a `closed` frame, or the client's leaving."""
+    """One Produce stream. It ends with an error frame, a `closed` frame, or a disconnect."""
 
     def __init__(self, broker: Broker, principal: Principal, context: Context) -> None:
         self._broker = broker
@@ -120,7 +120,7 @@ class ProducerStream:
     def _close_if_done(self) -> None:
         session = self._session
         if session is not None and (not session.outstanding or session.closed or session.barred):
-            session.close(permanently=True)  # before the client hears of it, and another one comes
+            session.close(permanently=True)  # before the reply, so that a successor can open
             self._writer.finish(pb.ProduceReply(closed=True).SerializeToString())
 
     def _end(self, error: MagnetarError) -> None:

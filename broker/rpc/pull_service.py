@@ -1,4 +1,4 @@
-"""Receive and Settle: one request, one answer."""
+"""The unary calls Receive and Settle, for pull consumers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 
 RELAY_SLACK_S = 5.0
-"""A relayed call may take so much longer than its wait."""
+"""The time that a relayed call may take in addition to the wait that the client requested."""
 
 Request = TypeVar("Request", bound=Message)
 
@@ -25,14 +25,17 @@ _log = logging.getLogger(__name__)
 
 
 class PullService:
-    """Handlers over one Broker."""
+    """Handles Receive and Settle, and relays them to the topic's owner on request."""
 
     def __init__(self, broker: Broker, relay: Relay) -> None:
         self._broker = broker
         self._relay = relay
 
     async def receive(self, frame: bytes, context: Context) -> bytes:
-        """See ReceiveRequest. A call that is cancelled has received nothing."""
+        """Handle a ReceiveRequest.
+
+        If the call is cancelled, its messages count as not delivered.
+        """
         try:
             request = _parsed(pb.ReceiveRequest, frame)
             opening = request.consumer
@@ -76,7 +79,7 @@ class PullService:
         ).SerializeToString()
 
     async def settle(self, frame: bytes, context: Context) -> bytes:
-        """See SettleRequest."""
+        """Handle a SettleRequest, which acknowledges, returns or renews leased messages."""
         try:
             request = _parsed(pb.SettleRequest, frame)
             if request.relay:

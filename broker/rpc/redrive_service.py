@@ -1,4 +1,4 @@
-"""The Redrive call: one run at the owner of the dead-letter topic, told about as it goes."""
+"""The Redrive call, which runs at the dead-letter topic's owner and streams its progress."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 
 PROGRESS_INTERVAL_MS = 10_000
-"""How far it is, though nothing moved: proxies cut a stream that is silent for long."""
+"""Progress is sent at least this often, because proxies close idle streams."""
 
 _log = logging.getLogger(__name__)
 
 
 class RedriveService:
-    """A handler over one Broker."""
+    """Handles Redrive, and relays it to the topic's owner on request."""
 
     def __init__(self, broker: Broker, relay: Relay, renewals: RenewalService) -> None:
         self._broker = broker
@@ -33,7 +33,7 @@ class RedriveService:
         self._renewals = renewals
 
     async def redrive(self, frame: bytes, context: Context) -> None:
-        """See RedriveRequest. Ends with a reply that says `done`, or with an error."""
+        """Handle a RedriveRequest. The last reply has `done` set, or holds an error."""
         try:
             request, owner = _parsed(frame), None
             async with self._renewals.login(context) as principal:

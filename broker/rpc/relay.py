@@ -1,7 +1,7 @@
-"""Passes a client's stream on to the topic's owner, byte for byte.
+"""Forwards a client's stream to the topic's owner, byte for byte.
 
-The target comes from the topic's record and the registered brokers, never from the client, so
-that a relay opens no connection a client could choose.
+The target address comes from the topic's record and the registered brokers, so a client cannot make
+the relay connect to an address of its choice.
 """
 
 from __future__ import annotations
@@ -29,7 +29,10 @@ RENEWAL_TIMEOUT_S = 3.0
 
 
 class Relay:
-    """Bounded in the number of streams. The owner is told who asks, and gets nobody's secret."""
+    """Forwards a limited number of calls and streams to other brokers.
+
+    The owner receives the client's identity, but not its credentials.
+    """
 
     def __init__(self, limit: int, access: AccessControl, open_channel: OpenChannel) -> None:
         self._open_channel = open_channel
@@ -46,9 +49,10 @@ class Relay:
         principal: Principal,
         context: Context,
     ) -> None:
-        """Pass `first`, then all frames both ways, until either side ends.
+        """Send `first`, then forward frames in both directions until either side ends.
 
-        Raises ConnectionFailed when the owner cannot be reached or is lost."""
+        Raises ConnectionFailed if the owner is unreachable or the connection is lost.
+        """
         login = principal.login or Login(principal)
         async with self._channel(owner) as channel:
             call: Any = channel.stream_stream(f"/{SERVICE}/{method}")(
@@ -65,7 +69,7 @@ class Relay:
     async def stream(
         self, owner: Address, method: str, request: bytes, principal: Principal, context: Context
     ) -> None:
-        """Pass one request on, and all its answers back; raises ConnectionFailed as `run`."""
+        """Forward one request and all its replies. Raises ConnectionFailed like `run`."""
         async with self._channel(owner) as channel:
             begin: Any = channel.unary_stream(f"/{SERVICE}/{method}")
             call = begin(request, metadata=forwarding_metadata(self._access, principal.current))
@@ -74,7 +78,7 @@ class Relay:
     async def _relay_replies(
         self, channel: grpc.aio.Channel, call: Any, login: Login, context: Context
     ) -> None:
-        """Also tells the owner when the client's credentials are renewed, or end."""
+        """Forward the replies, and notify the owner when the credentials are renewed or end."""
         stream_id = ""
         sent = login.principal
 
@@ -132,7 +136,7 @@ class Relay:
     async def call(
         self, owner: Address, method: str, request: bytes, timeout_s: float, context: Context
     ) -> bytes:
-        """Pass one request on, and its answer back; raises ConnectionFailed as `run`."""
+        """Forward one request, and return its reply. Raises ConnectionFailed like `run`."""
         async with self._channel(owner) as channel:
             call: Any = channel.unary_unary(f"/{SERVICE}/{method}")
             reply: bytes = await call(
@@ -162,7 +166,7 @@ async def renew_at(
     except asyncio.CancelledError:
         if (task := asyncio.current_task()) is not None and task.cancelling():
             raise
-        raise ConnectionFailed("the stream has ended") from None  # which closed the channel
+        raise ConnectionFailed("the stream has ended") from None  # the channel was closed
     if reply.HasField("error"):
         raise to_exception(reply.error)
     return dict(reply.refused)

@@ -1,4 +1,4 @@
-"""The RenewCredentials call, and the open streams whose credentials it replaces."""
+"""The RenewCredentials call, which replaces the credentials of open streams."""
 
 from __future__ import annotations
 
@@ -32,8 +32,11 @@ _log = logging.getLogger(__name__)
 
 
 class RenewalService:
-    """A stream's id begins with that of its broker, since a load balancer may send the renewal to
-    another one."""
+    """Tracks authenticated streams by id, and renews their credentials.
+
+    A stream id starts with its broker's id, because a load balancer may send the renewal to another
+    broker.
+    """
 
     def __init__(self, broker: Broker, open_channel: OpenChannel) -> None:
         self._broker = broker
@@ -59,7 +62,7 @@ class RenewalService:
             del self._logins[stream_id]
 
     async def renew(self, frame: bytes, context: Context) -> bytes:
-        """See RenewCredentialsRequest."""
+        """Handle a RenewCredentialsRequest."""
         try:
             return (await self._renew(_parsed(frame), context)).SerializeToString()
         except Exception as error:
@@ -112,7 +115,10 @@ class RenewalService:
         context: Context | None,
         reply: pb.RenewCredentialsReply,
     ) -> None:
-        """The broker of a stream needs the credentials themselves, to check them again later."""
+        """Forward a renewal to the broker that has the streams.
+
+        The request includes the client's credentials, because that broker rechecks them later.
+        """
         other = next(
             (one for one in self._broker.directory.all() if _prefix(one.broker_id) == prefix), None
         )
@@ -140,14 +146,18 @@ def _prefix(broker_id: BrokerId) -> str:
 
 
 def _refusal(login: Login, caller: Principal) -> str:
-    """With the same roles, everything that was permitted or stored for the stream still holds."""
+    """Return why the caller cannot renew this stream's credentials, or "" if it can.
+
+    The roles must stay the same, so that everything authorized or stored for the stream stays
+    valid.
+    """
     if login.ended:
         return _ENDED
     before = login.principal
     if (caller.role, {*caller.groups}, caller.via) != (before.role, {*before.groups}, before.via):
         return (
-            "the new credentials have other roles than the stream; it reconnects with them when"
-            " its own end"
+            "the new credentials have other roles than the stream; the stream will reconnect with"
+            " them when its current credentials expire"
         )
     return ""
 

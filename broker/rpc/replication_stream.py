@@ -1,4 +1,4 @@
-"""The stream on which a peer sends a topic."""
+"""The Replicate stream, on which a peer cluster sends the messages of one topic."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ class ReplicationStream:
         self._context = context
 
     async def run(self, opening: pb.OpenReplication, frames: AsyncIterator[bytes]) -> None:
-        """Raises what ends the stream, which is then free for a last frame."""
+        """Serve the stream, and raise the error that ends it.
+
+        No write is in progress afterwards, so the caller can send a final frame.
+        """
         link = _Link(frames, self._context)
         try:
             await self._broker.replicate(self._principal, opening, link)

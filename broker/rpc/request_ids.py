@@ -15,7 +15,7 @@ _log = logging.getLogger(__name__)
 
 
 class WithRequestIds(grpc.GenericRpcHandler):
-    """Wraps handlers that are coroutine functions over raw frames."""
+    """Sets the request id around each handler. The handlers must be coroutine functions."""
 
     def __init__(self, handlers: grpc.GenericRpcHandler, random: Random) -> None:
         self._handlers = handlers

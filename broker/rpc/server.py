@@ -22,8 +22,10 @@ from metadata.brokers import GRPC
 
 
 class GrpcHandler:
-    """The gRPC protocol handler. In permissive mode it has two ports, because gRPC cannot serve
-    TLS and plaintext on one."""
+    """The gRPC protocol handler.
+
+    In permissive TLS mode it has two ports, because gRPC cannot serve TLS and plaintext on one.
+    """
 
     protocol: Final = GRPC
 
@@ -48,7 +50,7 @@ class GrpcHandler:
         )
 
     async def open(self) -> Address:
-        """Take the port; it answers once there is something to serve."""
+        """Bind the ports and return the main address. Calls are handled once `serve` has run."""
         tls, listen, tls_port = self._tls, self._settings.listen, self._settings.tls_port
         interceptors = [] if tls is None or tls.required else [PlainClientLog(tls)]
         self._server = grpc.aio.server(options=SERVER_OPTIONS, interceptors=interceptors)
@@ -101,7 +103,10 @@ def _credentials(tls: Tls) -> grpc.ServerCredentials:
         return grpc.ssl_server_certificate_configuration([used.key_and_chain], used.client_ca)
 
     def renewed() -> Any:
-        """gRPC calls this in one of its threads before each handshake; None means no change."""
+        """Return the new certificate configuration, or None if it is unchanged.
+
+        gRPC calls this from one of its own threads before each handshake.
+        """
         nonlocal used
         previous, used = used, tls.current()
         return None if used is previous else configuration()

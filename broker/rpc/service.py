@@ -1,6 +1,6 @@
-"""The gRPC service: thin, raw frames, one handler a method.
+"""The gRPC service `Broker`, with one handler per method, working on raw frames.
 
-Whatever a client sends wrong ends its own stream with a typed error and touches no other.
+An invalid frame ends only its own stream, with a typed error.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _StreamKind:
-    """What one kind of stream has of its own."""
+    """The parts in which Produce, Consume and Replicate streams differ."""
 
     method: str
     endpoint: str
@@ -68,7 +68,7 @@ _REPLICATE = _StreamKind(
 
 
 class BrokerService:
-    """Handlers over one Broker."""
+    """The handlers of the gRPC service `Broker`."""
 
     def __init__(
         self,
@@ -86,7 +86,7 @@ class BrokerService:
         self.streams = 0
 
     def handlers(self) -> grpc.GenericRpcHandler:
-        """To be added to a grpc.aio server."""
+        """Return the handlers, for adding to a `grpc.aio` server."""
         methods: dict[str, Any] = {
             "Hello": grpc.unary_unary_rpc_method_handler(self._hello),
             "Lookup": grpc.unary_unary_rpc_method_handler(self._lookup),
@@ -128,7 +128,7 @@ class BrokerService:
             )
             standby = await self._broker.standby(found.topic)
         except NotServing as error:
-            # Told by the transport, so that the client asks the next broker it knows.
+            # A transport error makes the client try its next broker.
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
         except MagnetarError as error:
             return pb.LookupReply(error=error_of(error)).SerializeToString()
@@ -170,7 +170,7 @@ class BrokerService:
     async def _serve_stream(
         self, kind: _StreamKind, frames: AsyncIterator[bytes], context: Context
     ) -> None:
-        """A stream that its first frame opens, here or, relayed, at the topic's owner."""
+        """Open a stream from its first frame, and serve it here or relay it to the owner."""
         self.streams += 1
         try:
             request = kind.request(await anext(frames, b""))

@@ -1,5 +1,7 @@
-"""gRPC's own services: health checks for Kubernetes and load balancers, and reflection for tools
-such as grpcurl. Like `/readyz` and `/openapi.json`, they need no credentials."""
+"""The standard gRPC services for health checks and reflection.
+
+Like `/readyz` and `/openapi.json`, they need no credentials.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +35,7 @@ def add_standard_services(server: grpc.aio.Server, broker: Broker) -> None:
 
 
 class _Health(health_pb2_grpc.HealthServicer):  # type: ignore[misc]
-    """Asks the broker each time; the library's servicer would have to be told of every change."""
+    """The health service. It polls the broker, unlike the library's, which must be notified."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -41,13 +43,13 @@ class _Health(health_pb2_grpc.HealthServicer):  # type: ignore[misc]
         self._changed = Waiters()
         self._polling: asyncio.Task[None] | None = None
         self._ready = False
-        """What the watches report."""
+        """The readiness that Watch calls currently report."""
 
     async def Check(self, request: Any, context: Context) -> Any:
         status = _status(request.service, self._broker.ready)
         if status == _Response.SERVICE_UNKNOWN:
             await context.abort(
-                grpc.StatusCode.NOT_FOUND, f"unknown service; there are {', '.join(SERVICES)}"
+                grpc.StatusCode.NOT_FOUND, f"unknown service; available: {', '.join(SERVICES)}"
             )
         return _Response(status=status)
 
@@ -55,7 +57,7 @@ class _Health(health_pb2_grpc.HealthServicer):  # type: ignore[misc]
         if len(request.service) > MAX_SERVICE_CHARACTERS:
             await context.abort(
                 grpc.StatusCode.INVALID_ARGUMENT,
-                f"the name of a service has at most {MAX_SERVICE_CHARACTERS:,} characters",
+                f"the service name is longer than {MAX_SERVICE_CHARACTERS:,} characters",
             )
         if self._watches >= MAX_WATCHES:
             await context.abort(
@@ -82,7 +84,7 @@ class _Health(health_pb2_grpc.HealthServicer):  # type: ignore[misc]
                 self._polling = None
 
     async def _poll(self) -> None:
-        """One timer for all watches."""
+        """Refresh the readiness periodically. All Watch calls share this task."""
         while True:
             await self._broker.clock.sleep(WATCH_PAUSE_S)
             self._refresh()

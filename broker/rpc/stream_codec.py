@@ -1,4 +1,4 @@
-"""Between protobuf frames and the broker's own types."""
+"""Converts between protobuf frames and the types of `broker.api`."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ MAX_INDEX_BITMAP_BYTES = 1 << 17
 
 
 def error_of(error: BaseException) -> pb.Error:
-    """What the client is told."""
+    """Convert an exception to a wire error."""
     if isinstance(error, ChecksumMismatch):
         return pb.Error(code=pb.CHECKSUM_MISMATCH, message=str(error))
     encoded = to_error(error)
@@ -45,7 +45,7 @@ def error_of(error: BaseException) -> pb.Error:
 
 
 def produce_request(frame: bytes) -> pb.ProduceRequest:
-    """Raises InvalidFrame."""
+    """Parse a ProduceRequest. Raises InvalidFrame."""
     try:
         return pb.ProduceRequest.FromString(frame)
     except DecodeError as error:
@@ -53,7 +53,10 @@ def produce_request(frame: bytes) -> pb.ProduceRequest:
 
 
 def access_of(opening: pb.OpenProducer, waiting: Callable[[], None]) -> Access:
-    """Raises NotSupported for a mode of a later version."""
+    """Return the access that a producer requests.
+
+    Raises NotSupported for an unknown access mode.
+    """
     try:
         mode = AccessMode(opening.access_mode)
     except ValueError as error:
@@ -64,7 +67,7 @@ def access_of(opening: pb.OpenProducer, waiting: Callable[[], None]) -> Access:
 
 
 def consume_request(frame: bytes) -> pb.ConsumeRequest:
-    """Raises InvalidFrame."""
+    """Parse a ConsumeRequest. Raises InvalidFrame."""
     try:
         return pb.ConsumeRequest.FromString(frame)
     except DecodeError as error:
@@ -72,7 +75,7 @@ def consume_request(frame: bytes) -> pb.ConsumeRequest:
 
 
 def position_of(position: pb.Position) -> MessagePosition:
-    """Raises InvalidFrame for a bitmap larger than any entry could need."""
+    """Convert a wire position. Raises InvalidFrame if its bitmap is too large for any entry."""
     indexes = position.batch_indexes
     if len(indexes) > MAX_INDEX_BITMAP_BYTES:
         raise InvalidFrame(
@@ -89,12 +92,14 @@ def position_of(position: pb.Position) -> MessagePosition:
 
 
 def positions_of(positions: Sequence[pb.Position]) -> list[MessagePosition]:
-    """As `position_of`, of many."""
     return [position_of(position) for position in positions]
 
 
 def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
-    """Raises InvalidFrame for types this version does not know, FilterSyntaxError."""
+    """Convert a wire OpenConsumer.
+
+    Raises InvalidFrame for an unknown enum value, or FilterSyntaxError for an invalid filter.
+    """
     try:
         kind = SubscriptionKind(request.type)
         initial = InitialPosition(request.initial_position)
@@ -131,12 +136,12 @@ def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
 def _joining_of(request: pb.OpenConsumer) -> Joining:
     if request.site_changed:
         return Joining.MOVED
-    # Clients of release 0.2 show it only by their token.
+    # Clients of release 0.2 signal a reconnect only through their return token.
     return Joining.RECONNECTING if request.reconnecting or request.return_token else Joining.NEW
 
 
 def receipts_frame(receipts: Sequence[Receipt]) -> bytes:
-    """A ProduceReply with these receipts."""
+    """Encode receipts as a ProduceReply."""
     reply = pb.ProduceReply()
     add = reply.receipts.add
     for receipt in receipts:
@@ -157,12 +162,12 @@ def receipts_frame(receipts: Sequence[Receipt]) -> bytes:
 
 
 def deliveries_frame(deliveries: Sequence[Delivery]) -> bytes:
-    """A ConsumeReply with these deliveries."""
+    """Encode deliveries as a ConsumeReply."""
     return encode_deliveries(cast(Sequence[Delivered], deliveries))
 
 
 def done_frame(request_id: int, error: MagnetarError | None, epoch: int = 0) -> bytes:
-    """A ConsumeReply that answers one request."""
+    """Encode the outcome of one consumer request as a ConsumeReply."""
     done = pb.RequestDone(request_id=request_id)
     if error is not None:
         done.error.CopyFrom(error_of(error))
@@ -170,7 +175,7 @@ def done_frame(request_id: int, error: MagnetarError | None, epoch: int = 0) -> 
 
 
 def event_frame(event: Notification) -> bytes:
-    """A ConsumeReply that tells a consumer what became of it."""
+    """Encode a consumer notification as a ConsumeReply."""
     match event:
         case HeldUp():
             return pb.ConsumeReply(held_up=event.reason).SerializeToString()
@@ -196,7 +201,7 @@ def event_frame(event: Notification) -> bytes:
 
 
 def last_message_frame(request_id: int, last: MessagePosition | None) -> bytes:
-    """A ConsumeReply with the newest message's id."""
+    """Encode the id of the topic's newest message as a ConsumeReply."""
     found = pb.LastMessageId(request_id=request_id, empty=last is None)
     if last is not None:
         found.position.CopyFrom(

@@ -1,4 +1,4 @@
-"""Frames on their way out of one gRPC stream."""
+"""Queues and writes the outgoing frames of one gRPC stream."""
 
 from __future__ import annotations
 
@@ -9,26 +9,29 @@ from typing import Any
 
 from magnetar.runtime.clock import Clock
 
-Context = Any  # grpc.aio.ServicerContext[bytes, bytes], of which the stubs know no raw form
+Context = Any  # grpc.aio.ServicerContext[bytes, bytes], which the stubs cannot express
 CALL_KINDS = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
 MAX_PENDING_BYTES = 8 << 20
 MIN_KEEP_ALIVE_MS = 50
 
 
 def keep_alive_interval_ms(wanted_ms: int) -> int:
-    """How often to send something to a client that asked for it at this interval; 0: never."""
+    """Return the keep-alive interval to use for a requested one. 0 disables keep-alives."""
     return wanted_ms and max(wanted_ms, MIN_KEEP_ALIVE_MS)
 
 
 async def repeat(clock: Clock, interval_ms: int, action: Callable[[], object]) -> None:
-    """Call `action` at this interval; 0: never."""
+    """Call `action` every `interval_ms` until cancelled. An interval of 0 returns at once."""
     while interval_ms:
         await clock.sleep(interval_ms / 1000)
         action()
 
 
 class StreamWriter:
-    """`put` never waits; one task writes in order. `drained` is called when little is left."""
+    """A queue of outgoing frames, which one task writes in order.
+
+    `drained` is called when the queue becomes empty or falls below `low_bytes`.
+    """
 
     def __init__(
         self, context: Context, drained: Callable[[], None] = lambda: None, low_bytes: int = 0
@@ -45,19 +48,21 @@ class StreamWriter:
         self.pending_bytes = 0
 
     def put(self, frame: bytes) -> None:
-        """One frame more."""
+        """Queue a frame without waiting."""
         self._frames.append(frame)
         self.pending_bytes += len(frame)
         self._wakeup.set()
 
     def put_later(self, make: Callable[[], bytes]) -> None:
-        """A frame made when its turn comes, from what has collected until then."""
+        """Queue a function that builds its frame just before the frame is written."""
         self._frames.append(make)
         self._wakeup.set()
 
     def keep_alive(self, clock: Clock, wanted_ms: int, frame: Callable[[], bytes | None]) -> int:
-        """From now on send `frame`, None for nothing, whenever nothing else waits at the end of an
-        interval. Answers the interval, see `keep_alive_interval_ms`."""
+        """Start sending `frame()` at every interval at which the queue is empty.
+
+        Nothing is sent when `frame` returns None. Returns the interval in use, in ms.
+        """
 
         def send() -> None:
             if not self._frames and (sent := frame()) is not None:
@@ -68,7 +73,7 @@ class StreamWriter:
         return interval_ms
 
     def finish(self, frame: bytes | None = None) -> None:
-        """Write what waits and this, then end the stream."""
+        """End the stream after writing the queued frames and then `frame`, if given."""
         if not self._finished:
             if frame is not None:
                 self.put(frame)
@@ -76,14 +81,16 @@ class StreamWriter:
             self._wakeup.set()
 
     def fail(self, error: Exception) -> None:
-        """Write what waits, then let `run_beside` raise this."""
+        """Write the queued frames, then make `run_beside` raise `error`."""
         if not self._finished:
             self._error = error
             self.finish()
 
     async def run_beside(self, reading: Coroutine[Any, Any, None]) -> None:
-        """Write while the client's frames are read, until either ends; raises what ended the
-        reading."""
+        """Write frames while `reading` runs, until either ends.
+
+        Raises the error of `reading`, or the error that was passed to `fail`.
+        """
         tasks = writing, reader = asyncio.ensure_future(self._run()), asyncio.ensure_future(reading)
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -99,7 +106,6 @@ class StreamWriter:
             await asyncio.gather(*ended, return_exceptions=True)
 
     async def _run(self) -> None:
-        """Write until finished."""
         while True:
             await self._wakeup.wait()
             self._wakeup.clear()
@@ -120,11 +126,11 @@ class StreamWriter:
 
     @property
     def is_full(self) -> bool:
-        """The client does not read what it asked for: take no more of its requests."""
+        """Whether too many bytes are queued. The caller should then stop reading requests."""
         return self.pending_bytes > MAX_PENDING_BYTES
 
     async def wait_for_capacity(self) -> None:
-        """Wait until not crowded."""
+        """Wait until the queue is no longer full."""
         while self.is_full:
             self._has_capacity = asyncio.Event()
             await self._has_capacity.wait()

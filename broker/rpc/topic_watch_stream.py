@@ -1,4 +1,4 @@
-"""The WatchTopics stream: what there is, as often as it changes and the client reads."""
+"""The WatchTopics stream, which sends the list of matching topics after each change."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _UNCHANGED = pb.WatchTopicsReply(unchanged=True).SerializeToString()
 
 
 class TopicWatchStream:
-    """One stream. A client that reads slowly misses what was out of date by then, only."""
+    """One WatchTopics stream. A slow client skips outdated lists and receives the latest one."""
 
     def __init__(self, broker: Broker, principal: Principal, context: Context) -> None:
         self._broker = broker
@@ -27,7 +27,7 @@ class TopicWatchStream:
         self._error: MagnetarError | None = None
 
     async def run(self, frame: bytes) -> None:
-        """Serve until the client leaves; raises what ends the stream before."""
+        """Serve until the client disconnects, or raise the error that ends the watch."""
         try:
             request = pb.WatchTopicsRequest.FromString(frame)
         except DecodeError as error:

@@ -1,4 +1,4 @@
-"""Routes about revoked tokens and refused clients. Pulsar has none of these."""
+"""Routes for revoked tokens and refused clients. Pulsar has no equivalent."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ ACCESS: Final = "/admin/v2/access"
 
 
 class TokenExpiry(Model):
-    """When the token expires, in milliseconds since the epoch; 0: never, or unknown."""
+    """A token's expiry time in milliseconds since the epoch. 0 means never or unknown."""
 
     expires_ms: Count = 0
 
 
 class RefusedClient(Model):
-    """Without valid credentials the role is empty."""
+    """A client that was refused. Its role is empty if it had no valid credentials."""
 
     role: str
     host: str
@@ -42,7 +42,7 @@ async def _revoke(call: Call) -> None:
 
 async def _restore(call: Call) -> None:
     token_id, revoked = call.path["tokenId"], await _revoked(call)
-    await call.administration.access.restore_token(token_id)  # which checks the form of the id
+    await call.administration.access.restore_token(token_id)  # also validates the id
     if token_id.strip().lower() not in revoked:
         raise ResourceNotFound(f"token {token_id} is not revoked; check its id")
 
@@ -56,7 +56,7 @@ ROUTES: Final = (
         "GET",
         f"{ACCESS}/revoked",
         "access.list",
-        "Revoked tokens, by id",
+        "List the revoked tokens by id",
         _revoked,
         response=dict[str, TokenExpiry],
     ),
@@ -69,13 +69,17 @@ ROUTES: Final = (
         query=TokenExpiry,
     ),
     Route(
-        "DELETE", f"{ACCESS}/revoked/{{tokenId}}", "access.revoke", "Accept a token again", _restore
+        "DELETE",
+        f"{ACCESS}/revoked/{{tokenId}}",
+        "access.revoke",
+        "Restore a revoked token",
+        _restore,
     ),
     Route(
         "GET",
         f"{ACCESS}/refused",
         "access.list",
-        "Clients that were refused, or would have been",
+        "List the clients that were refused, or would be refused in enforce mode",
         _refused,
         response=list[RefusedClient],
     ),

@@ -1,7 +1,7 @@
-"""The REST API's entry in the broker's HTTP server.
+"""Adds the REST API to the broker's HTTP server.
 
-Importing pydantic and building the routes is slow. The first request does it, in a thread, so that
-messages wait for it neither at the start nor later.
+Importing pydantic and building the routes is slow. The first request does both in a thread, so that
+neither the broker's start nor its messages are delayed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class RestApi:
-    """Every route; `context` returns None while the broker starts."""
+    """Serves all REST routes. `context` returns None while the broker is starting."""
 
     def __init__(self, context: Callable[[], HandlerContext | None]) -> None:
         self._context = context
@@ -32,7 +32,7 @@ class RestApi:
         self.failed_calls = 0
 
     def add_to(self, application: web.Application) -> None:
-        """With the documentation."""
+        """Add the API and its documentation pages to the application."""
         for prefix in REST:
             application.router.add_route("*", prefix + r"{rest:[\s\S]*}", self._call)
         application.router.add_get("/openapi.json", self._documentation)
@@ -48,7 +48,7 @@ class RestApi:
         return response
 
     async def _documentation(self, _: web.Request) -> web.Response:
-        """The administration calls in OpenAPI, for code generators."""
+        """Describe the REST API in OpenAPI format, for code generators."""
         async with self._loading:
             return web.json_response(text=await asyncio.to_thread(_load_document))
 
@@ -66,8 +66,9 @@ def _load_document() -> str:
 
 
 async def _page(_: web.Request) -> web.Response:
-    """All administration calls, to read and to try.
+    """Browse and try all administration calls.
 
-    The page reads /openapi.json."""
+    The page reads /openapi.json.
+    """
     text = files(__package__).joinpath("docs.html").read_text("utf-8")
     return web.Response(text=text, content_type="text/html")

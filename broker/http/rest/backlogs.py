@@ -1,4 +1,4 @@
-"""Routes that do something to all topics of a namespace, or to their subscriptions."""
+"""Routes that act on all topics or subscriptions of a namespace."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def _topics(call: Call) -> AsyncIterator[str]:
 
 
 async def _subscriptions(call: Call) -> AsyncIterator[tuple[str, str]]:
-    """Topic and subscription, of the one that the path names, or of all."""
+    """Yield the namespace's (topic, subscription) pairs, filtered by the path's subscription."""
     wanted = call.path.get("subscription")
     async for topic in _topics(call):
         try:
@@ -65,28 +65,28 @@ ROUTES: Final = (
         "PUT",
         f"{NAMESPACE}/unload",
         "topics.unload",
-        "Have all topics of a namespace closed and loaded anew",
+        "Unload all topics of a namespace",
         _unload,
     ),
     Route(
         "POST",
         f"{NAMESPACE}/clearBacklog",
         "subscriptions.clear_backlog",
-        "Acknowledge everything there is now, on all topics of a namespace",
+        "Clear the backlog of all subscriptions in a namespace",
         _clear,
     ),
     Route(
         "POST",
         f"{NAMESPACE}/clearBacklog/{{subscription}}",
         "subscriptions.clear_backlog",
-        "The same for one subscription of each topic",
+        "Clear the backlog of one subscription on all topics of a namespace",
         _clear,
     ),
     Route(
         "POST",
         f"{NAMESPACE}/unsubscribe/{{subscription}}",
         "subscriptions.delete",
-        "Delete a subscription of all topics of a namespace",
+        "Delete a subscription from all topics of a namespace",
         _unsubscribe,
     ),
 )

@@ -1,4 +1,4 @@
-"""Routes about this cluster, its peers, and failover."""
+"""Routes for this cluster, its peers, and failover."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CLUSTER: Final = "/admin/v2/clusters/{cluster}"
 
 
 class Cluster(Model):
-    """`serviceUrl` is that of the REST API."""
+    """The URLs of a cluster. `serviceUrl` is the URL of its REST API."""
 
     service_url: str | None = ""
     service_url_tls: str | None = ""
@@ -25,7 +25,11 @@ class Cluster(Model):
 
 
 class Peer(Cluster):
-    """The TLS URLs are preferred. `authenticationParameters` is `token:TOKEN`, and never shown."""
+    """The connection settings of a peer cluster.
+
+    The TLS URLs take precedence. `authenticationParameters` has the form `token:TOKEN`, and is
+    never returned.
+    """
 
     pulsar_defaults: ClassVar[Defaults] = {
         "authenticationPlugin": ("org.apache.pulsar.client.impl.auth.AuthenticationToken",),
@@ -39,7 +43,7 @@ class Peer(Cluster):
     }
 
     broker_client_tls_enabled: bool = False
-    authentication_parameters: str | None = Field(default=None, exclude=True)  # from the audit log
+    authentication_parameters: str | None = Field(default=None, exclude=True)  # never audited
     broker_client_trust_certs_file_path: str | None = None
     broker_client_certificate_file_path: str | None = None
     broker_client_key_file_path: str | None = None
@@ -51,7 +55,11 @@ class FailoverTarget(Model):
 
 
 class FailoverStep(Model):
-    """Call again while `waiting` is not empty. Times are by origin, in ms; 0 is unknown."""
+    """The progress of a failover. Repeat the call until `waiting` is empty.
+
+    `completeUntil` maps each origin cluster to the time in ms up to which its messages have
+    arrived, or to 0 if that is unknown.
+    """
 
     waiting: str
     complete_until: dict[str, int]
@@ -59,10 +67,10 @@ class FailoverStep(Model):
 
 
 def check_own_name(call: Call) -> None:
-    """For a path that must name the cluster that answers. Raises ResourceNotFound."""
+    """Raise ResourceNotFound if the path names a cluster other than this one."""
     own_name = call.broker.peers.own_name
     if (name := call.path.get("cluster", own_name)) != own_name:
-        raise ResourceNotFound(f"there is no cluster {name} here; this one is called {own_name}")
+        raise ResourceNotFound(f"cluster {name} is not this cluster, which is called {own_name}")
 
 
 async def cluster_names(call: Call) -> list[str]:
@@ -137,19 +145,26 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/clusters",
         "cluster.get",
-        "This cluster's name, then those of its peers",
+        "List this cluster, followed by its peers",
         cluster_names,
         response=list[str],
     ),
-    Route("GET", CLUSTER, "cluster.get", "Where a cluster is reached", _cluster, response=Cluster),
+    Route("GET", CLUSTER, "cluster.get", "Get the URLs of a cluster", _cluster, response=Cluster),
     Route("PUT", CLUSTER, "clusters.change", "Register a peer", _create, body=Peer),
-    Route("POST", CLUSTER, "clusters.change", "Change how a peer is reached", _update, body=Peer),
+    Route(
+        "POST",
+        CLUSTER,
+        "clusters.change",
+        "Change the connection settings of a peer",
+        _update,
+        body=Peer,
+    ),
     Route("DELETE", CLUSTER, "clusters.change", "Remove a peer", _delete),
     Route(
         "POST",
         "/admin/v2/namespaces/{tenant}/{namespace}/failover",
         "clusters.failover",
-        "Take the next step of a failover",
+        "Run the next step of a failover",
         _fail_over,
         response=FailoverStep,
         query=FailoverTarget,

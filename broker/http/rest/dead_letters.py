@@ -1,4 +1,4 @@
-"""Routes that list dead letters and move them back. Pulsar has none."""
+"""Routes that list and redrive dead letters. Pulsar has no equivalent."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from broker.http.rest.route import Call, Route
 from magnetar.dead_letter import REDRIVE, DeadLetter
 
 STALL_TIMEOUT_S: Final = 30.0
-"""How long nothing may move; less than a call may take."""
+"""A redrive stops after this long without progress. It is shorter than the default call timeout."""
 
 
 class Redrive(Model):
-    """Without `to` each message goes where it came from."""
+    """The options of a redrive. If `to` is empty, each message returns to its original topic."""
 
     to: str = ""
     subscription: str = REDRIVE
@@ -26,7 +26,10 @@ class Redrive(Model):
 
 
 class Redriven(Model):
-    """Numbers are of messages. What was not moved stays, as `problem` says."""
+    """The message counts of a redrive.
+
+    Messages that were not moved stay in the dead-letter topic, and `problem` gives the reason.
+    """
 
     moved: int
     without_target: int
@@ -36,14 +39,17 @@ class Redriven(Model):
 
 
 class Oldest(Model):
-    """Which dead letters: the first that this subscription has not acknowledged."""
+    """Selects the oldest dead letters that the subscription has not acknowledged."""
 
     subscription: str = REDRIVE
     max_messages: int = Field(default=100, ge=1, le=PEEK_MESSAGES_MAX)
 
 
 class Letter(Model):
-    """Where a message failed, and why. `position` is its place in the dead-letter topic."""
+    """The origin and failure reason of a dead letter.
+
+    `position` is its position in the dead-letter topic.
+    """
 
     position: Position
     topic: str
@@ -97,7 +103,7 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/deadLetters",
         "subscriptions.peek",
-        "The oldest dead letters of a dead-letter topic that are not redriven yet",
+        "List the oldest dead letters that have not been redriven",
         _list,
         response=list[Letter],
         query=Oldest,
@@ -107,7 +113,7 @@ ROUTES: Final = (
         "POST",
         "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/redrive",
         "topics.redrive",
-        "Move messages of a dead-letter topic back; call it again as long as any are moved",
+        "Redrive messages from a dead-letter topic; repeat until none are moved",
         _redrive,
         response=Redriven,
         body=Redrive | None,

@@ -1,4 +1,4 @@
-"""Refuses the fields and parameters of a request that would otherwise be ignored."""
+"""Rejects unknown or unsupported request fields, so that none is silently ignored."""
 
 from __future__ import annotations
 
@@ -11,17 +11,19 @@ from aiohttp import web
 
 MAX_SHOWN: Final = 80
 MAX_UNKNOWN: Final = 32
-"""Unknown names in one object or query; each is slowly compared with the known ones."""
+"""Maximum number of unknown names in one object or query. Finding suggestions for them is slow."""
 _EMPTY: Final[tuple[object, ...]] = (None, "", [], {})
 
 Defaults = Mapping[str, tuple[object, ...] | None]
-"""Pulsar's names that Magnetar lacks, each with the values that ask for nothing; an empty value
-never does. `ANY_VALUE` is for a name whose effect does not exist here."""
+"""Maps each Pulsar field that Magnetar lacks to the values that are safe to ignore.
+
+Empty values are always ignored. `ANY_VALUE` means that every value is.
+"""
 ANY_VALUE: Final = None
 
 
 class Intent(Enum):
-    """What a request does; pydantic's context when its parts are validated."""
+    """Whether a request reads or changes something. It is passed to pydantic as the context."""
 
     READ = "read"
     CHANGE = "change"
@@ -30,8 +32,11 @@ class Intent(Enum):
 def check_fields(
     given: Mapping[str, object], known: Collection[str], defaults: Defaults, intent: Intent
 ) -> None:
-    """Raise 501 for a feature of Pulsar's that is asked for, and 400 for an unknown name. Unless it
-    looks misspelt, an unknown name passes with an empty value, or in a request that only reads."""
+    """Raise 501 for an unsupported Pulsar feature, and 400 for an unknown name.
+
+    An unknown name is ignored if its value is empty or the request only reads, unless it looks like
+    a misspelling of a known name.
+    """
     unknown = [name for name in given if name not in known and name not in defaults]
     if len(unknown) > MAX_UNKNOWN:
         raise web.HTTPBadRequest(

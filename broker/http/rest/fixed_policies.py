@@ -1,5 +1,8 @@
-"""Routes for namespace policies of Pulsar that Magnetar lacks, but whose defaults tools read and
-write back. Any other value is refused with 501."""
+"""Routes for Pulsar namespace policies that Magnetar does not implement.
+
+Tools read these policies and write them back, so the default value is accepted. Any other value
+returns 501.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,10 @@ async def _check_namespace(call: Call) -> None:
 def _routes(
     name: str, method: Literal["POST", "PUT"], body: Any, default: object, *, is_set: bool = True
 ) -> Iterator[Route]:
-    """Unless it `is_set`, Pulsar answers nothing for the policy, and can take it back."""
+    """Yield the routes of a policy that accepts only `default`.
+
+    With `is_set=False`, GET returns no content and a DELETE route exists, as in Pulsar.
+    """
     path, shown = f"{NAMESPACE}/{name}", json.dumps(default)
 
     async def get(call: Call) -> object:
@@ -40,7 +46,7 @@ def _routes(
         "GET",
         path,
         "policies.get",
-        f"{name}: always {shown if is_set else 'not set'}",
+        f"Get {name}: always {shown if is_set else 'not set'}",
         get,
         response=body if is_set else body | None,
     )

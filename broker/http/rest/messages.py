@@ -1,6 +1,7 @@
-"""Stored messages as Pulsar hands them out: the payload is the body, the rest are headers.
+"""Converts messages and positions to Pulsar's REST format.
 
-Pulsar's Java client finds headers only in this spelling.
+The payload is the response body, and the metadata are headers. Pulsar's Java client needs the
+header names in exactly this spelling.
 """
 
 from __future__ import annotations
@@ -24,15 +25,15 @@ from magnetar.topic import TopicName
 
 END: Final = MessageId.latest.ledger_id
 MAX_HEADER_BYTES: Final = 65_000
-"""Python's HTTP client refuses a response with a line of more than 64 KiB."""
+"""Maximum size of a header value. Python's HTTP client rejects lines above 64 KiB."""
 
 
 def message_response(message: StoredMessage) -> web.Response:
-    """Raises MessageTooLarge for one whose payload administration cuts."""
+    """Build the response for a message. Raises MessageTooLarge if its payload was truncated."""
     if message.data_bytes > len(message.data):
         raise MessageTooLarge(
-            f"message {message.message_id} has {message.data_bytes} bytes, and administration shows"
-            f" {len(message.data)}; read it with a reader"
+            f"message {message.message_id} is too large to return: it has {message.data_bytes}"
+            f" bytes, the limit is {len(message.data)}; read it with a reader"
         )
     published = datetime.fromtimestamp(message.publish_timestamp / 1_000, UTC)
     headers = {
@@ -49,7 +50,7 @@ def message_response(message: StoredMessage) -> web.Response:
 
 
 def _property_headers(properties: Mapping[str, str]) -> dict[str, str]:
-    """Return the properties that fit into a header, and the number of the others."""
+    """Return a header with the properties that fit, and one that counts the omitted ones."""
     shown, remaining = {}, MAX_HEADER_BYTES
     for name, value in properties.items():
         if (size := len(json.dumps(name)) + len(json.dumps(value)) + len(": , ")) <= remaining:
@@ -75,7 +76,7 @@ def _key_headers(key: str | None) -> dict[str, str]:
 
 
 def position_of(message_id: MessageId | None) -> Position:
-    """None: -1:-1, before the first message."""
+    """Convert a message id to a position. None becomes -1:-1, which is before the first message."""
     found = message_id or MessageId.earliest
     return Position(
         ledger_id=found.ledger_id,
@@ -86,7 +87,7 @@ def position_of(message_id: MessageId | None) -> Position:
 
 
 def place_of(position: Position | None, topic: str) -> MessageId | InitialPosition:
-    """None: behind the last message."""
+    """Convert a position to a message id or an initial position. None means the latest."""
     if position is None or position.ledger_id == END:
         return InitialPosition.Latest
     if position.ledger_id < 0:

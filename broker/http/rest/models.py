@@ -1,4 +1,4 @@
-"""Bodies and answers, spelled as Pulsar spells them."""
+"""The request and response bodies, with Pulsar's field names."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ BOUNDARIES: Final = ["0x00000000", "0xffffffff"]
 
 
 def _not_boolean(value: object) -> object:
-    """pydantic would take true for 1."""
+    """Reject booleans, which pydantic would accept as 0 and 1."""
     if isinstance(value, bool):
         raise ValueError("expected a number, not true or false")
     return value
@@ -37,7 +37,10 @@ Partitions = Annotated[int, Field(ge=0, le=2**31 - 1), _NUMBER]
 
 
 def _entry_by_entry(given: object, validate: ValidatorFunctionWrapHandler) -> object:
-    """Older releases of pydantic have `fail_fast` for lists only."""
+    """Validate a map one entry at a time, to stop at the first error.
+
+    Older releases of pydantic support `fail_fast` only for lists.
+    """
     if not isinstance(given, dict):
         return validate(given)
     found = {}
@@ -48,13 +51,13 @@ def _entry_by_entry(given: object, validate: ValidatorFunctionWrapHandler) -> ob
 
 Key = TypeVar("Key")
 Value = TypeVar("Value")
-# In a request, lists and maps stop at their first wrong value: an error costs far more than it.
+# Stop validating a list or map at its first invalid value, because building errors is expensive.
 ListOf = Annotated[list[Value], Field(fail_fast=True)]
 MapOf = Annotated[dict[Key, Value], WrapValidator(_entry_by_entry)]
 
 
 class Checked(BaseModel):
-    """In a request, no field is ignored that would change what happens; see `fields`."""
+    """A model that rejects unknown or unsupported request fields with `check_fields`."""
 
     pulsar_defaults: ClassVar[Defaults] = {}
 
@@ -72,7 +75,7 @@ class Checked(BaseModel):
 
 
 class Model(Checked):
-    """Names are written in camelCase; numbers as text are taken."""
+    """A model with camelCase field names, which also accepts numbers for string fields."""
 
     model_config = ConfigDict(
         alias_generator=to_camel, populate_by_name=True, coerce_numbers_to_str=True
@@ -80,28 +83,30 @@ class Model(Checked):
 
 
 class Reason(Model):
-    """Why a call failed, and what to do."""
+    """The body of an error response."""
 
     reason: str
 
 
 class Tenant(Model):
-    """No allowed clusters: all."""
+    """A tenant. An empty `allowedClusters` allows all clusters."""
 
     admin_roles: ListOf[str] | None = None
     allowed_clusters: ListOf[str] | None = None
 
 
 class Bundles(Model):
-    """The ranges of topic names by which Pulsar spreads a namespace over brokers. Here each topic
-    has its own owner, so there is one range."""
+    """The hash ranges by which Pulsar spreads a namespace over brokers.
+
+    Magnetar assigns each topic separately, so it always reports one range.
+    """
 
     boundaries: ListOf[str] | None = BOUNDARIES
     num_bundles: int = 1
 
 
 class Retention(Model):
-    """How long and how much is kept once every subscription has it; -1 without limit."""
+    """Time and size limits for keeping acknowledged messages. -1 means no limit."""
 
     retention_time_in_minutes: Limit
     retention_size_in_mb: Limit = Field(default=-1, alias="retentionSizeInMB")
@@ -112,7 +117,10 @@ QuotaType = Literal["destination_storage", "message_age"]
 
 
 class BacklogQuota(Model):
-    """Bytes and seconds; -1 without limit. `limit` is the old name of `limitSize`."""
+    """A backlog limit in bytes or seconds. -1 means no limit.
+
+    `limit` is an alias of `limitSize`.
+    """
 
     limit_size: Limit | None = None
     limit_time: Limit | None = None
@@ -121,7 +129,7 @@ class BacklogQuota(Model):
 
 
 class Persistence(Model):
-    """Bookies of a ledger, copies of each entry, and how many must be durable."""
+    """The ensemble size, write quorum and ack quorum of new ledgers."""
 
     pulsar_defaults = {"managedLedgerMaxMarkDeleteRate": ANY_VALUE}
 
@@ -131,7 +139,7 @@ class Persistence(Model):
 
 
 class AutoTopicCreation(Model):
-    """Whether a topic comes into being by its first use, and with how many partitions."""
+    """Whether topics are created on first use, and with how many partitions."""
 
     allow_auto_topic_creation: bool
     topic_type: Literal["partitioned", "non-partitioned", ""] | None = "non-partitioned"
@@ -165,8 +173,11 @@ Actions = Annotated[ListOf[Literal["produce", "consume"]], Field(min_length=1)]
 
 
 class Grants(Checked):
-    """What each role may do in the namespace, and with single topics of it. `subscription_prefixes`
-    limits `consume`; it is by topic, which is empty for the namespace, and then by role."""
+    """The actions that each role may do in a namespace and on its individual topics.
+
+    `subscription_prefixes` restricts `consume` to subscriptions with a prefix. It is keyed by topic
+    ("" for the namespace), then by role.
+    """
 
     pulsar_defaults = {"subscription_auth_roles": ()}
 
@@ -176,7 +187,7 @@ class Grants(Checked):
 
 
 class NamespacePolicies(Checked):
-    """Pulsar spells these in several ways. What is not set is left out."""
+    """The policies of a namespace, with Pulsar's field names. Unset policies are omitted."""
 
     model_config = ConfigDict(populate_by_name=True)
     pulsar_defaults = {
@@ -257,7 +268,7 @@ class NamespacePolicies(Checked):
 
 
 class PartitionedTopic(Model):
-    """0 partitions: the topic is not partitioned."""
+    """The partition count and properties of a topic. 0 partitions means not partitioned."""
 
     pulsar_defaults = {"deleted": (False,)}
 
@@ -266,8 +277,10 @@ class PartitionedTopic(Model):
 
 
 class Position(Model):
-    """A message, or with a batch index of -1 a whole entry. Before the first message is -1:-1,
-    behind the last 9223372036854775807 twice."""
+    """The position of a message, or of a whole entry if the batch index is -1.
+
+    Ledger and entry ids of -1 mean the start of the topic, and 9223372036854775807 means its end.
+    """
 
     pulsar_defaults = {"batchSize": ANY_VALUE, "excluded": (False,), "properties": ()}
 
@@ -278,13 +291,13 @@ class Position(Model):
 
 
 class ResetPosition(Position):
-    """`excluded`: go on behind it."""
+    """The position to reset a cursor to. `excluded` (start after it) is not supported."""
 
     excluded: bool = False
 
 
 class Lookup(Model):
-    """Where clients of the topic connect to."""
+    """The URLs of the broker that serves a topic."""
 
     broker_url: str
     broker_url_tls: str = ""
@@ -311,7 +324,7 @@ class Bookies(Model):
 
 
 class Effective(Model):
-    """A policy as it holds, and the level it comes from: default, cluster, namespace or topic."""
+    """The effective value of a policy, and its source: default, cluster, namespace or topic."""
 
     name: str
     value: bool | int | str
@@ -320,7 +333,7 @@ class Effective(Model):
 
 
 class Scheduled(Model):
-    """A message that waits to be delivered."""
+    """A delayed message that is not due yet."""
 
     scheduled_id: str
     deliver_at_ms: int
@@ -331,37 +344,37 @@ class Scheduled(Model):
 
 
 class Schedule(Model):
-    """An empty `nextPage` says that there are no more."""
+    """One page of delayed messages. `nextPage` is empty on the last page."""
 
     messages: list[Scheduled]
     next_page: str
 
 
 class Outcome(Model):
-    """What became of the message: cancelled, moved, delivered (before), or unknown."""
+    """The result of cancelling or moving a delayed message. `delivered` means it was too late."""
 
     outcome: Literal["cancelled", "moved", "delivered", "unknown"]
 
 
 class Due(Model):
-    """When to deliver, in milliseconds since the epoch."""
+    """A delivery time in milliseconds since the epoch."""
 
     deliver_at_ms: Count
 
 
 PolicyChanges = MapOf[str, bool | int | str | None]
-"""By our own names; null takes one back."""
+"""New values by Magnetar's policy names. A null value removes the policy."""
 Policies = dict[str, bool | int | str]
 
 
 class Force(Model):
-    """Also when it is used."""
+    """Whether to delete a resource even if it is in use."""
 
     force: bool = False
 
 
 class Page(Model):
-    """Which part of a long list: what the header `Link` of the part before names."""
+    """Selects one page of a long list. Take `page` from the previous response's `Link` header."""
 
     page: str = ""
     page_size: int = Field(10_000, ge=1, le=10_000)

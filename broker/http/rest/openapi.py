@@ -1,4 +1,4 @@
-"""The OpenAPI document, made from the table of routes."""
+"""Generates the OpenAPI document from the table of routes."""
 
 from __future__ import annotations
 
@@ -20,22 +20,24 @@ Json = dict[str, Any]
 
 ABOUT: Final = (
     "Administration of Magnetar with the paths, bodies and status codes of Pulsar's REST API, v2."
-    " Any broker answers any call."
+    " Any broker accepts any call."
 )
 SECURITY_SCHEMES: Final = {
     "token": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"},
     "password": {"type": "http", "scheme": "basic"},
 }
 PROBLEMS: Final = {
-    HTTPStatus.BAD_REQUEST: "The path, query or body is not of the form described here.",
+    HTTPStatus.BAD_REQUEST: "The path, query or body is malformed.",
     HTTPStatus.UNAUTHORIZED: "The header `Authorization` is missing, or not accepted.",
-    HTTPStatus.FORBIDDEN: "Your role may not do this, or a page of another site asks for it.",
+    HTTPStatus.FORBIDDEN: "The role lacks the permission, or the request is cross-site.",
     HTTPStatus.NOT_FOUND: "There is no such tenant, namespace, topic, subscription or message.",
     HTTPStatus.METHOD_NOT_ALLOWED: "Not possible for this kind of topic, or in this version.",
-    HTTPStatus.CONFLICT: "It exists, is not empty, or was changed by somebody else meanwhile.",
-    HTTPStatus.PRECONDITION_FAILED: "A name or value is not allowed, or it is in use.",
-    HTTPStatus.NOT_IMPLEMENTED: "A field or parameter asks for something that Magnetar lacks.",
-    HTTPStatus.SERVICE_UNAVAILABLE: "Somebody did not answer in time. Look, then try again.",
+    HTTPStatus.CONFLICT: "The resource already exists, is not empty, or was changed concurrently.",
+    HTTPStatus.PRECONDITION_FAILED: "A name or value is not allowed, or the resource is in use.",
+    HTTPStatus.NOT_IMPLEMENTED: "A field or parameter requests an unsupported feature.",
+    HTTPStatus.SERVICE_UNAVAILABLE: (
+        "A server is unavailable or timed out. Check whether the call took effect, then retry."
+    ),
 }
 PROBLEMS_OF_BODIES: Final = {
     HTTPStatus.REQUEST_ENTITY_TOO_LARGE: "The body is too long.",
@@ -44,7 +46,7 @@ PROBLEMS_OF_BODIES: Final = {
 
 
 class _Schemas:
-    """Schemas of types; models are collected, and referred to by name."""
+    """Generates JSON schemas, and collects the named models that they refer to."""
 
     def __init__(self) -> None:
         self.models: dict[str, Json] = {}
@@ -123,19 +125,18 @@ def _may_be_null(schema: Json) -> bool:
 
 
 def _name_of(route: Route) -> str:
-    """Unique, and readable in generated clients."""
+    """Return a unique operation id that is readable in generated clients."""
     _, _, rest = route.path.partition("/v2/")
     return "_".join([route.method.lower(), *rest.replace("{", "").replace("}", "").split("/")])
 
 
 @cache
 def document_text() -> str:
-    """In JSON."""
+    """Return the OpenAPI 3.1 document as JSON."""
     return json.dumps(_document())
 
 
 def _document() -> Json:
-    """As OpenAPI 3.1 has it."""
     schemas = _Schemas()
     schemas.models["Reason"] = schemas.of(Reason, "serialization")
     paths: dict[str, Json] = {}

@@ -1,4 +1,4 @@
-"""Long lists: the answer stays a plain list, and the header `Link` says where it goes on."""
+"""Pagination. The body stays a plain list, and the `Link` header points to the next page."""
 
 from __future__ import annotations
 
@@ -10,15 +10,14 @@ from broker.http.rest.models import Page
 
 
 class Listed(NamedTuple):
-    """One part of a list. `link` is empty for the last one."""
+    """One page of a list. `link` is empty on the last page."""
 
     items: Collection[str]
     link: str
 
 
 def next_part(query: Page, page: str) -> str:
-    """The header's value, relative to the request: the same `query` for the next `page`. Empty
-    without one."""
+    """Return the `Link` header for the next `page` of a query, or "" if `page` is empty."""
     if not page:
         return ""
     wanted = query.model_copy(update={"page": page}).model_dump(by_alias=True)
@@ -26,7 +25,7 @@ def next_part(query: Page, page: str) -> str:
 
 
 def page_of(names: Iterable[str], query: Page) -> Listed:
-    """The part that `query` asks for: the next names after `query.page`, sorted."""
+    """Return the page of sorted names that starts after `query.page`."""
     rest = sorted(name for name in names if name > query.page)
     part = rest[: query.page_size]
     return Listed(part, next_part(query, part[-1] if len(rest) > len(part) else ""))

@@ -1,4 +1,4 @@
-"""What may stand in a path, by the name that routes give it."""
+"""The parameters that can appear in route paths."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PLACEHOLDER: Final = re.compile(r"{(\w+)}")
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """`type` is checked here only as far as Python needs it; names are checked by their rules."""
+    """The type and description of a path parameter. The rules for names are checked elsewhere."""
 
     type: Any
     meaning: str
@@ -28,33 +28,33 @@ class Part:
 
 PARTS: Final[dict[str, Part]] = {
     "cluster": Part(str, "Name of the cluster"),
-    "broker": Part(str, "Id of a broker, or its HTTP address as the list of brokers has it"),
+    "broker": Part(str, "Id of a broker, or its HTTP address from the list of brokers"),
     "domain": Part(Literal["persistent", "non-persistent"], "Kind of topic"),
     "tenant": Part(str, "Name of a tenant"),
     "namespace": Part(str, "Name of a namespace, without its tenant"),
     "topic": Part(str, "Last part of a topic's name, with `-partition-N` for a partition"),
-    "role": Part(str, "Whom a token names"),
+    "role": Part(str, "Name of a role"),
     "tokenId": Part(str, "Id of a token, as `magnetar token show` prints it"),
     "subscription": Part(str, "Name of a subscription; decoded twice, so encode `+` and `%` twice"),
     "ledger": Part(Count, "Ledger of the message"),
     "entry": Part(Count, "Entry of the message"),
-    "messages": Part(Count, "How many"),
-    "seconds": Part(Count, "Age"),
-    "milliseconds": Part(Count, "Time, since the epoch"),
-    "number": Part(Count, "Which message, from 1"),
-    "scheduled": Part(str, "What `send` answered for the message"),
+    "messages": Part(Count, "Number of messages"),
+    "seconds": Part(Count, "Age in seconds"),
+    "milliseconds": Part(Count, "Time in milliseconds since the epoch"),
+    "number": Part(Count, "Position in the backlog, starting at 1"),
+    "scheduled": Part(str, "Id of the delayed message, as `send` returned it"),
 }
 _ADAPTERS: Final = {name: TypeAdapter(part.type) for name, part in PARTS.items()}
 
 
 def path_pattern(path: str) -> re.Pattern[str]:
-    """Matches percent-encoded paths: the domain by its value, any other part by its place."""
+    """Compile a route's path into a regular expression for percent-encoded request paths."""
     path = path.replace("{domain}", "(?P<domain>persistent|non-persistent)")
     return re.compile(PLACEHOLDER.sub(r"(?P<\1>[^/]+)", path))
 
 
 def parsed_path(encoded: Mapping[str, str]) -> dict[str, Any]:
-    """Raises ValidationError, InvalidArgument."""
+    """Decode and validate the path parameters. Raises ValidationError or InvalidArgument."""
     try:
         found = {name: unquote(text, errors="strict") for name, text in encoded.items()}
         if "subscription" in found:  # Pulsar's clients encode it twice
@@ -68,7 +68,7 @@ def parsed_path(encoded: Mapping[str, str]) -> dict[str, Any]:
 
 
 def resource_of(path: Mapping[str, Any]) -> Resource:
-    """What a request is about. Raises InvalidTopicName."""
+    """Return the resource that the path parameters name. Raises InvalidTopicName."""
     namespace = f"{path['tenant']}/{path['namespace']}" if "namespace" in path else ""
     topic = f"{path['domain']}://{namespace}/{path['topic']}" if "topic" in path else ""
     return Resource.named(

@@ -1,4 +1,4 @@
-"""Routes about what roles may do with a namespace or a topic."""
+"""Routes for the permissions on namespaces and topics."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _place(call: Call) -> dict[str, str]:
 
 
 async def grants_of(call: Call) -> Grants:
-    """All of the call's namespace."""
+    """Return all grants in the call's namespace, including those on its topics."""
     by_topic: dict[str, dict[str, tuple[str, ...]]] = {}
     prefixes: dict[str, dict[str, str]] = {}
     for one in await call.administration.permissions.list(namespace=call.namespace):
@@ -38,7 +38,11 @@ async def grants_of(call: Call) -> Grants:
 
 
 def wanted_grants(namespace: str, wanted: Grants | None) -> list[Permission]:
-    """For a new namespace. Raises InvalidArgument, so that it is not created with only some."""
+    """Validate and convert the grants for a new namespace.
+
+    Raises InvalidArgument. Call this before creating the namespace, so that an invalid grant
+    creates nothing.
+    """
     wanted = wanted or Grants()
     by_topic = wanted.destination_auth or {}
     for name in map(TopicName.parse, by_topic):
@@ -56,7 +60,8 @@ def wanted_grants(namespace: str, wanted: Grants | None) -> list[Permission]:
     ]
     if len(grants) > MAX_GRANTS or not all(one.role.strip() for one in grants):
         raise InvalidArgument(
-            f"auth_policies has at most {MAX_GRANTS:,} grants, each for a role with a name"
+            f"invalid auth_policies: at most {MAX_GRANTS:,} grants are allowed, and no role may be"
+            " empty"
         )
     check_roles(one.role for one in grants)
     for prefix in prefixes.values():
@@ -73,13 +78,13 @@ def _topic(call: Call) -> str:
 
 
 async def _grants_of_role(call: Call) -> dict[str, Permission]:
-    """Return them by topic; that of the namespace is under the empty name."""
+    """Return the role's grants by topic. The key of the namespace's grant is ""."""
     found = await call.administration.permissions.list(namespace=call.namespace)
     return {one.topic: one for one in found if one.role == call.path["role"]}
 
 
 async def _list(call: Call) -> dict[str, list[str]]:
-    """A topic inherits the grants of its namespace."""
+    """Return each role's actions, including those that a topic inherits from its namespace."""
     places = ("", _topic(call))
     granted: dict[str, set[str]] = {}
     for one in await call.administration.permissions.list(namespace=call.namespace):
@@ -89,7 +94,10 @@ async def _list(call: Call) -> dict[str, list[str]]:
 
 
 async def _grant(call: Call) -> None:
-    """Pulsar's grants have no prefix, so writing back what was read must keep it."""
+    """Grant actions to a role, and keep its existing subscription prefix.
+
+    Pulsar's format has no prefix, so writing a grant back would otherwise widen it.
+    """
     held, prefix = await _grants_of_role(call), ""
     if "consume" in {action.strip().lower() for action in call.body}:
         prefix = next(
@@ -124,7 +132,7 @@ ROUTES: Final = tuple(
             "GET",
             path,
             "permissions.list",
-            f"What each role may do with {what}",
+            f"List the permissions on {what}",
             _list,
             response=dict[str, list[str]],
         ),
@@ -140,7 +148,7 @@ ROUTES: Final = tuple(
             "DELETE",
             f"{path}/{{role}}",
             "permissions.set",
-            f"Take back a role's grant on {what}",
+            f"Revoke a role's grant on {what}",
             _revoke,
         ),
     )

@@ -1,4 +1,4 @@
-"""Routes about policies: of namespaces and topics alike, under Pulsar's names and under ours."""
+"""Routes for cluster, namespace and topic policies, under Pulsar's names and Magnetar's."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ class Quota(Model):
 
 
 class Applied(Model):
-    """Answer what holds, even if it is inherited."""
+    """Whether to return the effective value, including an inherited one."""
 
     applied: bool = False
 
 
 class Ttl(Model):
-    """Seconds."""
+    """A time to live in seconds."""
 
     message_ttl: Count = Field(alias="messageTTL")
 
@@ -75,7 +75,7 @@ async def _applied(call: Call) -> PolicyValues:
     return {
         one.name: one.value
         for one in await _effective(call)
-        if (one.name, one.source) != ("retention_minutes", DEFAULT)  # yields to a size that is set
+        if (one.name, one.source) != ("retention_minutes", DEFAULT)  # a size limit overrides it
     }
 
 
@@ -113,7 +113,7 @@ def _routes_of(policy: PulsarPolicy, name: str, level: str) -> Iterator[Route]:
         "GET",
         path,
         "policies.get",
-        f"{name} of a {level}",
+        f"Get {name} of a {level}",
         get,
         response=policy.body | None,
         query=Applied,
@@ -127,7 +127,7 @@ def _routes_of(policy: PulsarPolicy, name: str, level: str) -> Iterator[Route]:
         body=policy.body,
         bad_value=policy.bad_value,
     )
-    yield Route("DELETE", path, "policies.set", f"Take {name} of a {level} back", remove_policy)
+    yield Route("DELETE", path, "policies.set", f"Remove {name} from a {level}", remove_policy)
 
 
 async def _get_quotas(call: Call) -> dict[QuotaType, BacklogQuota]:
@@ -188,7 +188,7 @@ def _quota_routes(level: str) -> Iterator[Route]:
         "GET",
         f"{base}/backlogQuotaMap",
         "policies.get",
-        f"Backlog quotas of a {level}",
+        f"Get the backlog quotas of a {level}",
         _get_quotas,
         response=dict[QuotaType, BacklogQuota],
         query=Applied,
@@ -206,7 +206,7 @@ def _quota_routes(level: str) -> Iterator[Route]:
         "DELETE",
         f"{base}/backlogQuota",
         "policies.set",
-        f"Take a backlog quota of a {level} back",
+        f"Remove a backlog quota from a {level}",
         _remove_quota,
         query=Quota,
     )
@@ -220,18 +220,18 @@ def _anti_affinity_routes() -> Iterator[Route]:
         await _change(call, {"anti_affinity_group": call.body or None})
 
     path, what = f"{LEVELS['namespace']}/antiAffinity", "anti-affinity group of a namespace"
-    yield Route("GET", path, "policies.get", f"The {what}", get, response=str, media=TEXT)
+    yield Route("GET", path, "policies.get", f"Get the {what}", get, response=str, media=TEXT)
     yield Route("POST", path, "policies.set", f"Set the {what}", change, body=str)
-    yield Route("DELETE", path, "policies.set", f"Take the {what} back", change)
+    yield Route("DELETE", path, "policies.set", f"Remove the {what}", change)
 
 
 def _own_routes(what: str, base: str) -> Iterator[Route]:
-    """Every setting, by the name it has in `magnetar`."""
+    """Yield the routes that read and change all policies by Magnetar's own names."""
     yield Route(
         "GET",
         f"{base}/policies",
         "policies.get",
-        f"What is set for {what}, by our names",
+        f"Get the policies set for {what}, by Magnetar's names",
         _get,
         response=Policies,
     )
@@ -239,7 +239,7 @@ def _own_routes(what: str, base: str) -> Iterator[Route]:
         "POST",
         f"{base}/policies",
         "policies.set",
-        f"Change policies of {what}, by our names; null takes one back",
+        f"Change policies of {what}, by Magnetar's names; null removes a policy",
         _set,
         body=PolicyChanges,
     )
@@ -247,7 +247,7 @@ def _own_routes(what: str, base: str) -> Iterator[Route]:
         "GET",
         f"{base}/effectivePolicies",
         "policies.get",
-        f"What holds for {what}, and where it comes from",
+        f"Get the effective policies of {what}, with their sources",
         _effective,
         response=list[Effective],
     )

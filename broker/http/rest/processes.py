@@ -1,4 +1,4 @@
-"""Routes about brokers, bookies, and who serves a topic."""
+"""Routes for brokers, bookies and topic lookup."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from serverlib.setting_aliases import with_aliases
 BUNDLE: Final = "_".join(BOUNDARIES)
 
 LoadedTopics = dict[str, dict[str, dict[str, dict[str, Topic]]]]
-"""By namespace, bundle, domain and name."""
+"""Topic statistics, keyed by namespace, bundle, domain and name."""
 
 
 class ShortPage(Page):
-    """Statistics are long."""
+    """A page with a smaller maximum size, for large items such as statistics."""
 
     page_size: int = Field(1_000, ge=1, le=1_000)
 
@@ -47,11 +47,13 @@ async def _brokers(call: Call) -> list[str]:
 
 
 async def _leader(call: Call) -> Leader:
-    """Tools send their calls there. Any broker does them, so one stands in for a leader without
-    HTTP."""
+    """Return the leader, or another broker if the leader does not serve HTTP.
+
+    Tools send their calls to this address, and any broker can handle them.
+    """
     found = await _with_http(call)
     if not found:
-        raise ResourceNotFound("no broker serves HTTP to others")
+        raise ResourceNotFound("no broker has a registered HTTP address")
     leader = leader_of(found) or found[0]
     urls = urls_of([leader])
     return Leader(broker_id=str(leader.admin_address), service_url=urls.http or urls.https)
@@ -80,7 +82,7 @@ async def _health(call: Call) -> str:
 
 async def _ready(call: Call) -> str:
     if not call.broker.ready:
-        raise NotOwner("this broker is not ready; /readyz says why")
+        raise NotOwner("this broker is not ready; see /readyz for the reason")
     return "ok"
 
 
@@ -142,7 +144,7 @@ ROUTES: Final = (
         "GET",
         "/lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic}",
         "topics.lookup",
-        "Which broker serves a topic",
+        "Look up the broker that serves a topic",
         _lookup,
         response=Lookup,
         query=LookupQuery,
@@ -151,7 +153,7 @@ ROUTES: Final = (
         "GET",
         "/lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic}/bundle",
         "namespaces.get",
-        "The one range of topic names of its namespace",
+        "Get the bundle of a topic; a namespace has only one",
         _bundle,
         response=str,
         media=TEXT,
@@ -160,7 +162,7 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/brokers",
         "cluster.get",
-        "Brokers that are alive",
+        "List the live brokers",
         _brokers,
         response=list[str],
     ),
@@ -168,7 +170,7 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/brokers/leaderBroker",
         "cluster.get",
-        "The broker that balances load",
+        "Get the leader, which balances the load",
         _leader,
         response=Leader,
     ),
@@ -191,7 +193,7 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/brokers/health",
         "cluster.health",
-        "`ok` while this broker serves",
+        "Return `ok` if this broker is serving",
         _health,
         response=str,
         media=TEXT,
@@ -200,7 +202,7 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/brokers/ready",
         "cluster.health",
-        "`ok` while this broker serves and is connected to the metadata",
+        "Return `ok` if this broker is serving and connected to the metadata store",
         _ready,
         response=str,
         media=TEXT,
@@ -209,7 +211,7 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/brokers/configuration/runtime",
         "cluster.get",
-        "Settings of this broker, as they hold",
+        "Get the effective settings of this broker",
         _configuration,
         response=dict[str, str],
     ),
@@ -217,7 +219,7 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/brokers/configuration/values",
         "cluster.get",
-        "Settings that were changed while brokers ran: always none",
+        "Get the settings changed at runtime; always empty",
         _changed_configuration,
         response=dict[str, str],
     ),
@@ -225,7 +227,7 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/broker-stats/topics",
         "cluster.state",
-        "Statistics of the topics that this broker serves",
+        "Get the statistics of the topics that this broker serves",
         _loaded_topics,
         response=LoadedTopics,
         query=ShortPage,
@@ -234,7 +236,7 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/brokers/version",
         "cluster.get",
-        "Magnetar's version",
+        "Get Magnetar's version",
         _version,
         response=str,
         media=TEXT,
@@ -243,7 +245,7 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/brokers/{cluster}",
         "cluster.get",
-        "Brokers that are alive",
+        "List the live brokers",
         _brokers,
         response=list[str],
     ),
@@ -251,7 +253,7 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/bookies/all",
         "cluster.get",
-        "All bookies, those that are down too",
+        "List all bookies, including those that are down",
         _bookies,
         response=Bookies,
     ),

@@ -1,7 +1,7 @@
-"""Pulsar's names and units for our policies, and back.
+"""Converts between Pulsar's policy names and units and Magnetar's.
 
-Reading answers None while nothing of it is set at the level. Writing answers changes for
-`tenants.administration`, which checks them.
+Reading returns None for a policy that is not set at the level. Writing returns changes, which
+`tenants.administration` validates.
 """
 
 from __future__ import annotations
@@ -34,8 +34,11 @@ Changes = dict[str, object]
 
 @dataclass(frozen=True, slots=True)
 class PulsarPolicy:
-    """`path` and `topic_path` end its paths below a namespace and a topic, where it has one;
-    `settings` are ours that it stands for."""
+    """One Pulsar policy and its conversion to and from Magnetar's policies.
+
+    `path` and `topic_path` are its last path segments under a namespace and a topic, or None if it
+    has no route there. `settings` names the Magnetar policies that it maps to.
+    """
 
     path: str | None
     topic_path: str | None
@@ -45,26 +48,26 @@ class PulsarPolicy:
     write: Callable[[Any], Changes]
     bad_value: HTTPStatus = HTTPStatus.PRECONDITION_FAILED
     unset: object = None
-    """What its own route answers while it is not set."""
+    """The response of its GET route while the policy is not set."""
 
     def of(self, found: PolicyValues) -> object:
-        """None: not set."""
+        """Return the policy in Pulsar's format, or None if it is not set."""
         return self.read(found) if any(name in found for name in self.settings) else None
 
 
 def _scaled(limit: int, unit: int) -> int:
-    """-1 stays: it is no amount."""
+    """Multiply a limit by `unit`, leaving 0 and -1 unchanged."""
     return limit * unit if limit > 0 else limit
 
 
 def _units(amount: PolicyValue, unit: int) -> int:
-    """Rounded up, so that something does not become nothing."""
+    """Divide a limit by `unit`, rounding up so that a small limit does not become 0."""
     assert isinstance(amount, int)
     return -(-amount // unit) if amount > 0 else amount
 
 
 def _retention(found: PolicyValues) -> Retention:
-    """A size alone keeps messages whatever their age."""
+    """Convert the retention policies. With only a size limit, the time is unlimited."""
     by_size = int(found.get("retention_bytes", -1)) > 0
     minutes = int(found.get("retention_minutes", -1 if by_size else 0))
     size = _units(found.get("retention_bytes", -1), MIB)
@@ -76,7 +79,10 @@ def _retention(found: PolicyValues) -> Retention:
 
 
 def _is_void(minutes: int, size: int) -> bool:
-    """Whether one limit is 0, so that the other has no effect. 0 and -1 are the default."""
+    """Return whether a limit of 0 cancels the other limit.
+
+    The default, 0 minutes with a size of -1, does not count.
+    """
     return (minutes == 0 and size > 0) or (size == 0 and minutes != 0)
 
 
@@ -91,7 +97,7 @@ def _retention_changes(wanted: Retention) -> Changes:
 
 
 def _persistence(found: PolicyValues) -> Persistence:
-    """What of the three is not set is shown as 0: inherited."""
+    """Convert the quorum policies. An inherited value is shown as 0."""
     return Persistence.model_validate(
         {
             "bookkeeper_ensemble": found.get("ensemble_size", 0),
@@ -116,8 +122,7 @@ def _auto_creation_changes(wanted: AutoTopicCreation) -> Changes:
     partitioned = wanted.topic_type == "partitioned"
     if wanted.allow_auto_topic_creation and partitioned != bool(wanted.default_num_partitions):
         raise InvalidArgument(
-            "give topicType partitioned together with a defaultNumPartitions of 1 or more, or"
-            " neither"
+            "topicType partitioned and a defaultNumPartitions of 1 or more must be given together"
         )
     return {
         "auto_create_topics": wanted.allow_auto_topic_creation,
@@ -128,7 +133,7 @@ def _auto_creation_changes(wanted: AutoTopicCreation) -> Changes:
 def _plain(
     path: str | None, topic_path: str, setting: str, body: Any, unit: int = 1
 ) -> PulsarPolicy:
-    """One number or switch."""
+    """Define a policy that consists of one number or boolean."""
     return PulsarPolicy(
         path,
         topic_path,
@@ -140,7 +145,7 @@ def _plain(
 
 
 def _bound(path: str, topic_path: str | None, setting: str) -> PulsarPolicy:
-    """A maximum, for which Pulsar writes no limit only as 0."""
+    """Define a maximum, for which Pulsar represents no limit as 0."""
     return PulsarPolicy(
         path,
         topic_path,
@@ -152,7 +157,7 @@ def _bound(path: str, topic_path: str | None, setting: str) -> PulsarPolicy:
 
 
 def _rate(path: str, body: type[Model], **settings: str) -> PulsarPolicy:
-    """`settings` has our name for each field of the body."""
+    """Define a rate policy. `settings` maps each field of the body to a Magnetar policy."""
 
     def write(wanted: Model) -> Changes:
         if not any("throttling" in field for field in wanted.model_fields_set):
@@ -260,7 +265,7 @@ OF_NAMESPACE: Final = {
     **{bound.settings[0]: bound for bound in BOUNDS},
     **RATES,
 }
-"""By their fields in `NamespacePolicies`."""
+"""The namespace policies, keyed by their fields in `NamespacePolicies`."""
 REPLICATION: Final = PulsarPolicy(
     None,
     "replication",
@@ -270,7 +275,7 @@ REPLICATION: Final = PulsarPolicy(
     lambda names: {"replication_clusters": names},
     HTTPStatus.FORBIDDEN,
 )
-"""A namespace has routes of its own for it, which know this cluster's name."""
+"""A topic's replication clusters. The namespace routes are in `broker.http.rest.tenants`."""
 MAX_MESSAGE_SIZE: Final = replace(
     _plain(None, "maxMessageSize", "max_message_size_bytes", Count),
     write=lambda size: {"max_message_size_bytes": size or None},
@@ -279,7 +284,7 @@ PULSAR_POLICIES: Final = (REPLICATION, *OF_NAMESPACE.values(), MAX_MESSAGE_SIZE)
 
 
 def namespace_policies(found: PolicyValues, cluster: str) -> NamespacePolicies:
-    """What of ours Pulsar has a name for."""
+    """Convert a namespace's policies to Pulsar's format, omitting those that Pulsar lacks."""
     fields = {
         field: {cluster: value} if field in RATES else value
         for field, policy in OF_NAMESPACE.items()
@@ -289,7 +294,7 @@ def namespace_policies(found: PolicyValues, cluster: str) -> NamespacePolicies:
 
 
 def changes_of(wanted: NamespacePolicies, cluster: str, inherited: PolicyValues) -> Changes:
-    """For a namespace that is made with policies. Raises InvalidArgument."""
+    """Convert the Pulsar policies of a new namespace to policy changes. Raises InvalidArgument."""
     changes: Changes = {}
     for field, policy in OF_NAMESPACE.items():
         value = getattr(wanted, field)

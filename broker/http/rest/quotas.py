@@ -1,4 +1,8 @@
-"""Pulsar's two backlog quotas, each with a policy, on Magnetar's two limits that share one."""
+"""Converts backlog quotas.
+
+Pulsar has a size quota and an age quota, each with its own policy. Magnetar has the same two
+limits, but they share one policy.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ QuotaChanges = dict[str, int | str | None]
 
 
 def quotas_of(found: PolicyValues) -> dict[QuotaType, BacklogQuota]:
-    """Return those that are set, by type."""
+    """Return the backlog quotas that are set, by type."""
     ours = found.get(POLICY, BacklogQuotaPolicy.PRODUCER_HOLD)
     policy = next(name for name, value in POLICIES.items() if value == ours)
     quotas: dict[QuotaType, BacklogQuota] = {}
@@ -50,7 +54,10 @@ def quotas_of(found: PolicyValues) -> dict[QuotaType, BacklogQuota]:
 
 
 def quota_changes(kind: QuotaType, wanted: BacklogQuota, own: PolicyValues) -> QuotaChanges:
-    """`own` is what is set at the level. Raises InvalidArgument."""
+    """Return the policy changes that set a quota.
+
+    `own` holds the policies that are already set at this level. Raises InvalidArgument.
+    """
     size = wanted.limit if wanted.limit_size is None else wanted.limit_size
     by_age = kind == "message_age"
     field, limit, other = (
@@ -72,7 +79,7 @@ def quota_changes(kind: QuotaType, wanted: BacklogQuota, own: PolicyValues) -> Q
 
 
 def quota_removal(kind: QuotaType, own: PolicyValues) -> QuotaChanges:
-    """The policy goes with the last of the two."""
+    """Return the changes that remove a quota, and the shared policy if no other quota is left."""
     changes: QuotaChanges = {LIMITS[kind]: None}
     return changes if LIMITS[_OTHER[kind]] in own else {**changes, POLICY: None}
 
@@ -84,8 +91,11 @@ def check_eviction(
     own: PolicyValues,
     below: Sequence[PolicyValues] = (),
 ) -> None:
-    """Raise InvalidArgument if changing one quota would make a quota evict that was set not to, or
-    the reverse. `above` are the wider levels, widest first; `below` the policies of topics."""
+    """Raise InvalidArgument if changing one quota would turn eviction on or off for another.
+
+    `above` holds the policies of the wider levels, widest first. `below` holds those of the
+    namespace's topics.
+    """
     after = {name: value for name, value in {**own, **changes}.items() if value is not None}
     other = _OTHER[kind]
     conflicts: set[QuotaType] = set()
@@ -109,7 +119,7 @@ def _evicts(levels: Sequence[PolicyValues]) -> bool:
 
 
 def _overruled(levels: Sequence[PolicyValues]) -> set[QuotaType]:
-    """Return the quotas that a narrower level's policy makes evict, or keeps from it."""
+    """Return the quotas whose eviction is turned on or off by a narrower level's policy."""
     found: set[QuotaType] = set()
     for kind, name in LIMITS.items():
         at = max((index for index, level in enumerate(levels) if name in level), default=None)

@@ -1,4 +1,4 @@
-"""Errors as status codes and reasons."""
+"""Converts errors to HTTP responses with a status code and a reason."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from magnetar.errors import (
 )
 
 OUT_OF_RANGE: Final = {"greater_than_equal", "less_than_equal"}
-"""pydantic's names for a number of the right form, but not an allowed one."""
+"""The pydantic error types for a well-formed number that is out of range."""
 
 STATUSES: Final = (
     (
@@ -46,18 +46,18 @@ STATUSES: Final = (
     ((NotPermitted,), HTTPStatus.FORBIDDEN),
     ((Unauthorized,), HTTPStatus.UNAUTHORIZED),
 )
-"""Other errors of ours pass: somebody is busy, away or did not answer in time."""
+"""The status code for each error class. Other Magnetar errors are temporary, and return 503."""
 
 _log = logging.getLogger(__name__)
 
 
 def refused(status: int, reason: str) -> web.Response:
-    """An answer that says why."""
+    """Build a JSON error response."""
     return web.json_response({"reason": shortened(reason)}, status=status)
 
 
 def refusal(error: Exception, route: Route) -> web.Response:
-    """For what a handler raised."""
+    """Convert an exception from a route to an error response."""
     what = f"{route.method} {route.path}"
     if isinstance(error, ValidationError):
         errors = error.errors(include_url=False, include_input=False, include_context=False)
@@ -81,22 +81,25 @@ def refusal(error: Exception, route: Route) -> web.Response:
     if isinstance(error, MagnetarError | NotServing | LedgerError):
         return refused(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
     _log.error("%s failed", what, exc_info=error)
-    return refused(HTTPStatus.INTERNAL_SERVER_ERROR, f"{what} failed; the broker's log says why")
+    return refused(HTTPStatus.INTERNAL_SERVER_ERROR, f"{what} failed; see the broker's log")
 
 
 def _describe(errors: Sequence[Mapping[str, Any]]) -> str:
-    """Where and what, of the first few."""
+    """Describe the location and problem of the first three validation errors."""
     found = [f"{'.'.join(map(str, one['loc'])) or 'the value'}: {one['msg']}" for one in errors[:3]]
     more = f"; and {len(errors) - 3} more" if len(errors) > 3 else ""
     return "; ".join(found) + more
 
 
 def no_route(method: str, path: str, allowed: Collection[str]) -> web.Response:
-    """For a request that no route fits; `allowed` are the methods that its path has."""
+    """Build the response for a request that matches no route.
+
+    `allowed` holds the methods that do have a route at this path.
+    """
     if allowed:
         methods = ", ".join(sorted(allowed))
         response = refused(
-            HTTPStatus.METHOD_NOT_ALLOWED, f"{method} is not possible here; use {methods}"
+            HTTPStatus.METHOD_NOT_ALLOWED, f"{method} is not allowed on this path; use {methods}"
         )
         response.headers["Allow"] = methods
         return response
@@ -104,5 +107,5 @@ def no_route(method: str, path: str, allowed: Collection[str]) -> web.Response:
         return refused(HTTPStatus.NOT_IMPLEMENTED, f"Magnetar does not support {missing}")
     return refused(
         HTTPStatus.NOT_FOUND,
-        "there is no such path; /docs lists all. A slash within a name is written %2F",
+        "there is no such path; see /docs, and encode a slash within a name as %2F",
     )

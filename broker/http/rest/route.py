@@ -1,4 +1,4 @@
-"""What a route is, and what its handler is given."""
+"""The definition of a REST route, and the call object that its handler receives."""
 
 from __future__ import annotations
 
@@ -18,8 +18,7 @@ BYTES: Final = "application/octet-stream"
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A request whose parts are known to be good. `query` and `body` are what the route's types
-    made of them."""
+    """An authorized request, with its `path`, `query` and `body` parsed and validated."""
 
     principal: Principal
     administration: AdministrationApi
@@ -34,31 +33,31 @@ class Call:
 
     @property
     def topic(self) -> str:
-        """Its full name."""
+        """The full name of the topic in the path."""
         return f"{self.path['domain']}://{self.namespace}/{self.path['topic']}"
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One line of the API."""
+    """One endpoint of the REST API."""
 
     method: Literal["GET", "PUT", "POST", "DELETE"]
     path: str
     operation: str
-    """What it does in terms of the administration, as `noun.verb`: what permission is asked for."""
+    """The operation to authorize, as a key of `broker.access.rules.RULES`."""
     summary: str
     handler: Callable[[Call], Awaitable[object]]
     response: Any = None
-    """The type of what `handler` returns; a result of None is answered with 204."""
+    """The type that `handler` returns. A result of None becomes status 204."""
     body: Any = None
-    """The type that the body is read as; one that allows None may be left out."""
+    """The type of the request body. The body is optional if the type allows None."""
     query: Any = None
-    """A model of the query's parameters."""
+    """The model of the query parameters."""
     media: str = JSON
     """The media type of the response."""
     in_use: HTTPStatus = HTTPStatus.PRECONDITION_FAILED
-    """Says that something is used, and therefore not deleted."""
+    """The status code for ResourceInUse."""
     bad_value: HTTPStatus = HTTPStatus.PRECONDITION_FAILED
-    """Refuses a value that is not allowed; Pulsar has another status for some calls."""
+    """The status code for an invalid value. Pulsar uses different codes for different calls."""
     subscription: Callable[[Any, Any], str] | None = None
-    """Takes the query and the body, and returns the subscription to authorize."""
+    """A function of the query and the body that returns the subscription to authorize."""

@@ -1,4 +1,4 @@
-"""The whole table of routes, by what they are about."""
+"""The table of all REST routes."""
 
 from __future__ import annotations
 
@@ -30,4 +30,4 @@ ROUTES: Final[dict[str, tuple[Route, ...]]] = {
     "Policies": (*policies.ROUTES, *fixed_policies.ROUTES),
     "Brokers and bookies": processes.ROUTES,
 }
-"""By the heading in the documentation. Of two routes that a request fits, the first serves it."""
+"""The routes by their heading in the documentation. If two routes match, the first one wins."""

@@ -1,4 +1,4 @@
-"""Routes about messages that are to be delivered later. Pulsar has none of these."""
+"""Routes for delayed messages. Pulsar has no equivalent."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SCHEDULE: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/schedule"
 
 
 class Window(Model):
-    """Milliseconds since the epoch; 0: no end."""
+    """A range of due times in milliseconds since the epoch. An `untilMs` of 0 means no end."""
 
     from_ms: Count = 0
     until_ms: Count = 0
@@ -65,7 +65,7 @@ ROUTES: Final = (
         "GET",
         SCHEDULE,
         "schedule.list",
-        "Messages that wait for their time",
+        "List the delayed messages that are not due yet",
         _list,
         response=Schedule,
         query=Window,
@@ -74,7 +74,7 @@ ROUTES: Final = (
         "DELETE",
         f"{SCHEDULE}/{{scheduled}}",
         "schedule.cancel",
-        "Do not deliver a message",
+        "Cancel a delayed message",
         _cancel,
         response=Outcome,
     ),
@@ -82,7 +82,7 @@ ROUTES: Final = (
         "POST",
         f"{SCHEDULE}/{{scheduled}}",
         "schedule.move",
-        "Deliver a message at another time",
+        "Change the delivery time of a delayed message",
         _move,
         response=Outcome,
         body=Due,

@@ -1,4 +1,4 @@
-"""Turns requests into calls of the routes, and their results into answers."""
+"""Matches a request to its route, parses it, runs the handler and encodes the response."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ PULSAR_PARAMETERS: Final[Defaults] = {
     **dict.fromkeys(("createLocalTopicOnly", "isGlobal", "updateLocalTopicOnly"), ("false",)),
     "messageTTL": ("0",),
 }
-"""What Pulsar's clients add to calls that have no such parameter here."""
+"""Query parameters that Pulsar's clients send, with the values that are safe to ignore."""
 
 _JSON_TEXT: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 _BARE_TEXT: Final = re.compile(r"(?!(?:true|false|null)\Z)[A-Za-z][\w.:=-]*")
@@ -46,7 +46,7 @@ _adapter: Callable[[Any], TypeAdapter[Any]] = cache(TypeAdapter)
 
 
 class _Endpoint:
-    """A route with the codecs of its body and its answer."""
+    """A route with the codecs for its request and response bodies."""
 
     def __init__(self, route: Route) -> None:
         self.route = route
@@ -57,7 +57,7 @@ class _Endpoint:
         self, request: web.Request, parts: Mapping[str, str], context: HandlerContext | None
     ) -> web.StreamResponse:
         if context is None:
-            raise NotOwner("this broker is starting; try again, or ask another")
+            raise NotOwner("this broker is starting; try again, or use another broker")
         route = self.route
         principal = await principal_of(context.broker.access, request)
         parser = _RequestParser(request, parts, principal, route, self._body)
@@ -130,9 +130,9 @@ class Router:
     async def handle(
         self, request: web.Request, context: HandlerContext | None
     ) -> web.StreamResponse:
-        """`context` is None while the broker starts."""
+        """Serve one request. `context` is None while the broker is starting."""
         allowed, path = set(), request.rel_url.raw_path
-        if request.method == "GET":  # in a change, it may stand for a name that was left empty
+        if request.method == "GET":  # in a change, a final slash may mean an empty name
             path = path.removesuffix("/")
         for pattern, endpoint in self._endpoints:
             if match := pattern.fullmatch(path):
@@ -149,7 +149,7 @@ ROUTER: Final = Router(chain.from_iterable(ROUTES.values()))
 
 
 def _parsed_query(request: web.Request, route: Route) -> object:
-    """Raises ValidationError, HTTPException."""
+    """Parse and validate the query parameters. Raises ValidationError or HTTPException."""
     given = dict(request.query)
     intent = Intent.READ if route.method == "GET" else Intent.CHANGE
     for name, value in request.query.items():
@@ -163,7 +163,10 @@ def _parsed_query(request: web.Request, route: Route) -> object:
 async def _parsed_body(
     request: web.Request, route: Route, expected: TypeAdapter[Any] | None
 ) -> object:
-    """Raises ValidationError, HTTPException. An empty body is null."""
+    """Read and validate the body; an empty one counts as null.
+
+    Raises ValidationError or HTTPException.
+    """
     if request.method == "GET":
         return None
     content = await request.read()
@@ -175,11 +178,13 @@ async def _parsed_body(
         return expected.validate_python(None)
     kind = request.content_type if "Content-Type" in request.headers else JSON
     if kind != JSON and not kind.endswith("+json"):
-        raise web.HTTPUnsupportedMediaType(text=f"the body is {kind}; send {BODY_TYPES}")
+        raise web.HTTPUnsupportedMediaType(
+            text=f"unsupported content type {kind}; send {BODY_TYPES}"
+        )
     try:
         text = content.decode(json.detect_encoding(content))
     except UnicodeDecodeError as error:
-        raise web.HTTPBadRequest(text=f"the body is no text in UTF-8: {error}") from None
+        raise web.HTTPBadRequest(text=f"the body is not valid UTF-8: {error}") from None
     if route.body is str and _BARE_TEXT.fullmatch(text):  # Pulsar's Java client does not quote it
         return text
     _check_size(text)
@@ -187,7 +192,7 @@ async def _parsed_body(
 
 
 def _check_size(text: str) -> None:
-    """Count the values of a JSON text without building them. Raises HTTPException."""
+    """Raise HTTPBadRequest if a JSON text has too many values, without parsing it."""
     if sum(map(_JSON_TEXT.sub("", text).count, ",[{")) > REQUEST_ITEMS:
         raise web.HTTPBadRequest(
             text=f"the body has more than {REQUEST_ITEMS:,} values; send fewer"
@@ -207,6 +212,6 @@ def _response(
     if isinstance(result, Listed):
         result, link = result
         headers = {"Link": link} if link else {}
-    # What a handler made needs no second check, except that a list may be a tuple.
+    # Warnings are off, because handlers may return a tuple for a list.
     body = response.dump_json(result, by_alias=True, exclude_none=True, warnings=False)
     return web.Response(body=body, content_type=JSON, headers=headers)

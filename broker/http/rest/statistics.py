@@ -1,4 +1,4 @@
-"""Statistics as dashboards for Pulsar read them. What we do not measure is left out."""
+"""Statistics in Pulsar's format. Fields that Magnetar does not measure are omitted."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from magnetar.admin.topic_values import SubscriptionStats, TopicStats, Traffic
 from magnetar.enums import ConsumerType
 
 TYPES: Final = {ConsumerType.KeyShared: "Key_Shared"}
-"""Where Pulsar's name is another."""
+"""The subscription types whose names differ in Pulsar."""
 
 
 class Details(Model):
-    """What to leave out."""
+    """Selects the parts of the statistics to omit."""
 
     exclude_publishers: bool = False
     exclude_consumers: bool = False
@@ -47,7 +47,7 @@ class Subscription(Model):
     is_replicated: bool
     blocked_subscription_on_unacked_msgs: bool
     consumers: list[Consumer]
-    blocked: list[str] = Field(description="What holds its consumers back, in words.")
+    blocked: list[str] = Field(description="The reasons why delivery to its consumers is blocked.")
 
 
 class Replicator(Model):
@@ -56,11 +56,11 @@ class Replicator(Model):
     msg_throughput_out: float
     replication_backlog: int
     replication_delay_in_seconds: int
-    waiting: str = Field(description="Why replication waits, in words.")
+    waiting: str = Field(description="The reason why replication is waiting.")
 
 
 class Topic(Model):
-    """Rates are a second, over the last minute."""
+    """The statistics of a topic. Rates are per second, averaged over the last minute."""
 
     msg_rate_in: float
     msg_rate_out: float
@@ -75,7 +75,7 @@ class Topic(Model):
     backlog_size: int
     owner_broker: str
     topic_creation_time_stamp: int
-    blocked: list[str] = Field(description="What holds the topic back, in words.")
+    blocked: list[str] = Field(description="The reasons why the topic is blocked or throttled.")
     publishers: list[Publisher]
     waiting_publishers: int
     subscriptions: dict[str, Subscription]
@@ -83,7 +83,7 @@ class Topic(Model):
 
 
 class Partitioned(Topic):
-    """The sums over the partitions."""
+    """The statistics of a partitioned topic, summed over its partitions."""
 
     metadata: PartitionedTopic
     partitions: dict[str, Topic]
@@ -103,7 +103,7 @@ class Cursor(Model):
 
 
 class Internal(Model):
-    """The topic's ledgers, oldest first."""
+    """The storage statistics of a topic. Ledgers are listed oldest first."""
 
     number_of_entries: int
     total_size: int
@@ -165,7 +165,7 @@ def _rates(incoming: Traffic, outgoing: Traffic) -> dict[str, float]:
 
 
 def topic_statistics(found: TopicStats, details: Details) -> Topic:
-    """The statistics of one topic, or the sums over its partitions."""
+    """Convert the statistics of a topic, or the sums over its partitions, to Pulsar's format."""
     quotas = [one.quota for one in (found.partitions or (found,)) if one.quota is not None]
     return Topic.model_validate(
         {
@@ -198,7 +198,7 @@ def topic_statistics(found: TopicStats, details: Details) -> Topic:
 
 
 def partitioned_statistics(found: TopicStats, details: Details, *, each: bool) -> Partitioned:
-    """With those of `each` partition, if they are asked for."""
+    """Convert the statistics of a partitioned topic. `each` adds those of every partition."""
     return Partitioned.model_validate(
         {
             **dict(topic_statistics(found, details)),
@@ -211,7 +211,7 @@ def partitioned_statistics(found: TopicStats, details: Details, *, each: bool) -
 
 
 def internal_statistics(found: TopicStats, last: Position) -> Internal:
-    """`last`: the newest entry."""
+    """Convert a topic's storage statistics. `last` is the position of its newest entry."""
     return Internal(
         number_of_entries=found.entries,
         total_size=found.storage_bytes,

@@ -1,4 +1,4 @@
-"""Routes about subscriptions."""
+"""Routes for subscriptions."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SUBSCRIPTION: Final = f"{TOPIC}/subscription/{{subscription}}"
 
 
 class Replicated(Model):
-    """Whether its acknowledgements go to the topic's other clusters."""
+    """Whether to replicate the subscription's acknowledgements to the topic's other clusters."""
 
     replicated: bool = False
 
@@ -73,8 +73,7 @@ async def _reset_to_time(call: Call) -> None:
 async def _reset_to_message(call: Call) -> None:
     if isinstance(call.body, ResetPosition) and call.body.excluded:
         raise NotSupported(
-            "a subscription goes on at a message, not behind it: name the next one, and leave out"
-            " `excluded`"
+            "`excluded` is not supported; omit it, and give the position of the next message"
         )
     await _of(call).seek(call.topic, call.path["subscription"], place_of(call.body, call.topic))
 
@@ -87,18 +86,20 @@ async def _replicate(call: Call) -> None:
     if call.body:
         await _of(call).replicate(call.topic, call.path["subscription"])
     elif (await _is_replicated(call))[call.topic]:
-        raise NotSupported("a subscription stays replicated until it is deleted")
+        raise NotSupported(
+            "replication cannot be turned off: a subscription stays replicated until it is deleted"
+        )
 
 
 async def _peek(call: Call) -> object:
     number = call.path["number"]
     if not 1 <= number <= PEEK_MESSAGES_MAX:
-        raise InvalidArgument(f"messages are counted from 1 to {PEEK_MESSAGES_MAX}")
+        raise InvalidArgument(f"the position must be from 1 to {PEEK_MESSAGES_MAX}, not {number}")
     found = await _of(call).peek(call.topic, call.path["subscription"], number)
     if len(found) < number:
         raise MessageNotFound(
-            f"{call.path['subscription']} of {call.topic} has {len(found)} messages to look at, so"
-            f" there is no number {number}"
+            f"position {number} is out of range: found {len(found)} messages in the backlog of"
+            f" {call.path['subscription']} on {call.topic}"
         )
     return message_response(found[number - 1])
 
@@ -108,7 +109,7 @@ ROUTES: Final = (
         "GET",
         f"{TOPIC}/subscriptions",
         "subscriptions.list",
-        "Subscriptions of a topic",
+        "List the subscriptions of a topic",
         _list,
         response=list[str],
         query=Page,
@@ -117,7 +118,7 @@ ROUTES: Final = (
         "PUT",
         SUBSCRIPTION,
         "subscriptions.create",
-        "Create a subscription; without a body it begins behind the last message",
+        "Create a subscription; without a body it starts after the last message",
         _create,
         body=Position | None,
         query=Replicated,
@@ -134,42 +135,42 @@ ROUTES: Final = (
         "POST",
         f"{SUBSCRIPTION}/skip_all",
         "subscriptions.clear_backlog",
-        "Acknowledge everything there is now",
+        "Clear the backlog of a subscription",
         _skip_all,
     ),
     Route(
         "POST",
         f"{SUBSCRIPTION}/skip/{{messages}}",
         "subscriptions.skip",
-        "Acknowledge the next messages, of each partition so many",
+        "Skip a number of messages in each partition",
         _skip,
     ),
     Route(
         "POST",
         f"{SUBSCRIPTION}/expireMessages/{{seconds}}",
         "subscriptions.expire",
-        "Acknowledge what was stored longer ago",
+        "Expire a subscription's messages that are older than a number of seconds",
         _expire,
     ),
     Route(
         "POST",
         f"{TOPIC}/all_subscription/expireMessages/{{seconds}}",
         "subscriptions.expire",
-        "The same for every subscription",
+        "Expire messages older than a number of seconds in all subscriptions",
         _expire_all,
     ),
     Route(
         "POST",
         f"{SUBSCRIPTION}/resetcursor/{{milliseconds}}",
         "subscriptions.seek",
-        "Go on with the first message stored at or after a time",
+        "Reset a subscription to the first message stored at or after a time",
         _reset_to_time,
     ),
     Route(
         "POST",
         f"{SUBSCRIPTION}/resetcursor",
         "subscriptions.seek",
-        "Go on at a message",
+        "Reset a subscription to a message",
         _reset_to_message,
         body=ResetPosition,
     ),
@@ -177,7 +178,7 @@ ROUTES: Final = (
         "GET",
         f"{SUBSCRIPTION}/replicatedSubscriptionStatus",
         "subscriptions.stats",
-        "Whether the subscription is replicated",
+        "Get whether the subscription is replicated",
         _is_replicated,
         response=dict[str, bool],
     ),
@@ -193,7 +194,7 @@ ROUTES: Final = (
         "GET",
         f"{SUBSCRIPTION}/position/{{number}}",
         "subscriptions.peek",
-        "The payload of the Nth message that is not acknowledged, from 1",
+        "Peek at the Nth unacknowledged message, counting from 1",
         _peek,
         response=bytes,
         media=BYTES,

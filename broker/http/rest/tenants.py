@@ -1,4 +1,4 @@
-"""Routes about tenants and namespaces."""
+"""Routes for tenants and namespaces."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def _tenants(call: Call) -> Listed:
 async def _check_clusters(call: Call, wanted: Tenant, stored: Iterable[str] = ()) -> None:
     known = await cluster_names(call)
     if unknown := {*(wanted.allowed_clusters or ())} - {*known, *stored}:
-        raise InvalidArgument(f"there is no cluster {min(unknown)}, only {', '.join(known)}")
+        raise InvalidArgument(f"unknown cluster {min(unknown)}; known clusters: {', '.join(known)}")
 
 
 async def _tenant(call: Call) -> Tenant:
@@ -59,10 +59,7 @@ async def _update_tenant(call: Call) -> None:
 
 def _refuse_force(call: Call, inside: str) -> None:
     if call.query.force:
-        raise NotSupported(
-            f"nothing is deleted together with its {inside}: delete them first, and leave out"
-            " `force`"
-        )
+        raise NotSupported(f"`force` is not supported; delete the {inside} first, and omit `force`")
 
 
 async def _delete_tenant(call: Call) -> None:
@@ -119,7 +116,10 @@ async def _replication(call: Call) -> object:
 
 
 def _replicating_to(call: Call, clusters: list[str] | None) -> Changes:
-    """Pulsar's tools name this cluster alone where they mean no replication."""
+    """Return the policy change that replicates a namespace to `clusters`.
+
+    Pulsar's tools list only this cluster to mean no replication.
+    """
     others = {*(clusters or ())} - {call.broker.peers.own_name}
     return REPLICATION.write(clusters if others else None)
 
@@ -140,12 +140,12 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/tenants",
         "tenants.list",
-        "All tenants",
+        "List the tenants",
         _tenants,
         response=list[str],
         query=Page,
     ),
-    Route("GET", TENANT, "tenants.get", "A tenant", _tenant, response=Tenant),
+    Route("GET", TENANT, "tenants.get", "Get a tenant", _tenant, response=Tenant),
     Route("PUT", TENANT, "tenants.create", "Create a tenant", _create_tenant, body=Tenant | None),
     Route("POST", TENANT, "tenants.update", "Change a tenant", _update_tenant, body=Tenant),
     Route(
@@ -161,7 +161,7 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/namespaces/{tenant}",
         "namespaces.list",
-        "Namespaces of a tenant",
+        "List the namespaces of a tenant",
         _namespaces,
         response=list[str],
         query=Page,
@@ -170,7 +170,7 @@ ROUTES: Final = (
         "GET",
         NAMESPACE,
         "namespaces.get",
-        "A namespace's policies, by Pulsar's names",
+        "Get the policies of a namespace, by Pulsar's names",
         _namespace,
         response=NamespacePolicies,
     ),
@@ -195,7 +195,7 @@ ROUTES: Final = (
         "GET",
         f"{NAMESPACE}/replication",
         "namespaces.get",
-        "The clusters that have a namespace",
+        "Get the replication clusters of a namespace",
         _replication,
         response=list[str],
     ),
@@ -203,7 +203,7 @@ ROUTES: Final = (
         "POST",
         f"{NAMESPACE}/replication",
         "namespaces.update",
-        "Replicate a namespace between these clusters",
+        "Set the replication clusters of a namespace",
         _replicate,
         body=ListOf[str],
         bad_value=HTTPStatus.FORBIDDEN,
@@ -212,7 +212,7 @@ ROUTES: Final = (
         "GET",
         f"{NAMESPACE}/bundles",
         "namespaces.get",
-        "Its ranges of topic names: one, since brokers own topics one by one",
+        "Get the bundles of a namespace; there is always exactly one",
         _bundles,
         response=Bundles,
     ),

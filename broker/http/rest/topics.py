@@ -1,4 +1,4 @@
-"""Routes about topics and single messages."""
+"""Routes for topics and individual messages."""
 
 from __future__ import annotations
 
@@ -48,25 +48,25 @@ TOPIC: Final = f"{NAMESPACE}/{{topic}}"
 
 
 class Domains(Page):
-    """Which topics."""
+    """Selects persistent topics, non-persistent topics, or both."""
 
     mode: Literal["PERSISTENT", "NON_PERSISTENT", "ALL"] = "PERSISTENT"
 
 
 class Creation(Model):
-    """Whether a missing topic is made, if the policies allow it."""
+    """Whether to create a missing topic, if the policies allow it."""
 
     check_allow_auto_creation: bool = False
 
 
 class InBatch(Model):
-    """Which message of the entry."""
+    """Selects one message of a batch."""
 
     batch_index: int = Field(0, ge=0, le=2**31 - 1)
 
 
 class EachPartition(Details):
-    """Also those of each partition."""
+    """Whether to include the statistics of each partition."""
 
     per_partition: bool = True
 
@@ -77,7 +77,7 @@ def _names(topic: TopicSummary) -> list[str]:
 
 
 async def _listed(call: Call, schemes: tuple[str, ...], *, partitioned: bool = False) -> Listed:
-    """Whole topics until the answer is long enough."""
+    """Return one page of topic names. A topic's partitions are never split across pages."""
     page = await call.administration.topics.topics.list(
         call.namespace, page_size=call.query.page_size, page=call.query.page
     )
@@ -114,12 +114,15 @@ async def _create_partitioned(call: Call) -> None:
     if isinstance(wanted, int):
         wanted = PartitionedTopic(partitions=wanted)
     if not wanted.partitions:
-        raise InvalidArgument("give 1 or more partitions, or leave /partitions out of the path")
+        raise InvalidArgument(
+            "the number of partitions must be at least 1; for a non-partitioned topic, leave"
+            " /partitions out of the path"
+        )
     await call.administration.topics.topics.create(call.topic, wanted.partitions, wanted.properties)
 
 
 async def _partitions(call: Call) -> PartitionedTopic:
-    """Clients ask this before they open a producer or consumer."""
+    """Return a topic's partition count, which clients request before they produce or consume."""
     name = TopicName.parse(call.topic)
     topics = call.administration.topics.topics
     try:
@@ -173,7 +176,7 @@ async def _partitioned_statistics(call: Call) -> Partitioned:
 
 
 async def _refuse_partitioned(call: Call) -> None:
-    """Refuse a partitioned topic, since each partition has its own answer."""
+    """Raise NotSupported for a partitioned topic, in a call that applies to one partition."""
     name = TopicName.parse(call.topic)
     if name.persistent and name.partition < 0:
         found = await call.administration.topics.topics.get(call.topic)
@@ -258,7 +261,7 @@ ROUTES: Final = (
         "GET",
         "/admin/v2/namespaces/{tenant}/{namespace}/topics",
         "topics.list",
-        "Topics of a namespace, each partition by itself",
+        "List the topics of a namespace, with one name per partition",
         _topics_of_namespace,
         response=list[str],
         query=Domains,
@@ -267,7 +270,7 @@ ROUTES: Final = (
         "GET",
         NAMESPACE,
         "topics.list",
-        "Topics of a namespace, each partition by itself",
+        "List the topics of a namespace, with one name per partition",
         _topics,
         response=list[str],
         query=Page,
@@ -276,7 +279,7 @@ ROUTES: Final = (
         "GET",
         f"{NAMESPACE}/partitioned",
         "topics.list",
-        "Partitioned topics of a namespace",
+        "List the partitioned topics of a namespace",
         _partitioned_topics,
         response=list[str],
         query=Page,
@@ -296,7 +299,7 @@ ROUTES: Final = (
         "GET",
         f"{TOPIC}/partitions",
         "topics.get",
-        "How many partitions a topic has; 0: it is not partitioned",
+        "Get the number of partitions of a topic; 0 means not partitioned",
         _partitions,
         response=PartitionedTopic,
         query=Creation,
@@ -305,7 +308,7 @@ ROUTES: Final = (
         "GET",
         f"{TOPIC}/properties",
         "topics.get",
-        "What was noted when a topic was created",
+        "Get the properties of a topic",
         _properties,
         response=dict[str, str],
     ),
@@ -322,7 +325,7 @@ ROUTES: Final = (
         "POST",
         f"{TOPIC}/partitions",
         "topics.grow",
-        "Give a topic more partitions",
+        "Increase the number of partitions of a topic",
         _grow,
         body=Partitions,
         bad_value=HTTPStatus.CONFLICT,
@@ -339,7 +342,7 @@ ROUTES: Final = (
         "GET",
         f"{TOPIC}/stats",
         "topics.stats",
-        "Rates, sizes, producers and subscriptions",
+        "Get a topic's rates, sizes, producers and subscriptions",
         _statistics,
         response=Topic,
         query=Details,
@@ -348,7 +351,7 @@ ROUTES: Final = (
         "GET",
         f"{TOPIC}/partitioned-stats",
         "topics.stats",
-        "The same of a partitioned topic",
+        "Get the statistics of a partitioned topic",
         _partitioned_statistics,
         response=Partitioned,
         query=EachPartition,
@@ -357,7 +360,7 @@ ROUTES: Final = (
         "GET",
         f"{TOPIC}/internalStats",
         "topics.stats",
-        "A topic's ledgers",
+        "Get the ledgers and cursors of a topic",
         _internal_statistics,
         response=Internal,
     ),
@@ -365,7 +368,7 @@ ROUTES: Final = (
         "GET",
         f"{TOPIC}/partitioned-internalStats",
         "topics.stats",
-        "The ledgers of each partition",
+        "Get the ledgers and cursors of each partition",
         _partitioned_internal_statistics,
         response=PartitionedInternal,
     ),
@@ -373,7 +376,7 @@ ROUTES: Final = (
         "GET",
         f"{TOPIC}/lastMessageId",
         "messages.last_ids",
-        "The newest message; -1: none",
+        "Get the id of the newest message; -1 means that there is none",
         _last_message_id,
         response=Position,
     ),
@@ -381,18 +384,22 @@ ROUTES: Final = (
         "GET",
         f"{TOPIC}/messageid/{{milliseconds}}",
         "messages.first_ids",
-        "The first message stored at or after a time",
+        "Get the id of the first message stored at or after a time",
         _first_message_id,
         response=Position,
     ),
     Route(
-        "PUT", f"{TOPIC}/unload", "topics.unload", "Have a topic closed and loaded anew", _unload
+        "PUT",
+        f"{TOPIC}/unload",
+        "topics.unload",
+        "Unload a topic; its next use loads it again",
+        _unload,
     ),
     Route(
         "POST",
         f"{TOPIC}/terminate",
         "topics.terminate",
-        "Let a topic take no more messages, for ever; answers its last one",
+        "Terminate a topic permanently, and return the id of its last message",
         _terminate,
         response=Position,
     ),
@@ -400,7 +407,7 @@ ROUTES: Final = (
         "POST",
         f"{TOPIC}/terminate/partitions",
         "topics.terminate",
-        "The same of a partitioned topic; answers the last message of each partition that has one",
+        "Terminate a partitioned topic, and return the last id of each non-empty partition",
         _terminate_partitions,
         response=dict[int, Position],
     ),
@@ -415,7 +422,7 @@ ROUTES: Final = (
         "GET",
         f"{TOPIC}/ledger/{{ledger}}/entry/{{entry}}",
         "messages.get",
-        "The payload of a message; its properties are in headers",
+        "Get the payload of a message, with its properties in headers",
         _message,
         response=bytes,
         media=BYTES,

@@ -1,4 +1,4 @@
-"""Features of Pulsar that Magnetar lacks, recognised by the paths that its tools call."""
+"""Recognizes the paths of Pulsar features that Magnetar does not support."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 _OWNER: Final = re.compile(
     r"/admin/v\d/(namespaces/[^/]+/[^/]+/|(non-)?persistent/[^/]+/[^/]+/[^/]+/)?"
 )
-"""The start of a path, with the names that users choose."""
+"""Matches the start of a path, including any tenant, namespace and topic names."""
 
 FEATURES: Final = {
     r"schema": "schemas",
@@ -19,15 +19,15 @@ FEATURES: Final = {
     r"brokers/configuration": "changing a broker's settings while it runs",
     r"properties|property/": "properties of namespaces",
     r"permissions/[^/]+/|subscriptionAuthMode": "grants on single subscriptions",
-    r"subscriptionExpirationTime|inactiveTopicPolicies": "deleting what is inactive",
+    r"subscriptionExpirationTime|inactiveTopicPolicies": "deleting inactive resources",
     r"autoSubscriptionCreation|delayedDelivery|deduplicationSnapshotInterval|encryptionRequired"
     r"|persistence/bookieAffinity": "this policy",
 }
-"""By what follows `_OWNER`."""
+"""Feature names, keyed by a pattern for the rest of the path after `_OWNER`."""
 
 
 def missing_feature(path: str) -> str | None:
-    """The feature that a path without a route belongs to, if it is one of Pulsar's."""
+    """Return the unsupported Pulsar feature that a path belongs to, or None."""
     owner = _OWNER.match(path)
     rest = path[owner.end() :] if owner else ""
     return next((name for start, name in FEATURES.items() if re.match(start, rest)), None)

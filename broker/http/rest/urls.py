@@ -1,4 +1,4 @@
-"""The URLs of brokers. Each names those that serve it, and is empty if none does."""
+"""Builds the URLs of brokers. A URL lists all brokers that serve its scheme, or is empty."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The calls about revoked tokens and refused clients: message in, message out."""
+"""The gRPC handlers for revoked tokens and refused clients."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class AccessCalls:
-    """Any broker does them."""
-
     def __init__(self, administration: AdministrationApi) -> None:
         self._access = administration.access
 

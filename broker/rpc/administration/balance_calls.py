@@ -1,4 +1,4 @@
-"""Both ends of the calls that move topics between brokers."""
+"""The server and client sides of the gRPC calls that move topics between brokers."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Request = pb.BrokerRequest | pb.DrainBrokerRequest | pb.MoveTopicRequest
 
 
 class BalanceCalls:
-    """Any broker takes them, and passes them on to the broker that they name."""
+    """Handles the balancing calls, forwarding each to the broker that it names."""
 
     def __init__(self, administration: AdministrationApi) -> None:
         self._balancer = administration.balancer
@@ -46,7 +46,7 @@ class BalanceCalls:
 
 
 class GrpcPeer:
-    """Another broker as a `Peer`."""
+    """Implements the balancer's `Peer` by calling another broker over gRPC."""
 
     def __init__(self, peers: Peers, limits: BrokerLimits, broker: BrokerRegistration) -> None:
         self._transport = peers.transport(str(broker.address))
@@ -79,6 +79,6 @@ class GrpcPeer:
                 return await invoke(self._transport, method, request, kind)
         except TimeoutError:
             raise OperationTimeout(
-                f"{self._id} did not answer {method} within {timeout_s:g} s (setting"
+                f"{self._id} did not respond to {method} within {timeout_s:g} s (setting"
                 " balance.call_timeout_s)"
             ) from None

@@ -1,4 +1,4 @@
-"""The calls about this cluster and its peers: message in, message out."""
+"""The gRPC handlers for this cluster, its peers and failover."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class ClusterCalls:
-    """Any broker does them."""
-
     def __init__(self, administration: AdministrationApi) -> None:
         self._clusters = administration.clusters
         self._failover = administration.failover

@@ -1,4 +1,4 @@
-"""Both ends of the calls with which a broker runs an operation on a partitioned topic."""
+"""The server and client sides of the gRPC calls for operations on partitioned topics."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from metadata.subscriptions import SubscriptionSettings
 
 
 class OperationCalls:
-    """The owner's end."""
+    """Handles the prepare and apply steps at a partition's owner."""
 
     def __init__(self, administration: AdministrationApi) -> None:
         self._here = administration.here.operations
@@ -37,7 +37,7 @@ class OperationCalls:
                 Joining(request.joining),
             )
         except ValueError as error:
-            raise NotSupported(f"this broker does not know the operation: {error}") from error
+            raise NotSupported(f"this broker does not support the operation: {error}") from error
         prepared = await self._here.prepare(request.topic, proposal)
         reply.targets.update(prepared.targets)
         reply.terminated, reply.skipped_messages = prepared.terminated, prepared.skipped_messages
@@ -56,7 +56,7 @@ class OperationCalls:
 
 
 class RemoteOperations:
-    """The `PartitionOperations` of another broker."""
+    """Implements `PartitionOperations` by calling another broker over gRPC."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport

@@ -1,4 +1,4 @@
-"""Other brokers' administration over gRPC, for what they own."""
+"""Forwards administration calls to other brokers over gRPC."""
 
 from __future__ import annotations
 
@@ -22,12 +22,14 @@ from magnetar.admin.transport import SERVICE, Transport
 from magnetar.errors import ConnectionFailed, OperationTimeout
 
 MAX_CHANNELS: Final = 64
-"""Links kept to other brokers; past it the one used longest ago is closed when it is idle."""
+"""Number of open channels above which the least recently used idle ones are closed."""
 
 
 class Peers:
-    """`peers(address)` is the administration of the broker there. Addresses come from the
-    registered brokers, never from a client. `access` makes the credentials."""
+    """A pool of channels to other brokers. `peers(address)` returns that broker's administration.
+
+    Addresses must come from broker registrations, never from a client.
+    """
 
     def __init__(
         self,
@@ -48,7 +50,7 @@ class Peers:
         return _ForwardingTransport(self, address)
 
     def peer(self, address: str) -> _Peer:
-        """The link to a broker, made when it is first needed."""
+        """Return the channel to a broker, opening it on first use."""
         found = self._channels.get(address)
         if found is None:
             found = self._channels[address] = _Peer(self._open_channel(address))
@@ -56,23 +58,26 @@ class Peers:
         return found
 
     def metadata(self) -> Metadata:
-        """The gRPC metadata for a call made by the current task."""
+        """Return the gRPC metadata for the current task's principal.
+
+        Raises Unauthorized without one.
+        """
         return forwarding_metadata(self._access(), require_principal())
 
     async def close_idle(self) -> None:
-        """Close what is above the limit."""
+        """Close the least recently used idle channels above `MAX_CHANNELS`."""
         idle = [name for name, peer in self._channels.items() if not peer.calls]
         for name in idle[: max(len(self._channels) - MAX_CHANNELS, 0)]:
             await self._channels.pop(name).channel.close()
 
     async def forget(self, address: str) -> None:
-        """The next call gets a new link, without gRPC's own back-off."""
+        """Close a broker's channel, so that the next call reconnects without gRPC's backoff."""
         found = self._channels.pop(address, None)
         if found is not None:
             await found.channel.close()
 
     async def close(self) -> None:
-        """Close every link."""
+        """Close all channels."""
         while self._channels:
             _, found = self._channels.popitem()
             await found.channel.close()
@@ -85,7 +90,7 @@ class _Peer:
 
 
 class _ForwardingTransport:
-    """A `Transport` to one broker, which is told not to pass the call on again."""
+    """A `Transport` to one broker. It marks each call as forwarded, so the call ends there."""
 
     def __init__(self, peers: Peers, address: str) -> None:
         self._peers = peers
@@ -108,13 +113,13 @@ class _ForwardingTransport:
         except grpc.aio.AioRpcError as error:
             if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
                 raise OperationTimeout(
-                    f"{self._address} did not answer {method} in time; whether it was done is"
+                    f"{self._address} did not respond to {method} in time; whether it was done is"
                     " unknown"
                 ) from error
             await self._peers.forget(self._address)
             raise ConnectionFailed(
-                f"{self._address} was lost during {method}: {error.details()}; whether it was done"
-                " is unknown"
+                f"the connection to {self._address} was lost during {method}: {error.details()};"
+                " whether it was done is unknown"
             ) from error
         except (asyncio.CancelledError, grpc.aio.UsageError) as error:
             task = asyncio.current_task()
@@ -122,7 +127,8 @@ class _ForwardingTransport:
                 raise
             # Another call failed and closed the channel.
             raise ConnectionFailed(
-                f"{self._address} was lost during {method}; whether it was done is unknown"
+                f"the connection to {self._address} was lost during {method}; whether it was done"
+                " is unknown"
             ) from error
         finally:
             peer.calls -= 1

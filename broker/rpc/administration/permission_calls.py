@@ -1,4 +1,4 @@
-"""The calls about who may do what: message in, message out."""
+"""The gRPC handlers for permissions."""
 
 from __future__ import annotations
 
@@ -10,8 +10,6 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class PermissionCalls:
-    """Any broker does them."""
-
     def __init__(self, administration: AdministrationApi) -> None:
         self._permissions = administration.permissions
 
@@ -57,9 +55,9 @@ class PermissionCalls:
 def _check_one_place(
     request: pb.GrantPermissionRequest | pb.RevokePermissionRequest | pb.ListPermissionsRequest,
 ) -> None:
-    """What was judged is what is changed."""
+    """Require exactly one target, so that the authorized resource is the one that changes."""
     if sum(bool(getattr(request, part, "")) for part in ("tenant", "namespace", "topic")) != 1:
-        raise InvalidArgument("name one of a tenant, a namespace and a topic")
+        raise InvalidArgument("exactly one of tenant, namespace and topic must be given")
 
 
 def _fill_reply(reply: pb.PermissionsReply, found: tuple[Permission, ...]) -> None:

@@ -1,4 +1,4 @@
-"""The gRPC service `Admin`: bytes to messages, errors into replies, deadlines and limits."""
+"""The gRPC service `Admin`, which parses requests and returns errors inside the replies."""
 
 from __future__ import annotations
 
@@ -48,17 +48,20 @@ CALL_GROUPS = (
 SHOWN_CHARACTERS = 500
 """Requests are truncated to this length in the log."""
 UNAUDITED = frozenset({"ShareSettings", "PrepareOperation", "ApplyOperation"})
-"""The first logs what it changes. The others are steps of a call that was audited."""
+"""Changes without an audit line.
+
+ShareSettings logs its own; the others are steps of audited calls.
+"""
 SHOWN_ITEMS = 100
-"""More than fit into that length."""
+"""Lists are cut to this many items for the log, which is more than `SHOWN_CHARACTERS` can hold."""
 LONG_LISTS = UNAUDITED | {"AdoptLedgers", "DropLedgers"}
-"""Their lists grow with the cluster, so only the size of the request limits them."""
+"""The methods whose lists grow with the cluster, and are limited only by the request size."""
 
 _log = logging.getLogger(__name__)
 
 
 class AdminService:
-    """Handlers for every method of administration."""
+    """The handlers of the gRPC service `Admin`."""
 
     def __init__(self, administration: Administration, broker: Broker) -> None:
         self._administration = administration
@@ -67,7 +70,7 @@ class AdminService:
         self.failed_calls = 0
 
     def handlers(self) -> grpc.GenericRpcHandler:
-        """To be added to a grpc.aio server."""
+        """Return the handlers, for adding to a `grpc.aio` server."""
         methods: dict[str, Any] = {
             method.name: grpc.unary_unary_rpc_method_handler(self._handler(method))
             for method in admin_pb2.DESCRIPTOR.services_by_name["Admin"].methods
@@ -132,7 +135,7 @@ class _Call:
 
 
 def _resource_of(request: Any) -> Resource:
-    """Requests have the same names for what they are about."""
+    """Return the resource that a request names. Requests use the same field names for it."""
     if isinstance(request, admin_pb2.ShareSettingsRequest):
         return Resource.parse(request.name)
     parts = ("tenant", "namespace", "topic", "subscription")
@@ -173,7 +176,7 @@ def _failed(name: str, reply: Any, error: Exception) -> bytes:
     if isinstance(error, TimeoutError):
         error = OperationTimeout(f"{name} took too long; whether it was done is unknown")
     elif isinstance(error, NotServing):
-        error = NotOwner(str(error))  # certainly not done: another broker may
+        error = NotOwner(str(error))  # nothing was changed, so the client may retry elsewhere
     if not isinstance(error, MagnetarError):
         _log.error("%s failed", name, exc_info=error)
     field: broker_pb2.Error = reply.error

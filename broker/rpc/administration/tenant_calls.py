@@ -1,4 +1,4 @@
-"""The calls about tenants, namespaces, policies and processes: message in, message out."""
+"""The gRPC handlers for tenants, namespaces, policies, brokers and bookies."""
 
 from __future__ import annotations
 
@@ -14,8 +14,6 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class TenantCalls:
-    """Handlers over `tenants`, which knows nothing of gRPC."""
-
     def __init__(self, administration: AdministrationApi) -> None:
         self._tenants = administration.tenants
         self._policies = administration.policies
@@ -107,9 +105,14 @@ class TenantCalls:
 def _level(
     request: pb.SetPoliciesRequest | pb.GetPoliciesRequest,
 ) -> tuple[tuple[str, str] | None, TopicName | None]:
-    """Neither: the cluster. Raises InvalidArgument for both."""
+    """Return the request's (namespace, topic). Both are None for the cluster level.
+
+    Raises InvalidArgument if the request names both.
+    """
     if request.namespace and request.topic:
-        raise InvalidArgument("name a namespace or a topic, not both; neither is the cluster")
+        raise InvalidArgument(
+            "give a namespace or a topic, not both; omit both for the cluster's policies"
+        )
     if request.topic:
         return None, TopicName.parse(request.topic)
     return (split_namespace(request.namespace) if request.namespace else None), None

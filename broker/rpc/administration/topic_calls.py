@@ -1,4 +1,4 @@
-"""The calls about topics, subscriptions and messages: message in, message out."""
+"""The gRPC handlers for topics, subscriptions, messages and delayed messages."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class Forwardable(Protocol):
-    """A request that says whether a broker passed it on."""
+    """A request with a flag that says whether another broker forwarded it."""
 
     forwarded: bool
 
 
 class TopicCalls:
-    """`topics` does any call; `here` those that another broker passed on, which end here."""
+    """Routes calls to the topic's owner. Calls that another broker forwarded run locally."""
 
     def __init__(self, administration: AdministrationApi) -> None:
         self._topics = administration.topics
@@ -108,7 +108,7 @@ class TopicCalls:
         self, request: pb.SubscriberRequest, reply: pb.SubscribePatternReply
     ) -> None:
         if request.topic:  # permissions were checked for the topic, not for the namespace
-            raise InvalidArgument("a pattern subscription has a namespace, and no topic")
+            raise InvalidArgument("a pattern subscription must name a namespace, not a topic")
         reply.subscribed_ms = await self._patterns.subscribe(
             request.namespace, request.pattern, request.subscription, request.member
         )

@@ -1,4 +1,4 @@
-"""The calls about ledgers that restored metadata lack: message in, message out."""
+"""The gRPC handlers for ledgers that are missing from restored metadata."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ from magnetar.wire import admin_pb2 as pb
 
 
 class UnclaimedCalls:
-    """Any broker does them."""
-
     def __init__(self, administration: AdministrationApi) -> None:
         self._unclaimed = administration.unclaimed
 

@@ -103,7 +103,8 @@ async def test_the_broker_names_a_bookie_for_as_long_as_it_cannot_connect(monkey
             link._lost()
             await eventually(registered, ("k1",))
             assert await page() == (
-                "ready, but no messages can be stored: 1 bookies must take a message, and 0 do\n"
+                "ready, but no messages can be stored: too few writable bookies:"
+                " 1 needed, 0 available\n"
                 "WARNING: this broker cannot connect to these bookies: k1\n"
             )
 

@@ -51,7 +51,13 @@ JSON = {"Content-Type": "application/json"}
         ("GET", "namespaces/public%2Fdefault/x/retention", {}, 412, "letters"),
         ("POST", TTL, {"json": True}, 400, "a number"),
         ("POST", TTL, {"json": -5}, 412, "greater than or equal to 0"),
-        ("PUT", "tenants/shop", {"json": {"allowedClusters": ["eu"]}}, 412, "only standalone"),
+        (
+            "PUT",
+            "tenants/shop",
+            {"json": {"allowedClusters": ["eu"]}},
+            412,
+            "known clusters: standalone",
+        ),
         ("POST", f"{SPACE}/replication", {"json": ["eu"]}, 403, "standalone"),
         ("POST", f"{SPACE}/maxProducersPerTopic", {"json": -1}, 412, "greater"),
         (
@@ -81,7 +87,7 @@ JSON = {"Content-Type": "application/json"}
             400,
             "together",
         ),
-        ("PUT", "persistent/public/default/a/partitions", {"json": 0}, 406, "1 or more"),
+        ("PUT", "persistent/public/default/a/partitions", {"json": 0}, 406, "at least 1"),
         (
             "PUT",
             "namespaces/public/new",
