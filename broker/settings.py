@@ -203,7 +203,7 @@ class AdministrationLimits:
         256,
         1,
         100_000,
-        "Administration calls in progress, over gRPC and over HTTP each; further ones are refused.",
+        "Administration calls in progress, over all protocols together; further ones are refused.",
         section="Administration",
     )
     timeout_s: float = setting(60.0, 1, 3_600, "Longest time an administration call may take.")
