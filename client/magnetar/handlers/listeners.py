@@ -30,6 +30,7 @@ class Listeners:
         self._bound: list[Listener] = []
         self._changing = asyncio.Lock()
         self._starting: asyncio.Task[None] | None = None
+        self._stop_calls = 0
 
     def add(
         self,
@@ -128,7 +129,8 @@ class Listeners:
         """
         if not self._bound:
             raise InvalidArgument("there is no handler; bind one with `@client.on(...)` first")
-        serving, stopped = asyncio.ensure_future(self._serve()), asyncio.ensure_future(stop.wait())
+        serving = asyncio.ensure_future(self._serve(self._stop_calls))
+        stopped = asyncio.ensure_future(stop.wait())
         try:
             try:
                 await asyncio.wait((serving, stopped), return_when=asyncio.FIRST_COMPLETED)
@@ -139,7 +141,9 @@ class Listeners:
         finally:
             await self.stop()
 
-    async def _serve(self) -> None:
+    async def _serve(self, stop_calls: int) -> None:
+        if stop_calls != self._stop_calls:
+            return  # stopped after `run` began, before this task did
         await self.start()
         ends = [asyncio.ensure_future(listener.finished()) for listener in self._bound]
         try:
@@ -150,6 +154,7 @@ class Listeners:
     async def stop(self) -> None:
         """Stop all listeners, then raise the first error. In a handler this only begins the stop,
         which waits for that handler."""
+        self._stop_calls += 1
         if self._starting is not None:
             self._starting.cancel()
         if self.in_handler:

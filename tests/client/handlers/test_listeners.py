@@ -58,6 +58,20 @@ async def settled(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.001)
 
 
+@pytest.mark.parametrize("turns", [1, 2, 3])
+@pytest.mark.parametrize("stop", ["stop_listeners", "close"])
+async def test_run_returns_if_it_is_stopped_as_it_begins(client, stop, turns):
+    @client.on("t", "s")
+    async def handle(message): ...
+
+    running = asyncio.create_task(client.run())
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    await getattr(client, stop)()
+
+    assert await asyncio.wait_for(running, 10) is None
+
+
 async def test_each_message_is_handled_once_and_a_restart_goes_on(cluster: MemoryCluster) -> None:
     seen = Seen()
     for part in (names("a", 10), names("b", 10)):
