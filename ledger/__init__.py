@@ -1,11 +1,46 @@
-"""The replication protocol: a topic is a chain of ledgers, and a ledger has copies on bookies.
+"""The replication protocol: a topic is a chain of ledgers, each replicated on bookies.
 
-It guarantees that an acknowledged entry stays readable, that an entry has one body, and that a
-ledger has one end. The cores (`writer`, `recovery`, `reader`, `ack_tracker`, `distribution`,
-`ensemble_change`) are state machines without I/O; `driver` connects them to asyncio. Above them,
-`managed_log` chains ledgers into a topic's log, `state_log` stores the topic's state, and
-`schedule_log` and `schedule_runs` its delayed messages.
+It guarantees that an acknowledged entry stays readable, that an entry has only one body, and that a
+ledger has only one end. The rules that the code cites (R1, M1 and so on) are in docs/protocol.md.
 
-docs/protocol.md has the rules that the code asserts (R1-R20, M1-M15). Start reading at
-`ack_tracker`, then `writer`, then `recovery`.
+The protocol, as state machines and functions without I/O:
+
+- ``quorum``: ensemble size, write quorum and ack quorum
+- ``distribution``: write sets and fencing coverage
+- ``ack_tracker``: acknowledgements and the last add confirmed (LAC)
+- ``writer``: the writer of a ledger
+- ``ensemble_change``: metadata updates for ensemble changes and closing
+- ``recovery``: ledger recovery
+- ``reader``: reads of a range of entries
+- ``placement``: the choice of bookies
+- ``invariant``: assertions of the protocol's rules
+
+The asyncio layer that runs them:
+
+- ``driver``: creates, opens, recovers and deletes ledgers
+- ``writer_handle``, ``recovery_attempt``, ``range_reader``: run the state machines
+- ``ledger_record``: reads and writes ledger metadata, with retries
+- ``fresh_id``: allocates ledger ids
+- ``health``: quarantines failed bookies
+- ``overload``: retries adds to overloaded bookies
+- ``limits``: settings
+
+Connections to bookies:
+
+- ``wire``, ``handshake``: the frames and the authentication
+- ``bookie_client``, ``framed_client``: the client interface and its implementation
+- ``bookie_link``: the connection to one bookie
+
+The logs of a topic:
+
+- ``position``, ``log_entry``, ``log_positions``: entries and their positions
+- ``topic_record``: ownership of the topic's metadata
+- ``chain``: rollover from one ledger to the next
+- ``managed_log``: the messages, like Pulsar's managed ledger
+- ``state_log``: the topic's state
+- ``schedule_log``, ``schedule_runs``: the delayed messages
+- ``doomed_ledgers``: deletion of ledgers that were removed from a topic
+- ``warm_start``: preparation for a hand-off
+
+The subpackage ``repair`` re-replicates ledgers.
 """

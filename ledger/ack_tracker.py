@@ -1,13 +1,13 @@
 """Counts acknowledgements and determines up to which entry a ledger is confirmed (R5).
 
-    LAC, last add confirmed   the highest entry such that it and all below it have their ack
-                              quorum from bookies of the current ensemble
-    LAP, last add pushed      the highest entry handed out; LAP - LAC are in flight
+    LAC, last add confirmed   the highest entry such that it and all earlier ones have reached
+                              their ack quorum on bookies of the current ensemble
+    LAP, last add pushed      the highest entry id assigned; LAP - LAC entries are in flight
 
-An entry at or below LAC may still lack answers of some of its write set. Those are followed
-too: `behind_bytes` is how much a slot lacks of what is confirmed, the measure of a slow bookie.
-While frozen, answers are counted and nothing is confirmed (R6). Of a slot that was given up
-only the bytes are counted, so that a bookie missing for hours costs no memory.
+A confirmed entry may still lack acknowledgements from part of its write set. These are tracked too:
+`behind_bytes` counts the confirmed bytes that each slot has not acknowledged, which reveals a slow
+bookie. For a failed slot only that sum is kept, so a bookie that is down for hours costs no memory.
+While the tracker is frozen, it counts acknowledgements but confirms nothing (R6).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from magnetar.ids import NO_ENTRY_ID, EntryId
 
 
 class AckTracker:
-    """For one ledger and its writer; slots are indexes into the current ensemble."""
+    """Tracks the acknowledgements of one ledger. A slot is an index into the current ensemble."""
 
     __slots__ = (
         "_acked",
@@ -51,7 +51,7 @@ class AckTracker:
         self._sizes: dict[int, int] = {}
 
     def push(self, size_bytes: int) -> EntryId:
-        """Return the next entry id."""
+        """Register a new entry and return its id."""
         entry_id = self.last_add_pushed + 1
         self.last_add_pushed = entry_id
         self._acked[entry_id] = 0
@@ -60,7 +60,7 @@ class AckTracker:
         return EntryId(entry_id)
 
     def acknowledge(self, slot: int, entry_id: int) -> bool:
-        """Count an answer; True when `advance` may confirm something."""
+        """Count an acknowledgement, and return whether `advance` may now confirm an entry."""
         acked = self._acked.get(entry_id)
         bit = 1 << slot
         if acked is None:
@@ -83,7 +83,7 @@ class AckTracker:
             self._late[entry_id] = missing ^ bit
 
     def advance(self) -> int:
-        """Confirm, in order, all entries that have their ack quorum; returns the LAC."""
+        """Confirm, in order, all entries that have reached their ack quorum. Return the LAC."""
         if self.frozen:
             return self.last_add_confirmed
         masks, size, quorum, acked = self._masks, self.ensemble_size, self.ack_quorum, self._acked
@@ -115,8 +115,11 @@ class AckTracker:
             slot += 1
 
     def replace_slot(self, slot: int) -> None:
-        """The slot has another bookie from LAC + 1 on. Its answers above LAC no longer count (R6),
-        and re-replication copies what it lacks below."""
+        """Record that the slot has a new bookie from LAC + 1 on.
+
+        The old bookie's acknowledgements above the LAC no longer count (R6). Re-replication copies
+        the earlier entries that it lacks.
+        """
         invariant(self.frozen, "R6", "an ensemble changes only while completions are frozen")
         keep = ~(1 << slot)
         for entry_id, acked in self._acked.items():
@@ -126,8 +129,10 @@ class AckTracker:
         self.behind_bytes[slot] = 0
 
     def fail_slot(self, slot: int) -> None:
-        """The slot's bookie failed: nothing waits for it, and the bytes that it lacks only grow
-        until the slot is replaced."""
+        """Stop waiting for acknowledgements from the slot, because its bookie has failed.
+
+        Its `behind_bytes` keep growing until the slot is replaced.
+        """
         keep = ~(1 << slot)
         self._tracked &= keep
         for entry_id, missing in list(self._late.items()):
@@ -137,5 +142,5 @@ class AckTracker:
                 del self._late[entry_id], self._sizes[entry_id]
 
     def reachable(self, failed_mask: int) -> bool:
-        """Whether every write set can still reach its ack quorum without these slots."""
+        """Return whether every write set can still reach its ack quorum without these slots."""
         return all((mask & ~failed_mask).bit_count() >= self.ack_quorum for mask in self._masks)

@@ -1,4 +1,4 @@
-"""Calls to bookies: the port that the protocol cores' drivers use."""
+"""The interface through which the ledger layer calls bookies."""
 
 from __future__ import annotations
 
@@ -13,21 +13,25 @@ __all__ = ["BookieClient", "BookieClientLimits", "FramedBookieClient"]
 
 
 class BookieClient(Protocol):
-    """Failures of a bookie are answers (UNKNOWN), not exceptions. Every call has a deadline."""
+    """A client for all bookies.
+
+    Every call has a deadline. A bookie's failure is reported as the status UNKNOWN, not as an
+    exception.
+    """
 
     def add_nowait(
         self, bookie: BookieId, request: AddRequest, on_reply: Callable[[Status], None]
     ) -> None:
-        """Send an add; `on_reply` is called once, never before this call returned."""
+        """Send an add. `on_reply` is called once, and never before this call returns."""
 
     async def add(self, bookie: BookieId, request: AddRequest) -> Status:
-        """Add one entry and wait."""
+        """Add one entry and wait for its status."""
 
     async def read(self, bookie: BookieId, request: ReadRequest) -> ReadReply:
-        """Read a range. A wrong digest, like a missing answer, is UNKNOWN."""
+        """Read a range of entries. A wrong digest or a missing response gives UNKNOWN."""
 
     async def read_lac(self, bookie: BookieId, request: ReadLacRequest) -> ReadLacReply:
-        """Read the highest LAC the bookie knows."""
+        """Read the highest LAC that the bookie knows."""
 
     async def close(self) -> None:
-        """Close all connections; pending requests are answered UNKNOWN."""
+        """Close all connections. Pending requests complete with UNKNOWN."""

@@ -1,16 +1,17 @@
-"""One bookie's link: connects when needed, pipelines requests, answers each exactly once.
+"""The connection to one bookie, which is opened on demand and pipelines requests.
 
     IDLE ── first request ──▶ CONNECTING ── handshake done ──▶ READY
       ▲                           │ failed                       │ lost
       └──── backoff is over ── BACKOFF ◀─────────────────────────┘
 
-Requests made while CONNECTING wait, within bounds; in BACKOFF they are UNKNOWN at once, so that
-who asks can turn to another bookie. A lost link makes everything pending UNKNOWN. A link on
-which a deadline passes while nothing at all comes in is taken for dead and dropped.
+Each request completes exactly once. In CONNECTING, requests wait in a bounded queue. In BACKOFF
+they fail with UNKNOWN immediately, so that the caller can try another bookie. A lost connection
+fails all pending requests with UNKNOWN. If a request times out and nothing was received in the
+meantime, the connection is considered dead and is closed.
 
-A firewall may have forgotten a link that was idle, and then swallows what is sent on it. So what
-is sent after a silence is kept until anything comes back, and soon sent again on a new link if
-nothing does; a bookie takes requests that it has had already.
+A firewall may drop an idle connection and silently discard later packets. So requests sent after an
+idle period are kept until any frame arrives. If none arrives soon, they are sent again on a new
+connection. Bookies accept duplicate requests.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ _log = logging.getLogger(__name__)
 
 
 class LinkState(Enum):
-    """See the diagram above."""
+    """The state of a connection. The module docstring shows the transitions."""
 
     IDLE = "idle"
     CONNECTING = "connecting"
@@ -71,8 +72,7 @@ class _PendingReadLac(NamedTuple):
 
 
 class BookieLink:
-    """The connection to one bookie. No callback runs before the call that it belongs to has
-    returned."""
+    """The connection to one bookie. A callback never runs before its submit call has returned."""
 
     def __init__(
         self,
@@ -103,8 +103,10 @@ class BookieLink:
         self._retry_at_s = 0.0
         self._last_received_s = 0.0
         self._probe_started_s: float | None = None
-        """When the first request after a silence was sent. None: the connection has proved
-        itself."""
+        """The time of the first request after an idle period.
+
+        It is None unless the connection is waiting for a frame that shows that it is still alive.
+        """
         self._handshake: ClientHandshake | None = None
         self._takes_state = False
         self.unreachable = False
@@ -115,13 +117,13 @@ class BookieLink:
     # -- requests ------------------------------------------------------------------------------
 
     def next_request_id(self) -> int:
-        """Consecutive, so that a bookie can answer many adds with one range."""
+        """Return the next request id. Ids are consecutive, so one reply can cover many adds."""
         self._request_id += 1
         return self._request_id
 
     @property
     def has_pending(self) -> bool:
-        """Whether deadlines must be checked."""
+        """Whether any request is waiting for its reply."""
         return bool(self._adds or self._reads)
 
     def submit_add(
@@ -131,7 +133,7 @@ class BookieLink:
         size_bytes: int,
         on_reply: Callable[[Status], None],
     ) -> None:
-        """Send an add, or refuse it."""
+        """Send an add. If it cannot be sent, `on_reply` receives UNKNOWN or OVERLOADED."""
         refusal = self._refusal(size_bytes)
         if refusal is not None:
             asyncio.get_running_loop().call_soon(on_reply, refusal)
@@ -143,7 +145,7 @@ class BookieLink:
     def submit_read(
         self, request_id: int, frame: bytes, on_reply: Callable[[ReadReply], None]
     ) -> None:
-        """Send a read, or refuse it."""
+        """Send a read. If it cannot be sent, `on_reply` receives UNKNOWN."""
         refusal = self._refusal(0)
         if refusal is not None:
             asyncio.get_running_loop().call_soon(on_reply, ReadReply(Status.UNKNOWN))
@@ -155,7 +157,7 @@ class BookieLink:
     def submit_read_lac(
         self, request_id: int, frame: bytes, on_reply: Callable[[ReadLacReply], None]
     ) -> None:
-        """Send a LAC read, or refuse it."""
+        """Send a LAC read. If it cannot be sent, `on_reply` receives UNKNOWN."""
         refusal = self._refusal(0)
         if refusal is not None:
             asyncio.get_running_loop().call_soon(on_reply, ReadLacReply(Status.UNKNOWN))
@@ -165,7 +167,10 @@ class BookieLink:
         self._send((frame,), len(frame), now_s)
 
     def _refusal(self, size_bytes: int) -> Status | None:
-        """Why a request cannot be sent; opens the connection if possible."""
+        """Return the status with which to fail a request, or None if it can be sent or queued.
+
+        This also starts to connect if a connection attempt is due.
+        """
         if self.state is LinkState.READY and self._probe_started_s is None:
             assert self._link is not None
             full = size_bytes and self._link.pending_bytes > self._limits.max_unsent_bytes
@@ -177,7 +182,7 @@ class BookieLink:
         return Status.OVERLOADED if full else None
 
     def connect_if_due(self) -> None:
-        """Begin to connect, unless there is a connection or the backoff is not over."""
+        """Start to connect, unless a connection exists or the backoff has not expired."""
         if self.state is LinkState.BACKOFF and self._clock.monotonic_s() >= self._retry_at_s:
             self.state = LinkState.IDLE
         if self.state is LinkState.IDLE:
@@ -253,7 +258,7 @@ class BookieLink:
             self._send(parts, sum(map(len, parts)), self._last_received_s)
 
     def _mark_alive(self) -> None:
-        """Data arrived, so sent requests need not be kept."""
+        """Record that a frame arrived, and discard the requests that were kept for resending."""
         self._last_received_s = self._clock.monotonic_s()
         self._probe_started_s = None
         self._early, self._early_bytes = [], 0
@@ -261,7 +266,7 @@ class BookieLink:
     def _on_handshake_frame(self, frame: memoryview) -> None:
         handshake, opened, link = self._handshake, self._opened, self._link
         if handshake is None or opened is None or link is None or opened.done():
-            raise InvalidFrame("a frame before the handshake was done")
+            raise InvalidFrame("received an unexpected frame before the connection was ready")
         step = handshake.receive(frame)
         if step.reply is not None:
             link.send(step.reply)
@@ -270,7 +275,7 @@ class BookieLink:
         elif handshake.state is HandshakeState.READY:
             opened.set_result(None)
 
-    # -- answers -------------------------------------------------------------------------------
+    # -- replies -------------------------------------------------------------------------------
 
     def _on_frame(self, frame: memoryview) -> None:
         try:
@@ -292,7 +297,9 @@ class BookieLink:
             reply = decode_add_reply(frame)
             adds, status = self._adds, reply.status
             if reply.count > self._request_id:
-                raise InvalidFrame(f"an answer to {reply.count} adds, which were not sent")
+                raise InvalidFrame(
+                    f"invalid add reply: it covers {reply.count} adds, more than were sent"
+                )
             for add_id in range(request_id, request_id + reply.count):
                 add = adds.pop(add_id, None)
                 if add is not None:
@@ -308,14 +315,14 @@ class BookieLink:
             if isinstance(read, _PendingReadLac):
                 read.on_reply(lac_reply)
         else:
-            raise InvalidFrame(f"a frame of kind {kind}")
+            raise InvalidFrame(f"expected a reply, got a frame of kind {kind}")
         if read is not None and not isinstance(
             read, _PendingRead if kind == Kind.READ_REPLY else _PendingReadLac
         ):
             _fail_read(read)
 
     def sweep(self, now_s: float) -> None:
-        """Answer requests past their deadline with UNKNOWN, and drop a silent connection."""
+        """Fail the requests that have timed out with UNKNOWN, and close a dead connection."""
         since_s = self._probe_started_s
         if since_s is not None and now_s - since_s >= self._limits.ping_timeout_s:
             self._replace()
@@ -338,7 +345,7 @@ class BookieLink:
             self._lost()
 
     def _replace(self) -> None:
-        """The connection died while it was idle: send its lost requests again on a new one."""
+        """Replace a connection that died while idle, and resend its requests on the new one."""
         _log.info(
             "the connection to bookie %s died while it was idle; opening a new one", self._bookie
         )
@@ -347,10 +354,10 @@ class BookieLink:
         if link is not None:
             link.close()
 
-    # -- the end -------------------------------------------------------------------------------
+    # -- closing -------------------------------------------------------------------------------
 
     def _lost(self) -> None:
-        """Drop the connection, answer all pending requests, and wait before connecting again."""
+        """Close the connection, fail all pending requests, and start the reconnect backoff."""
         if self.state is LinkState.CLOSED:
             return
         limits = self._limits
@@ -361,7 +368,7 @@ class BookieLink:
         self._drop()
 
     def close(self) -> None:
-        """Close permanently; pending requests are answered UNKNOWN."""
+        """Close the connection permanently. Pending requests complete with UNKNOWN."""
         self.state = LinkState.CLOSED
         if self._task is not None:
             self._task.cancel()
@@ -375,7 +382,9 @@ class BookieLink:
         opened, self._opened, self._handshake = self._opened, None, None
         if opened is not None and not opened.done():
             with contextlib.suppress(asyncio.InvalidStateError):
-                opened.set_exception(ConnectionFailed(f"the link to {self._bookie} was lost"))
+                opened.set_exception(
+                    ConnectionFailed(f"the connection to bookie {self._bookie} was lost")
+                )
                 opened.exception()
         self._early, self._early_bytes, self._probe_started_s = [], 0, None
         adds, self._adds = self._adds, {}

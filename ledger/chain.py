@@ -5,14 +5,14 @@
       └───────────────── record written ◀── ENDING ◀─────────┘
     any state ── another owner, or the session's end ──▶ FENCED            IDLE ──▶ CLOSED
 
-What is appended waits in one queue, in order, until it is stored. A ledger ends at its LAC by
-CAS; entries in flight then are certainly not part of it, and go to the next ledger in order.
-If another ended the ledger, they are unknown and the chain is fenced for good (M3). A ledger
-takes entries only after the record names it, and the one before it is closed by then, so that
-whoever takes over has only the last to recover.
+Appended entries wait in one ordered queue until they are stored. A ledger is closed at its LAC by
+compare-and-set (CAS). Entries that are in flight then are certainly not part of it, and go to the
+next ledger in order. If another process closed the ledger, their outcome is unknown and the chain
+is permanently fenced (M3). A ledger receives entries only after the topic record lists it, and its
+predecessor is closed by then. So a new owner has to recover only the last ledger.
 
-While the metadata service is silent, the open ledger grows past its limits: ending it would hold
-up all appends until the service returns (M8).
+While the metadata store is unavailable, the open ledger grows past its limits, because a rollover
+would block all appends until the store returns (M8).
 """
 
 from __future__ import annotations
@@ -44,15 +44,18 @@ from magnetar.errors import (
 from magnetar.ids import EntryId, LedgerId
 
 OnAppended = Callable[[Position | LedgerError], None]
-"""Called once for each append, in order, with its position, LedgerFenced (outcome unknown) or
-LedgerClosed (certainly not stored)."""
+"""The callback of an append, which is called once and in order.
+
+It receives the entry's position, LedgerFenced (outcome unknown) or LedgerClosed (certainly not
+stored).
+"""
 
 CLOSE_TIMEOUT_S: Final = 5.0
-"""How long `close` waits for pending entries before it ends the ledger without them."""
+"""The time that `close` waits for pending entries before it closes the ledger without them."""
 
 
 class ChainState(Enum):
-    """See the diagram above."""
+    """The state of a chain. The module docstring shows the transitions."""
 
     IDLE = "idle"
     OPENING = "opening"
@@ -73,7 +76,7 @@ TRANSITIONS: Final = {
 
 
 class EndedLedger(NamedTuple):
-    """A closed ledger of the chain, to be recorded."""
+    """A closed ledger of the chain, whose size is to be written to the topic record."""
 
     ledger_id: LedgerId
     entries: int
@@ -81,16 +84,19 @@ class EndedLedger(NamedTuple):
 
 
 class ChainRecorder(Protocol):
-    """Records the chain of ledgers. Every method is a CAS and raises LedgerFenced."""
+    """Stores a chain's list of ledgers in the topic record.
+
+    Each write is a compare-and-set, which raises LedgerFenced if the topic has another owner.
+    """
 
     async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
-        """These ledgers are closed, and this one takes entries from now on."""
+        """Record that the `ended` ledgers are closed, and add `opened` to the list if given."""
 
     async def record_snapshot(self, opened: LedgerId | None) -> None:
-        """From now on only this ledger counts."""
+        """Replace the whole list with the snapshot ledger `opened`, or empty it for None."""
 
     async def may_reference(self, ledger_id: LedgerId) -> bool:
-        """False only if the record, as read now, certainly does not contain the ledger."""
+        """Read the topic record, and return False only if it certainly does not list the ledger."""
 
 
 class _Pending(NamedTuple):
@@ -100,7 +106,10 @@ class _Pending(NamedTuple):
 
 @dataclass(slots=True)
 class _Snapshot:
-    """`covers`: the number of oldest waiting appends that the snapshot already includes."""
+    """A snapshot that is waiting to be written.
+
+    `covers` is the number of appends at the head of the queue that the snapshot already includes.
+    """
 
     records: Sequence[bytes]
     done: asyncio.Future[None]
@@ -120,7 +129,7 @@ class LedgerChain:
         on_fenced: Callable[[LedgerError], None],
         properties: tuple[tuple[str, str], ...] = (),
     ) -> None:
-        """`properties` are stored with each of its ledgers."""
+        """Create an idle chain. `properties` are stored in the metadata of each of its ledgers."""
         self._name = name
         self._properties = properties
         self._ledgers = ledgers
@@ -132,7 +141,7 @@ class LedgerChain:
         self._sent = 0
         self._ended: list[EndedLedger] = []
         self._record_waiters: list[asyncio.Future[None]] = []
-        """Called when the ends of ledgers are recorded."""
+        """Futures that complete once the closed ledgers are written to the topic record."""
         self._open_wanted = False
         self._roll_wanted = False
         self._stuck = False
@@ -148,14 +157,14 @@ class LedgerChain:
         self.state = ChainState.IDLE
         self.writer: LedgerWriterHandle | None = None
         self.last_ended: EndedLedger | None = None
-        """The record may not have its end yet."""
+        """The most recently closed ledger. The topic record may not have its size yet."""
         self.reserved_id: ReservedId | None = None
-        """For the next ledger."""
+        """An id that was reserved for the next ledger."""
         self.pending_bytes = 0
 
     @property
     def blocked_reason(self) -> str | None:
-        """Why appends wait, for an operator, or None."""
+        """A message for operators that says why appends are blocked, or None."""
         if self._waiting_for is not None:
             return self._waiting_for
         return self.writer.blocked_reason if self.writer is not None else None
@@ -163,7 +172,7 @@ class LedgerChain:
     # -- appending -----------------------------------------------------------------------------
 
     def append(self, body: bytes, on_done: OnAppended) -> None:
-        """Append in order; `on_done` is called later, never within this call."""
+        """Queue an entry. `on_done` is always called later, never from within this call."""
         if self.error is not None or self._close_wanted:
             error = self.error or LedgerClosed(f"{self._name} is closed")
             asyncio.get_running_loop().call_soon(on_done, error)
@@ -184,15 +193,15 @@ class LedgerChain:
         try:
             writer.add_nowait(body, self._added)
         except LedgerError:
-            self._sent -= 1  # it has just stopped, and its end is about to be handled
+            self._sent -= 1  # the writer has just stopped, which is about to be handled
 
     def _added(self, result: EntryId | LedgerError) -> None:
-        """The writer's answer for the oldest entry that it was given."""
+        """Handle the writer's result for the oldest entry in flight."""
         self._sent -= 1
         if isinstance(result, LedgerClosed):
             return  # not stored: it stays in the queue for the next ledger
         if self.state is ChainState.FENCED and not self._pending:
-            return  # an earlier answer ended all waiting appends, which were told then
+            return  # fencing has already failed all pending appends
         body, on_done = self._pending.popleft()
         self.pending_bytes -= len(body)
         if self._snapshot is not None and self._snapshot.covers:
@@ -205,7 +214,7 @@ class LedgerChain:
             self._wake.set()
         on_done(Position(self.writer.ledger_id, result))
 
-    # -- what is asked -------------------------------------------------------------------------
+    # -- rollover, snapshots and closing -------------------------------------------------------
 
     @property
     def _must_end(self) -> bool:
@@ -217,7 +226,7 @@ class LedgerChain:
         self._kick()
 
     async def roll(self) -> None:
-        """End the open ledger once pending entries are stored."""
+        """Close the open ledger once its pending entries are stored."""
         writer = self.writer
         if writer is None:
             return
@@ -226,7 +235,8 @@ class LedgerChain:
         self._roll_wanted |= self.writer is writer
         self._kick()
         while self._task is not None and (self.writer is writer or self._ended):
-            # Do not wait for the task: it may need space that only the end of this ledger frees.
+            # Do not wait for the task to finish: it may need space that is freed only after this
+            # ledger is closed.
             recorded: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._record_waiters.append(recorded)
             await asyncio.wait({self._task, recorded}, return_when=asyncio.FIRST_COMPLETED)
@@ -234,20 +244,23 @@ class LedgerChain:
             self._check()
 
     async def replace_with_snapshot(self, records: Sequence[bytes]) -> None:
-        """Write these entries to a new ledger and record that only it counts; appends wait
-        meanwhile. Raises ConnectionLoss, and changes nothing, while the metadata are silent."""
+        """Write the records to a new ledger that replaces all earlier ones.
+
+        Appends wait meanwhile. If the metadata store is unavailable, this raises ConnectionLoss and
+        changes nothing.
+        """
         if self._snapshot is not None:
-            raise AlreadyClosed(f"{self._name} is being replaced already")
+            raise AlreadyClosed(f"a snapshot of {self._name} is already being written")
         self._check()
         if not self._ledgers.metadata_available:
-            raise ConnectionLoss("the metadata service does not answer")
+            raise ConnectionLoss("the metadata store is not responding")
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._snapshot = _Snapshot(records, done, len(self._pending))
         self._kick()
         await asyncio.shield(done)
 
     async def close(self) -> None:
-        """Store pending entries, end the open ledger, and take no more."""
+        """Store the pending entries, close the open ledger, and reject further appends."""
         if self.state in (ChainState.CLOSED, ChainState.FENCED):
             return
         self._close_wanted = True
@@ -265,7 +278,7 @@ class LedgerChain:
 
     @property
     def _close_timed_out(self) -> bool:
-        """Closing has waited long enough for entries that cannot be stored."""
+        """Whether `close` was called and its timeout for pending entries has expired."""
         loop = asyncio.get_running_loop()
         return self._close_wanted and loop.time() >= self._close_deadline_s
 
@@ -274,7 +287,7 @@ class LedgerChain:
             raise self.error
 
     def fence(self, error: LedgerError) -> None:
-        """Stop permanently; the outcome of waiting appends is unknown."""
+        """Stop the chain permanently. The outcome of pending appends is unknown."""
         if self.state in (ChainState.FENCED, ChainState.CLOSED):
             return
         self._move(ChainState.FENCED)
@@ -285,7 +298,7 @@ class LedgerChain:
         self._fail_pending(error)
         if self._snapshot is not None and not self._snapshot.done.done():
             self._snapshot.done.set_exception(error)
-            self._snapshot.done.exception()  # retrieved, in case nobody waits any more
+            self._snapshot.done.exception()  # mark it as retrieved; there may be no waiter
         self._wake.set()
         self._on_fenced(error)
 
@@ -307,7 +320,7 @@ class LedgerChain:
             self._roll_wanted = True  # the next ledger gets the copies that this one lacks
             self._kick()
 
-    # -- the task that opens and ends ledgers --------------------------------------------------
+    # -- the task that opens and closes ledgers ------------------------------------------------
 
     def _kick(self) -> None:
         if self._task is None and self._has_work():
@@ -329,7 +342,7 @@ class LedgerChain:
         except LedgerError as error:
             self.fence(error)
         except Exception as error:
-            self.fence(LedgerFenced(f"{self._name} failed because of a defect: {error!r}"))
+            self.fence(LedgerFenced(f"internal error in {self._name}: {error!r}"))
             raise
         finally:
             self._task = None
@@ -372,7 +385,7 @@ class LedgerChain:
         last_entry = await writer.close()
         if self.state is ChainState.FENCED:
             return
-        invariant(self._sent == 0, "M3", "a closed ledger leaves nothing in flight")
+        invariant(self._sent == 0, "M3", "entries are still in flight after the ledger was closed")
         self.writer = None
         self._roll_wanted = self._stuck = False
         self.last_ended = EndedLedger(writer.ledger_id, last_entry + 1, writer.length_bytes)
@@ -380,8 +393,11 @@ class LedgerChain:
         self._move(ChainState.IDLE)
 
     async def _drained(self, writer: LedgerWriterHandle) -> None:
-        """Wait for pending entries. If none can be stored, they go to the next ledger, and ending
-        this one may free the space that they need."""
+        """Wait until the entries in flight are stored, unless the writer is blocked.
+
+        The entries of a blocked writer go to the next ledger. Closing this one may free the space
+        that they need.
+        """
         loop, retry_s = asyncio.get_running_loop(), self._ledgers.limits.bookies_retry_s
         while self._sent and not self._stuck and self.state is ChainState.ENDING:
             if self._close_timed_out or (
@@ -413,20 +429,22 @@ class LedgerChain:
     async def _adopt(
         self, writer: LedgerWriterHandle, recorded: Coroutine[None, None, None]
     ) -> None:
-        """Wait until the record is written. A failed write may have been applied although its
-        answer was lost, so the ledger is deleted only if the record, read again, does not contain
-        it."""
+        """Wait until the new ledger is in the topic record, or clean up if that fails.
+
+        A failed write may still have been applied. So the record is read again, and the ledger is
+        deleted only if it is not listed.
+        """
         try:
             await recorded
         except LedgerError:
-            writer.abandon("it could not be recorded")
+            writer.abandon("it could not be added to the topic record")
             if not await self._recorder.may_reference(writer.ledger_id):
                 await self._discard(writer)
             raise
 
     async def _discard(self, writer: LedgerWriterHandle) -> None:
-        """Delete a ledger that no record contains. If that fails, it only costs space."""
-        writer.abandon("no record names it")
+        """Delete a ledger that the topic record does not list. A failure only wastes space."""
+        writer.abandon("the topic record does not list it")
         with contextlib.suppress(MetadataError):
             await self._ledgers.delete(writer.ledger_id)
 
@@ -450,13 +468,16 @@ class LedgerChain:
             self.fence(error)
 
     def _writer_stuck(self) -> None:
-        """End the open ledger without waiting for pending entries; they go to the next."""
+        """Close the open ledger without waiting. Its pending entries go to the next ledger."""
         self._stuck = True
         self._wake.set()
         self._kick()
 
     async def _new_writer(self) -> LedgerWriterHandle | None:
-        """Create a ledger as soon as there are bookies for it; None when it is no longer wanted."""
+        """Create a ledger as soon as enough bookies are available.
+
+        Return None if the ledger is no longer needed.
+        """
         limits = self._ledgers.limits
         while self.error is None and not self._close_timed_out:
             self._wake.clear()
@@ -513,8 +534,11 @@ class LedgerChain:
         self._start_writing(writer)
 
     async def _wait_until_stored(self, stored: asyncio.Future[None]) -> bool:
-        """False when waiting is useless: its bookies are gone, the chain is fenced, or closing has
-        waited long enough."""
+        """Wait for `stored` to complete, and return whether it did.
+
+        The wait ends early if the writer is stuck, the chain is fenced, or the close timeout
+        expires.
+        """
         stored.add_done_callback(lambda _: self._wake.set())
         while not stored.done():
             if self._stuck or self._close_timed_out or self.error is not None:
@@ -537,12 +561,16 @@ class LedgerChain:
             snapshot.done.set_result(None)
 
     def _move(self, state: ChainState) -> None:
-        invariant(state in TRANSITIONS[self.state], "M3", f"{state.value} while {self.state.value}")
+        invariant(
+            state in TRANSITIONS[self.state],
+            "M3",
+            f"invalid transition from {self.state.value} to {state.value}",
+        )
         self.state = state
 
 
 async def _add_all(writer: LedgerWriterHandle, records: Sequence[bytes]) -> None:
-    """Store all entries in order; raises the first error."""
+    """Add the records in order and wait until all are stored. Raises the first error."""
     done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     left = len(records)
 

@@ -1,5 +1,4 @@
-"""Determines which bookies have an entry (R3), and when enough of them have answered a fence
-(R8)."""
+"""The write set of each entry (R3), and the quorum coverage that fencing needs (R8)."""
 
 from __future__ import annotations
 
@@ -11,7 +10,7 @@ from magnetar.ids import EntryId
 
 @lru_cache(maxsize=1024)
 def write_sets(ensemble_size: int, write_quorum: int) -> tuple[tuple[int, ...], ...]:
-    """The slots of the ensemble to which an entry is written, by `entry id mod ensemble size`."""
+    """Return the slots of each write set, indexed by `entry_id % ensemble_size`."""
     return tuple(
         tuple((first + offset) % ensemble_size for offset in range(write_quorum))
         for first in range(ensemble_size)
@@ -20,20 +19,23 @@ def write_sets(ensemble_size: int, write_quorum: int) -> tuple[tuple[int, ...], 
 
 @lru_cache(maxsize=1024)
 def write_masks(ensemble_size: int, write_quorum: int) -> tuple[int, ...]:
-    """`write_sets` as bit masks of slots."""
+    """Return `write_sets` as bit masks of slots."""
     return tuple(
         sum(1 << slot for slot in slots) for slots in write_sets(ensemble_size, write_quorum)
     )
 
 
 def write_set(entry_id: EntryId, ensemble_size: int, write_quorum: int) -> tuple[int, ...]:
-    """R3: as many slots as the write quorum, starting at `entry id mod ensemble size`."""
+    """Return the `write_quorum` slots that store the entry (R3)."""
     return write_sets(ensemble_size, write_quorum)[entry_id % ensemble_size]
 
 
 class QuorumCoverage:
-    """R8: enough bookies have answered when every write set lacks fewer answers than the ack
-    quorum. Then no entry can still reach its ack quorum on bookies that have not answered."""
+    """Tracks whether enough bookies have responded to a fence request (R8).
+
+    The ensemble is covered once every write set lacks fewer responses than the ack quorum. No entry
+    can then reach its ack quorum on the bookies that have not responded.
+    """
 
     def __init__(self, quorums: Quorums) -> None:
         self._masks = write_masks(quorums.ensemble_size, quorums.write_quorum)
@@ -41,10 +43,10 @@ class QuorumCoverage:
         self._responded = 0
 
     def add_response(self, slot: int) -> None:
-        """The bookie in this slot gave a certain answer."""
+        """Count a definite response from the bookie in this slot."""
         self._responded |= 1 << slot
 
     @property
     def covered(self) -> bool:
-        """Whether enough bookies have answered."""
+        """Whether enough bookies have responded."""
         return all((mask & ~self._responded).bit_count() < self._ack_quorum for mask in self._masks)

@@ -1,8 +1,8 @@
-"""Ledgers that were removed from a topic's lists and are being deleted.
+"""Deletes the ledgers that were removed from a topic.
 
-The compare-and-set that removes a ledger from a list also records it as doomed, until it is
-deleted. So after a crash or an outage of the metadata, the topic's next owner deletes the rest (M6,
-I20).
+The compare-and-set that removes a ledger from one of the topic's lists also adds it to
+`doomed_ledgers`, where it stays until it is deleted. So after a crash or an outage of the metadata
+store, the topic's next owner finishes the deletions (M6, I20).
 """
 
 from __future__ import annotations
@@ -18,12 +18,18 @@ from metadata.topics import TopicRecord
 
 
 def with_doomed(record: TopicRecord, ledger_ids: Iterable[LedgerId]) -> TopicRecord:
-    """The record with these ledgers added to the doomed ones; no list contains them any more."""
+    """Return the record with these ledgers marked for deletion.
+
+    The caller must have removed them from the record's other lists.
+    """
     return replace(record, doomed_ledgers=(*record.doomed_ledgers, *ledger_ids))
 
 
 async def delete_doomed(owned: OwnedTopic, ledgers: LedgerStore) -> bool:
-    """Delete the doomed ledgers. False: the metadata did not answer, try again later."""
+    """Delete the ledgers that are marked for deletion.
+
+    Return False if the metadata store failed and the call must be retried later.
+    """
     for ledger_id in owned.record.doomed_ledgers:
         if ledger_id in owned.deleted:
             continue

@@ -1,7 +1,7 @@
 """Creates, opens, recovers and deletes ledgers.
 
-This is the asyncio shell of the protocol cores. A process has one `LedgerStore`, which creates
-writers (`ledger.writer_handle`) and readers.
+This is the asyncio layer around the protocol's state machines. A process has one `LedgerStore`,
+which creates writers (`ledger.writer_handle`) and readers.
 """
 
 from __future__ import annotations
@@ -53,8 +53,11 @@ __all__ = ["LedgerLimits", "LedgerStore", "LedgerWriterHandle", "ReadHandle"]
 
 
 class ReadHandle:
-    """Reads one ledger up to `last_entry`: the end of a closed ledger, or the LAC when an open one
-    was opened."""
+    """Reads one ledger up to `last_entry`.
+
+    That is the end of a closed ledger. For an open ledger, it is the LAC when the handle was
+    created.
+    """
 
     def __init__(
         self,
@@ -77,14 +80,17 @@ class ReadHandle:
     async def read(
         self, first_entry: EntryId, max_entries: int, max_bytes: int
     ) -> list[StoredEntry]:
-        """Contiguous entries from `first_entry` on, at least one, within the limits. Raises
-        EntryNotFound only for entries that certainly do not exist, otherwise EntryUnknown."""
+        """Return consecutive entries from `first_entry` on, within the limits but at least one.
+
+        Raises EntryNotFound if the entry certainly does not exist, and EntryUnknown for other
+        failures.
+        """
         if first_entry > self.last_entry:
             raise self._beyond_end(first_entry)
         try:
             return await self._read(first_entry, max_entries, max_bytes)
         except (EntryUnknown, EntryNotFound):
-            # Re-replication may have moved the copies since the record was read.
+            # Re-replication may have moved the entries since the metadata was read.
             if not await self._refreshed():
                 raise
         return await self._read(first_entry, max_entries, max_bytes)
@@ -106,12 +112,15 @@ class ReadHandle:
 
     def _beyond_end(self, entry_id: EntryId) -> EntryNotFound | EntryUnknown:
         if self.metadata.state is LedgerState.CLOSED:
-            return EntryNotFound(f"ledger {self.ledger_id} ends at entry {self.last_entry}")
+            return EntryNotFound(
+                f"entry {entry_id} does not exist: ledger {self.ledger_id} ends at entry"
+                f" {self.last_entry}"
+            )
         return EntryUnknown(f"entry {entry_id} of ledger {self.ledger_id} is not confirmed")
 
 
 class LedgerStore:
-    """All ledgers, as seen by one process."""
+    """The entry point for ledger operations, like BookKeeper's client object."""
 
     def __init__(
         self,
@@ -142,7 +151,10 @@ class LedgerStore:
         reserved: ReservedId | None = None,
     ) -> LedgerWriterHandle:
         """Create a ledger on the writable bookies, with a smaller ensemble if there are too few.
-        Raises NotEnoughBookies below the ack quorum, ConnectionLoss, SessionExpired."""
+
+        Raises NotEnoughBookies if there are fewer than the ack quorum, and also ConnectionLoss or
+        SessionExpired.
+        """
         ledger_id = None
         if reserved is not None and reserved.connection == self._fresh_ids.connection:
             ledger_id = reserved.ledger_id
@@ -152,7 +164,8 @@ class LedgerStore:
         except AlreadyExists as error:
             # Repair may change the record between a lost response and the retry.
             raise ConnectionLoss(
-                f"ledger {metadata.ledger_id} changed while it was created; create another"
+                f"the metadata of ledger {metadata.ledger_id} changed while it was being created;"
+                " create another ledger"
             ) from error
         core = LedgerWriter(metadata, version, self._placement, self.limits.slow_bookie_bytes)
         return LedgerWriterHandle(
@@ -167,7 +180,10 @@ class LedgerStore:
         )
 
     async def reserve_id(self, quorums: Quorums) -> ReservedId:
-        """An id that spares one `create` most of its round trips. Raises as `create`."""
+        """Allocate a ledger id in advance, which saves a later `create` most of its round trips.
+
+        Raises the same errors as `create`.
+        """
         connection = self._fresh_ids.connection
         return ReservedId((await self._planned(quorums, ())).ledger_id, connection)
 
@@ -177,7 +193,10 @@ class LedgerStore:
         properties: tuple[tuple[str, str], ...],
         ledger_id: LedgerId | None = None,
     ) -> LedgerMetadata:
-        """The record of a new ledger; None for the id: a new one."""
+        """Choose an ensemble and return the metadata for a new ledger.
+
+        A new id is allocated if `ledger_id` is None.
+        """
         state = properties == STATE_PROPERTIES
         writable = self._health.writable(state=state)
         try:
@@ -208,9 +227,12 @@ class LedgerStore:
         )
 
     async def adopt(self, ledger_id: LedgerId, quorums: Quorums) -> ReadHandle:
-        """Create metadata for a ledger that is newer than the restored metadata; all bookies are
-        asked for it. An earlier, interrupted attempt may have created it already. Raises
-        AlreadyExists for a ledger that was not adopted, NotEnoughBookies, RecoveryAborted."""
+        """Recreate the metadata of a ledger that a metadata restore lost, and recover the ledger.
+
+        Recovery searches all bookies for its entries. The call can be repeated after an
+        interruption. Raises NotEnoughBookies, RecoveryAborted, or AlreadyExists if the ledger has
+        metadata that `adopt` did not create.
+        """
         planned = await self._planned(quorums, ADOPTED_PROPERTIES, ledger_id)
         try:
             await self._records.repository.create(planned)
@@ -227,13 +249,15 @@ class LedgerStore:
         return metadata.properties == ADOPTED_PROPERTIES
 
     async def undo_adoption(self, ledger_id: LedgerId) -> None:
-        """Undo what `adopt` did, if anything."""
+        """Delete the ledger's metadata if `adopt` created it."""
         if await self._is_adopted(ledger_id):
             await self._records.repository.delete(ledger_id)
 
     async def inspect(self, ledger_id: LedgerId) -> tuple[int, bytes | None]:
-        """For a ledger without metadata: how many entries the running bookies have, and the body of
-        the first. Nothing is fenced."""
+        """Return the entry count and the first entry's body of a ledger that has no metadata.
+
+        This queries all running bookies and does not fence the ledger.
+        """
         names = [bookie.bookie_id for bookie in self.bookies.all()]
         ends = await asyncio.gather(
             *(self._client.read_lac(name, ReadLacRequest(ledger_id)) for name in names)
@@ -245,8 +269,11 @@ class LedgerStore:
         return 0, None
 
     async def open(self, ledger_id: LedgerId) -> ReadHandle:
-        """Read without disturbing a writer (R15): an open ledger up to the LAC known now. Raises
-        LedgerNotFound, EntryUnknown when too few bookies answer."""
+        """Open a ledger for reading, without fencing its writer (R15).
+
+        An open ledger is readable up to its current LAC. Raises LedgerNotFound, or EntryUnknown if
+        too few bookies respond.
+        """
         metadata, version = await self._records.repository.get(ledger_id)
         last_entry = metadata.last_entry
         if metadata.state is not LedgerState.CLOSED:
@@ -254,8 +281,11 @@ class LedgerStore:
         return ReadHandle(self._records, self.range_reader, metadata, version, last_entry)
 
     async def _confirmed(self, metadata: LedgerMetadata) -> EntryId:
-        """The highest LAC, from so many bookies of the last ensemble that one which never had the
-        ledger cannot make it look empty."""
+        """Return the highest LAC among the bookies of the last ensemble.
+
+        The responses must cover every write set, so that a bookie that never had the ledger cannot
+        make it look empty.
+        """
         fragment = metadata.fragments[-1]
         request = ReadLacRequest(metadata.ledger_id)
         replies = await asyncio.gather(
@@ -272,15 +302,17 @@ class LedgerStore:
                 coverage.add_response(slot)
         if not coverage.covered:
             raise EntryUnknown(
-                "too few bookies answered to know the last confirmed entry of ledger"
-                f" {metadata.ledger_id}"
+                f"cannot determine the last confirmed entry of ledger {metadata.ledger_id}: too"
+                " few bookies responded"
             )
         return EntryId(confirmed)
 
     async def recover(self, ledger_id: LedgerId) -> ReadHandle:
-        """Fence the ledger, find its end, and close it (R8-R14). This ends its writer, so only a
-        new owner may do it. Raises RecoveryAborted when the end stayed uncertain, LedgerNotFound,
-        SessionExpired."""
+        """Fence the ledger, find its last entry, and close it (R8-R14).
+
+        This stops its writer, so only a new owner may call it. Raises LedgerNotFound,
+        SessionExpired, or RecoveryAborted if the last entry cannot be determined.
+        """
         for attempt in range(1, self.limits.recovery_attempts + 1):
             run = RecoveryAttempt(
                 self._client, self._records, self._health, self._placement, self._bookies_to_search
@@ -297,11 +329,14 @@ class LedgerStore:
                 return ReadHandle(
                     self._records, self.range_reader, metadata, version, metadata.last_entry
                 )
-        raise RecoveryAborted(f"ledger {ledger_id}: no attempts are allowed")
+        raise RecoveryAborted(f"cannot recover ledger {ledger_id}: recovery_attempts is 0")
 
     async def _bookies_to_search(self, metadata: LedgerMetadata) -> tuple[BookieId, ...]:
-        """All bookies if the metadata was set back after the ledger was created, because the ledger
-        may have later ensembles that the metadata has forgotten. Otherwise none."""
+        """Return all bookies that may have the ledger if it predates a metadata restore.
+
+        The restored metadata may lack the ledger's later ensembles. For any other ledger, return an
+        empty tuple.
+        """
         if metadata.ledger_id >= (await self._restorations.read()).end:
             return ()
         store = self._records.repository.store
@@ -315,13 +350,13 @@ class LedgerStore:
         return tuple(sorted(to_search))
 
     async def delete(self, ledger_id: LedgerId) -> None:
-        """Delete the ledger; its bookies free the space. It may be absent already."""
+        """Delete the ledger if it exists. Its bookies free the space later."""
         if (await self._restorations.read()).may_lack(ledger_id):
-            await self._unclaimed.give_up(ledger_id)  # else bookies keep it for an operator
+            await self._unclaimed.give_up(ledger_id)  # or bookies would keep it as unclaimed
         await self._records.repository.delete(ledger_id)
 
     async def exists(self, ledger_id: LedgerId) -> bool:
-        """Whether the ledger exists, with certainty, or raises."""
+        """Return whether the ledger exists. Raises MetadataError if that is uncertain."""
         try:
             await self._records.repository.get(ledger_id)
         except LedgerNotFound:
@@ -329,17 +364,19 @@ class LedgerStore:
         return True
 
     def on_bookies_changed(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """Call back when a bookie appears, disappears or changes; returns a function that cancels
-        this."""
+        """Call `callback` whenever a bookie joins, leaves or changes its registration.
+
+        Return a function that removes the callback.
+        """
         return self.bookies.on_change(callback)
 
     @property
     def metadata_available(self) -> bool:
-        """False while a request to the metadata service would probably wait."""
+        """Whether the metadata store is connected and responding."""
         store = self._records.repository.store
         return store.state is SessionState.CONNECTED and not store.silence_s()
 
     @property
     def writable_bookies(self) -> int:
-        """How many bookies accept new entries."""
+        """The number of bookies that accept new entries."""
         return len(self.bookies.writable())

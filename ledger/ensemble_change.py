@@ -1,5 +1,7 @@
-"""Computes the next metadata of a ledger when bookies of its last fragment change (R6) or it ends
-(R14). These are pure functions; the caller does the compare-and-set."""
+"""Computes a ledger's new metadata for an ensemble change (R6) or for closing it (R14).
+
+These are pure functions. The caller does the compare-and-set.
+"""
 
 from __future__ import annotations
 
@@ -19,18 +21,23 @@ def with_replacements(
     old_lacks_copies: bool,
     new_lacks_copies: bool,
 ) -> LedgerMetadata:
-    """Replace bookies of the last ensemble from LAC + 1 on. A last fragment without entries is
-    replaced, otherwise a new one is added."""
+    """Return the metadata with bookies of the last ensemble replaced from LAC + 1 on.
+
+    If the last fragment has no confirmed entries it is replaced. Otherwise a new fragment is added.
+    """
     last = metadata.fragments[-1]
     first_entry = EntryId(last_add_confirmed + 1)
     invariant(
         first_entry >= last.first_entry,
         "R6",
-        f"a fragment from {first_entry} would start before {last.first_entry}",
+        f"the new fragment would start at entry {first_entry}, before the last one at"
+        f" {last.first_entry}",
     )
     ensemble = tuple(replacements.get(slot, bookie) for slot, bookie in enumerate(last.ensemble))
     invariant(
-        len(set(ensemble)) == len(ensemble), "I14", f"a bookie twice in the ensemble {ensemble}"
+        len(set(ensemble)) == len(ensemble),
+        "I14",
+        f"the ensemble contains a bookie twice: {ensemble}",
     )
     fragment = Fragment(first_entry, ensemble, new_lacks_copies)
     kept = metadata.fragments[:-1]
@@ -42,8 +49,11 @@ def with_replacements(
 def without_replacements(
     metadata: LedgerMetadata, first_entry: EntryId, replaced: Mapping[BookieId, BookieId]
 ) -> LedgerMetadata:
-    """Name the `replaced` bookies again in the fragments from `first_entry` on, and record that
-    those fragments lack copies."""
+    """Return the metadata with replacements undone in the fragments from `first_entry` on.
+
+    `replaced` maps each replacement to the original bookie. The changed fragments are marked as
+    under-replicated.
+    """
     return replace(
         metadata,
         fragments=tuple(
@@ -58,7 +68,7 @@ def without_replacements(
 
 
 def marked_under_replicated(metadata: LedgerMetadata) -> LedgerMetadata:
-    """Record that copies of the last fragment are missing."""
+    """Return the metadata with the last fragment marked as under-replicated."""
     marked = replace(metadata.fragments[-1], under_replicated=True)
     return replace(metadata, fragments=(*metadata.fragments[:-1], marked))
 
@@ -66,15 +76,14 @@ def marked_under_replicated(metadata: LedgerMetadata) -> LedgerMetadata:
 def closed(
     metadata: LedgerMetadata, last_entry: EntryId, length_bytes: int, *, lacks_copies: bool
 ) -> LedgerMetadata:
-    """R14: the ledger ends at `last_entry`. The end of a closed ledger never changes."""
-    invariant(
-        metadata.state is not LedgerState.CLOSED, "R14", "a closed ledger is not closed again"
-    )
+    """Return the metadata of the ledger closed at `last_entry`, which is then final (R14)."""
+    invariant(metadata.state is not LedgerState.CLOSED, "R14", "the ledger is already closed")
     last = metadata.fragments[-1]
     invariant(
         last_entry >= last.first_entry - 1,
         "R14",
-        f"an end at {last_entry} cuts the fragments before {last.first_entry}",
+        f"cannot close the ledger at entry {last_entry}: its last fragment starts at"
+        f" {last.first_entry}",
     )
     if lacks_copies and last_entry >= last.first_entry:
         metadata = marked_under_replicated(metadata)

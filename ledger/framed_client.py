@@ -1,4 +1,4 @@
-"""Calls to bookies over framed links; the implementation of the port `BookieClient`."""
+"""The implementation of `BookieClient` over framed connections."""
 
 from __future__ import annotations
 
@@ -32,8 +32,10 @@ T = TypeVar("T")
 
 
 class FramedBookieClient:
-    """One connection for each bookie, opened by the first call, with concurrent requests. One timer
-    checks the deadlines of all connections while requests are pending."""
+    """A `BookieClient` with one pipelined connection for each bookie, opened on first use.
+
+    A single timer checks the deadlines of all connections while requests are pending.
+    """
 
     def __init__(
         self,
@@ -57,7 +59,6 @@ class FramedBookieClient:
     def add_nowait(
         self, bookie: BookieId, request: AddRequest, on_reply: Callable[[Status], None]
     ) -> None:
-        """See `BookieClient`."""
         link = self._links.get(bookie) or self._open(bookie)
         request_id = link.next_request_id()
         header, body = encode_add(request_id, request)
@@ -66,13 +67,11 @@ class FramedBookieClient:
             self._schedule_sweep()
 
     async def add(self, bookie: BookieId, request: AddRequest) -> Status:
-        """See `BookieClient`."""
         future: asyncio.Future[Status] = asyncio.get_running_loop().create_future()
         self.add_nowait(bookie, request, partial(_settle, future))
         return await future
 
     async def read(self, bookie: BookieId, request: ReadRequest) -> ReadReply:
-        """See `BookieClient`."""
         link = self._links.get(bookie) or self._open(bookie)
         future: asyncio.Future[ReadReply] = asyncio.get_running_loop().create_future()
         request_id = link.next_request_id()
@@ -81,7 +80,6 @@ class FramedBookieClient:
         return _verified(request, await future)
 
     async def read_lac(self, bookie: BookieId, request: ReadLacRequest) -> ReadLacReply:
-        """See `BookieClient`."""
         link = self._links.get(bookie) or self._open(bookie)
         future: asyncio.Future[ReadLacReply] = asyncio.get_running_loop().create_future()
         request_id = link.next_request_id()
@@ -91,15 +89,17 @@ class FramedBookieClient:
         return await future
 
     def check_links(self) -> set[BookieId]:
-        """Return the registered bookies to which the last attempt to connect failed. Reconnects
-        lost links, so that a later call is up to date even without requests."""
+        """Return the registered bookies to which the last connection attempt failed.
+
+        This also reconnects lost connections, so that a later call is up to date even without
+        requests.
+        """
         links = {one: link for one, link in self._links.items() if self._resolve(one) is not None}
         for link in links.values():
             link.connect_if_due()
         return {bookie for bookie, link in links.items() if link.unreachable}
 
     async def close(self) -> None:
-        """See `BookieClient`."""
         self._closed = True
         if self._sweeper is not None:
             self._sweeper.cancel()
@@ -144,8 +144,10 @@ def _settle(future: asyncio.Future[T], result: T) -> None:
 
 
 def _verified(request: ReadRequest, reply: ReadReply) -> ReadReply:
-    """Only requested entries with correct digests. If the first one is damaged, the answer is
-    UNKNOWN."""
+    """Cut the reply off before the first entry that was not requested or has a wrong digest.
+
+    If that is its first entry, return UNKNOWN.
+    """
     entries = reply.entries[: request.max_entries]
     for number, entry in enumerate(entries):
         wanted = request.first_entry_id + number

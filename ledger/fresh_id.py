@@ -1,8 +1,8 @@
-"""Allocates ids for new ledgers, and makes sure that no bookie knows them (R1).
+"""Allocates ids for new ledgers, and makes sure that no bookie already has them (R1).
 
-Metadata that was restored from a backup would give out ids again. Bookies notice a restoration
-before they answer anyone, or within a second while they run. So after each connect to the metadata,
-the first id is used only when bookies have answered that they do not know it.
+Metadata that was restored from a backup would hand out ids again. A bookie notices a restore before
+it starts serving, or within a second while it runs. So after each connection to the metadata store,
+the first id is used only once bookies have confirmed that they do not have it.
 """
 
 from __future__ import annotations
@@ -24,14 +24,18 @@ _MAX_ATTEMPTS: Final = 10
 
 
 class ReservedId(NamedTuple):
-    """An id for later. It lapses with its connection: the metadata may have been restored since."""
+    """A ledger id that was allocated in advance.
+
+    It expires when the connection to the metadata store changes, because the metadata may have been
+    restored in between.
+    """
 
     ledger_id: LedgerId
     connection: int
 
 
 class FreshIds:
-    """Allocates ids and asks bookies about them."""
+    """Allocates ledger ids and verifies with the bookies that they are unused."""
 
     def __init__(self, ledgers: LedgerRepository, client: BookieClient, clock: Clock) -> None:
         self._ledgers = ledgers
@@ -47,7 +51,11 @@ class FreshIds:
         self.connection += 1
 
     async def allocate(self, ensemble: Sequence[BookieId], ack_quorum: int) -> LedgerId:
-        """Raises NotEnoughBookies when none of them answers, ConnectionLoss, SessionExpired."""
+        """Return an unused ledger id.
+
+        Raises ConnectionLoss, SessionExpired, or NotEnoughBookies if no bookie of the ensemble
+        responds.
+        """
         for _ in range(_MAX_ATTEMPTS):
             ledger_id = await self._ledgers.allocate()
             if not self._verified and await self._is_seen(ledger_id, ensemble, ack_quorum):
@@ -58,13 +66,16 @@ class FreshIds:
             if not (await self._restorations.read()).may_lack(ledger_id):
                 return ledger_id
         raise ConnectionLoss(
-            "the metadata service repeatedly returned ids of ledgers that already exist"
+            "the metadata store repeatedly returned ids of ledgers that already exist"
         )
 
     async def _is_seen(
         self, ledger_id: LedgerId, ensemble: Sequence[BookieId], ack_quorum: int
     ) -> bool:
-        """Whether a bookie knows the ledger, according to an ack quorum or to all that answer."""
+        """Return whether any bookie of the ensemble has the ledger.
+
+        The result is False once an ack quorum, or every bookie that responds, reports it as absent.
+        """
         request = ReadLacRequest(ledger_id)
         requests = [
             asyncio.ensure_future(self._client.read_lac(bookie, request)) for bookie in ensemble
@@ -82,5 +93,5 @@ class FreshIds:
             for task in requests:
                 task.cancel()
         if not negatives:
-            raise NotEnoughBookies(f"none of the bookies {', '.join(ensemble)} answered")
+            raise NotEnoughBookies(f"none of the bookies {', '.join(ensemble)} responded")
         return False

@@ -1,5 +1,4 @@
-"""The handshake between a client and a bookie: each proves that it has the cluster key, and they
-agree on a version.
+"""The handshake in which a client and a bookie authenticate each other and agree on a version.
 
     client                                   bookie
     AWAIT_CHALLENGE  -- HELLO(versions, features, nonce) -->  AWAIT_HELLO
@@ -8,9 +7,9 @@ agree on a version.
     READY            <-- WELCOME(hmac) --                     READY
     CLOSED           <-- ERROR(status, text), link dropped    CLOSED
 
-Both proofs cover both nonces, the bookie's id and everything negotiated, so that neither a
-replay, nor a redirected link, nor a forced older version passes. Neither side sends or accepts
-a request before READY. No I/O: frames in, frames out.
+Each side proves that it has the cluster key. Both proofs cover both nonces, the bookie's id and all
+negotiated values, which defeats replays, redirected connections and version downgrades. Neither
+side sends or accepts a request before READY. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -36,13 +35,13 @@ _PROOF = struct.Struct(f">BQ{_MAC_BYTES}s")
 _ERROR = struct.Struct(">BQB")
 
 STATE_ADDS: Final = 1
-"""Adds may be marked as state, for which a bookie reserves space."""
+"""The feature bit for adds that are marked as topic state, for which a bookie reserves space."""
 FEATURES: Final = STATE_ADDS
-"""Optional features of this version, as bits. Both sides use the common ones."""
+"""The optional features of this version, as bits. A connection uses those that both sides have."""
 
 
 class HandshakeState(Enum):
-    """The state of one side; the diagram above shows the transitions."""
+    """The state of one side of the handshake. The module docstring shows the transitions."""
 
     AWAIT_HELLO = "await hello"
     AWAIT_PROOF = "await proof"
@@ -64,15 +63,20 @@ SERVER_TRANSITIONS: Final[dict[tuple[HandshakeState, int], HandshakeState]] = {
 
 @dataclass(frozen=True, slots=True)
 class HandshakeStep:
-    """What to do after a frame: send `reply` if there is one, then close the connection if
-    `failed`."""
+    """The result of processing one handshake frame.
+
+    The caller sends `reply` if there is one, and then closes the connection if `failed` is set.
+    """
 
     reply: bytes | None = None
     failed: MagnetarError | None = None
 
 
 class ClientHandshake:
-    """The broker's side. Send `hello()`, pass each frame to `receive`, and continue when READY."""
+    """The client's side of the handshake.
+
+    Send `hello()`, then pass each frame to `receive` until the state is READY.
+    """
 
     def __init__(self, cluster_key: bytes, bookie_id: BookieId, nonce: bytes) -> None:
         _check_nonce(nonce)
@@ -87,18 +91,20 @@ class ClientHandshake:
         self.features = 0
 
     def hello(self) -> bytes:
-        """The first frame."""
+        """Return the first frame to send."""
         return self._hello
 
     def receive(self, frame: memoryview) -> HandshakeStep:
-        """Process the bookie's next frame; after a failure the state is CLOSED."""
+        """Process the bookie's next frame. After a failure the state is CLOSED."""
         try:
             kind, _ = peek(frame)
             if kind == Kind.ERROR:
                 raise _refusal(frame)
             following = CLIENT_TRANSITIONS.get((self.state, kind))
             if following is None:
-                raise InvalidFrame(f"frame kind {kind} while the link is in {self.state.value}")
+                raise InvalidFrame(
+                    f"unexpected frame of kind {kind} in handshake state '{self.state.value}'"
+                )
             reply = None
             if kind == Kind.CHALLENGE:
                 reply = self._challenged(frame)
@@ -112,28 +118,33 @@ class ClientHandshake:
 
     def _challenged(self, frame: memoryview) -> bytes:
         if len(frame) < _CHALLENGE.size:
-            raise InvalidFrame("a challenge shorter than its header")
+            raise InvalidFrame(
+                f"invalid CHALLENGE frame: expected at least {_CHALLENGE.size} bytes, got"
+                f" {len(frame)}"
+            )
         _, _, self.version, self.features, _ = _CHALLENGE.unpack_from(frame)
         bookie_id = bytes(frame[_CHALLENGE.size :])
         if not PROTOCOL_VERSION_MIN <= self.version <= PROTOCOL_VERSION_MAX:
             raise InvalidFrame(f"the bookie chose version {self.version}, which was not offered")
         if bookie_id != self._bookie_id.encode():
             raise Unauthorized(
-                f"expected bookie {self._bookie_id} at this address, but {bookie_id!r} answered"
+                f"expected bookie {self._bookie_id} at this address, but found {bookie_id!r}"
             )
         self._transcript = self._hello + bytes(frame)
         return _PROOF.pack(Kind.PROOF, 0, _mac(self._key, b"client", self._transcript))
 
     def _check_welcome(self, frame: memoryview) -> None:
         if len(frame) != _PROOF.size:
-            raise InvalidFrame("a welcome of the wrong length")
+            raise InvalidFrame(
+                f"invalid WELCOME frame: expected {_PROOF.size} bytes, got {len(frame)}"
+            )
         proof = _PROOF.unpack(frame)[2]
         if not hmac.compare_digest(proof, _mac(self._key, b"server", self._transcript)):
             raise Unauthorized(f"bookie {self._bookie_id} does not have the cluster key")
 
 
 class ServerHandshake:
-    """The bookie's side. Pass each frame to `receive` until READY; the first request follows."""
+    """The bookie's side of the handshake. Pass each frame to `receive` until the state is READY."""
 
     def __init__(self, accepted_keys: Sequence[bytes], bookie_id: BookieId, nonce: bytes) -> None:
         _check_nonce(nonce)
@@ -146,12 +157,14 @@ class ServerHandshake:
         self.features = 0
 
     def receive(self, frame: memoryview) -> HandshakeStep:
-        """Process the client's next frame; on failure send the reply (an ERROR), then close."""
+        """Process the client's next frame. After a failure the reply is an ERROR frame."""
         try:
             kind, _ = peek(frame)
             following = SERVER_TRANSITIONS.get((self.state, kind))
             if following is None:
-                raise InvalidFrame(f"frame kind {kind} while the link is in {self.state.value}")
+                raise InvalidFrame(
+                    f"unexpected frame of kind {kind} in handshake state '{self.state.value}'"
+                )
             reply = self._greeted(frame) if kind == Kind.HELLO else self._proven(frame)
         except MagnetarError as error:
             self.state = HandshakeState.CLOSED
@@ -163,13 +176,15 @@ class ServerHandshake:
 
     def _greeted(self, frame: memoryview) -> bytes:
         if len(frame) != _HELLO.size:
-            raise InvalidFrame("a hello of the wrong length")
+            raise InvalidFrame(
+                f"invalid HELLO frame: expected {_HELLO.size} bytes, got {len(frame)}"
+            )
         _, _, lowest, highest, features, _ = _HELLO.unpack(frame)
         self.version = min(highest, PROTOCOL_VERSION_MAX)
         if self.version < max(lowest, PROTOCOL_VERSION_MIN):
             raise InvalidFrame(
-                f"no common version: offered {lowest}-{highest}, "
-                f"known {PROTOCOL_VERSION_MIN}-{PROTOCOL_VERSION_MAX}"
+                f"no common protocol version: the client offered {lowest}-{highest}, and the"
+                f" bookie supports {PROTOCOL_VERSION_MIN}-{PROTOCOL_VERSION_MAX}"
             )
         self.features = features & FEATURES
         challenge = (
@@ -181,7 +196,9 @@ class ServerHandshake:
 
     def _proven(self, frame: memoryview) -> bytes:
         if len(frame) != _PROOF.size:
-            raise InvalidFrame("a proof of the wrong length")
+            raise InvalidFrame(
+                f"invalid PROOF frame: expected {_PROOF.size} bytes, got {len(frame)}"
+            )
         proof = _PROOF.unpack(frame)[2]
         for key in self._keys:
             if hmac.compare_digest(proof, _mac(key, b"client", self._transcript)):
@@ -190,13 +207,15 @@ class ServerHandshake:
 
 
 def encode_error(status: Status, text: str) -> bytes:
-    """The reason why the connection is about to be closed."""
+    """Encode an ERROR frame, which says why the connection is about to be closed."""
     return _ERROR.pack(Kind.ERROR, 0, status) + text.encode()[:_MAX_TEXT_BYTES]
 
 
 def _refusal(frame: memoryview) -> MagnetarError:
     if len(frame) < _ERROR.size:
-        return InvalidFrame("an error frame shorter than its header")
+        return InvalidFrame(
+            f"invalid ERROR frame: expected at least {_ERROR.size} bytes, got {len(frame)}"
+        )
     status = _ERROR.unpack_from(frame)[2]
     text = bytes(frame[_ERROR.size :][:_MAX_TEXT_BYTES]).decode(errors="replace")
     return Unauthorized(text) if status == Status.UNAUTHORIZED else ConnectionFailed(text)
@@ -208,4 +227,4 @@ def _mac(key: bytes, role: bytes, transcript: bytes) -> bytes:
 
 def _check_nonce(nonce: bytes) -> None:
     if len(nonce) != NONCE_BYTES:
-        raise ValueError(f"a nonce has {NONCE_BYTES} bytes")
+        raise ValueError(f"invalid nonce: expected {NONCE_BYTES} bytes, got {len(nonce)}")

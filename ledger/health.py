@@ -1,4 +1,4 @@
-"""What this process has learned about the health of bookies by using them."""
+"""Tracks the bookies that have recently failed requests of this process."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ class _Failure:
 
 
 class BookieHealth:
-    """Excludes failed bookies from new ensembles for increasing times, or until they restart."""
+    """Quarantines failed bookies, so that new ensembles avoid them.
+
+    The quarantine doubles with each repeated failure, and ends early if the bookie restarts.
+    """
 
     def __init__(self, directory: BookieDirectory, clock: Clock, limits: LedgerLimits) -> None:
         self._directory = directory
@@ -29,7 +32,7 @@ class BookieHealth:
         self._suspects: dict[BookieId, float] = {}
 
     def failed(self, bookie: BookieId) -> None:
-        """The bookie failed an add; simultaneous failures count once."""
+        """Quarantine a bookie that failed an add. Failures during its quarantine are ignored."""
         now = self._clock.monotonic_s()
         known = self._failures.get(bookie)
         limits = self._limits
@@ -43,11 +46,11 @@ class BookieHealth:
         self._failures[bookie] = _Failure(incarnation, now + pause_s, pause_s)
 
     def suspect(self, bookie: BookieId) -> None:
-        """The bookie gave no certain answer to a read, so it is asked last for a while."""
+        """Record that the bookie failed a read, so that reads try it last for a while."""
         self._suspects[bookie] = self._clock.monotonic_s() + self._limits.quarantine_min_s
 
     def suspects(self) -> list[BookieId]:
-        """Bookies to ask last."""
+        """Return the bookies that reads should try last."""
         if not self._suspects:
             return []
         now = self._clock.monotonic_s()
@@ -57,13 +60,15 @@ class BookieHealth:
         return [*self._suspects]
 
     def writable(self, *, state: bool = False) -> list[Candidate]:
-        """All bookies that accept entries, or the `state` of topics, those that failed recently
-        last."""
+        """Return the writable bookies, with the quarantined ones last.
+
+        If `state` is set, return those that accept the state of topics.
+        """
         good, failed = self._split(state)
         return good + failed
 
     def usable(self, *, state: bool = False) -> list[Candidate]:
-        """Those of them that did not fail recently."""
+        """Return the writable bookies that are not quarantined."""
         return self._split(state)[0]
 
     def _split(self, state: bool) -> tuple[list[Candidate], list[Candidate]]:
@@ -83,7 +88,7 @@ class BookieHealth:
         return good, failed
 
     def next_release_s(self) -> float | None:
-        """Seconds until the first quarantined bookie may be tried again, or None."""
+        """Return the seconds until the next quarantine ends, or None if there is none."""
         now = self._clock.monotonic_s()
         waits = [one.until_s - now for one in self._failures.values() if one.until_s > now]
         return min(waits) if waits else None

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 
 class ProtocolViolation(AssertionError):
-    """A defect in the code: a rule of the protocol is violated. Never catch it to continue."""
+    """A rule of the protocol was violated, which is a bug. Never catch this to continue."""
 
 
 def invariant(holds: bool, rule: str, text: str) -> None:
-    """Raise ProtocolViolation unless `holds`; also under `python -O`."""
+    """Raise ProtocolViolation unless `holds` is true, even under `python -O`."""
     if not holds:
         raise ProtocolViolation(f"{rule}: {text}")

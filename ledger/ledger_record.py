@@ -1,4 +1,4 @@
-"""Reads and writes a ledger's record until the outcome is certain."""
+"""Reads and writes a ledger's metadata, retrying until the outcome is certain."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from metadata.ledgers import LedgerMetadata, LedgerRepository
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """A write certainly did not apply, or another write followed it."""
+    """The current metadata after a write that was not applied, or that another write followed."""
 
     metadata: LedgerMetadata
     version: int
 
 
 class LedgerRecords:
-    """A repository that repeats requests while the metadata service does not answer.
+    """Wraps a `LedgerRepository` to retry requests while the metadata store is unavailable.
 
-    SessionExpired and LedgerNotFound are raised, because no repetition can help.
+    SessionExpired and LedgerNotFound are raised, because retrying cannot help.
     """
 
     def __init__(self, ledgers: LedgerRepository, clock: Clock, limits: LedgerLimits) -> None:
@@ -31,7 +31,7 @@ class LedgerRecords:
         self._limits = limits
 
     async def read(self, ledger_id: LedgerId) -> tuple[LedgerMetadata, int]:
-        """The record, however long it takes."""
+        """Return the ledger's metadata and its version, retrying for as long as necessary."""
         pause_s = self._limits.metadata_retry_min_s
         while True:
             try:
@@ -40,9 +40,13 @@ class LedgerRecords:
                 pause_s = await self._pause(pause_s)
 
     async def write(self, metadata: LedgerMetadata, version: int) -> int | Conflict:
-        """Compare and set until the outcome is certain: the new version, or the record that is
-        there instead. Repeating a write with the same version is safe after a lost answer, because
-        at most one applies."""
+        """Compare and set the metadata.
+
+        Return the new version, or a `Conflict`.
+
+        A write whose response was lost is retried with the same expected version. That is safe,
+        because at most one of the attempts can succeed.
+        """
         pause_s = self._limits.metadata_retry_min_s
         while True:
             try:

@@ -1,4 +1,4 @@
-"""The limits and times of brokers as clients of bookies."""
+"""The limits and timeouts of the ledger client."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ GIB = 1 << 30
 
 @dataclass(frozen=True, slots=True)
 class LedgerLimits:
-    """How far things may go before the protocol acts."""
+    """The thresholds and retry intervals of the replication protocol."""
 
     slow_bookie_bytes: int = setting(
         64 * MIB,
@@ -25,23 +25,29 @@ class LedgerLimits:
         1.0,
         0.01,
         3_600,
-        "How long a failed bookie gets no new ledgers; doubles with each failure in a row.",
+        "How long a failed bookie is avoided for new ledgers. Doubles with each consecutive"
+        " failure.",
     )
     quarantine_max_s: float = setting(
         60.0,
         0.01,
         86_400,
-        "Longest time a failed bookie gets no new ledgers.",
+        "Maximum time for which a failed bookie is avoided for new ledgers.",
         at_least="quarantine_min_s",
     )
     overload_pause_min_s: float = setting(
         0.02,
         0.001,
         60,
-        "Pause before a write that an overloaded bookie refused is retried; doubles each time.",
+        "Initial delay before retrying a write that an overloaded bookie refused. Doubles with"
+        " each retry.",
     )
     overload_pause_max_s: float = setting(
-        0.5, 0.001, 60, "Longest pause between such retries.", at_least="overload_pause_min_s"
+        0.5,
+        0.001,
+        60,
+        "Maximum delay before retrying a write to an overloaded bookie.",
+        at_least="overload_pause_min_s",
     )
     overload_timeout_s: float = setting(
         10.0, 0.1, 3_600, "A bookie that refuses the same write for this long counts as failed."
@@ -50,37 +56,47 @@ class LedgerLimits:
         0.05,
         0.001,
         60,
-        "Pause before a metadata request without an answer is retried; doubles each time.",
+        "Initial delay before retrying a metadata request that got no response. Doubles with each"
+        " retry.",
     )
     metadata_retry_max_s: float = setting(
-        2.0, 0.001, 600, "Longest pause between such retries.", at_least="metadata_retry_min_s"
+        2.0,
+        0.001,
+        600,
+        "Maximum delay before retrying a metadata request.",
+        at_least="metadata_retry_min_s",
     )
     recovery_attempts: int = setting(
-        4, 1, 1_000, "Attempts to recover a ledger before loading its topic fails."
+        4, 1, 1_000, "Number of attempts to recover a ledger before loading its topic fails."
     )
     recovery_retry_s: float = setting(
-        0.2, 0.001, 60, "Pause after the first of these attempts; it grows with each."
+        0.2,
+        0.001,
+        60,
+        "Delay after the first failed attempt to recover a ledger. Grows with each attempt.",
     )
     bookies_retry_s: float = setting(
-        1.0, 0.01, 600, "Pause before writing is retried after too few bookies were available."
+        1.0, 0.01, 600, "Delay before retrying a write when too few bookies are available."
     )
     max_fragments: int = setting(
         200,
         1,
         2_000,
-        "Changes of bookies within one ledger; then it is closed and the next one begun.",
+        "Maximum number of fragments in one ledger. Each ensemble change adds one; above this, a"
+        " new ledger is started.",
     )
     max_pending_bytes: int = setting(
         64 * MIB,
         64 * 1024,
         64 * GIB,
-        "Bytes of one log waiting for acknowledgement by bookies; above it, appending waits.",
+        "Maximum bytes of one log that bookies have not acknowledged yet. Above this, appends"
+        " wait.",
     )
 
 
 @dataclass(frozen=True, slots=True)
 class BookieClientLimits:
-    """Deadlines and bounds of a client's links."""
+    """The timeouts and buffer limits of connections to bookies."""
 
     add_timeout_s: float = setting(
         10.0, 0.1, 600, "Timeout for a write to a bookie.", section="Connections to bookies"
@@ -89,28 +105,38 @@ class BookieClientLimits:
     connect_timeout_s: float = setting(
         2.0, 0.1, 600, "Timeout for connecting to a bookie, and for its handshake."
     )
-    timeout_check_interval_s: float = setting(0.1, 0.001, 10, "How late a timeout may be noticed.")
+    timeout_check_interval_s: float = setting(
+        0.1, 0.001, 10, "Interval between checks for requests that have timed out."
+    )
     idle_s: float = setting(
-        5.0, 0.1, 3_600, "A connection silent for this long is checked before its next use."
+        5.0,
+        0.1,
+        3_600,
+        "Idle time after which the next request also checks that the connection is alive.",
     )
     ping_timeout_s: float = setting(
-        0.5, 0.01, 60, "Timeout for this check; then the connection is replaced."
+        0.5,
+        0.01,
+        60,
+        "How long an idle connection may take to respond to its next request before it is"
+        " replaced.",
     )
     backoff_min_s: float = setting(
-        0.05, 0.001, 60, "Pause before reconnecting to a bookie; doubles each time."
+        0.05, 0.001, 60, "Initial delay before reconnecting to a bookie. Doubles with each failure."
     )
     backoff_max_s: float = setting(
-        2.0, 0.001, 600, "Longest pause before reconnecting.", at_least="backoff_min_s"
+        2.0, 0.001, 600, "Maximum delay before reconnecting to a bookie.", at_least="backoff_min_s"
     )
     max_unsent_bytes: int = setting(
         128 * MIB,
         16 * MIB,
         64 * GIB,
-        "Unsent bytes on one connection; above it, further writes wait.",
+        "Maximum unsent bytes on one connection. Above this, further writes wait.",
     )
     max_early_bytes: int = setting(
         32 * MIB,
         16 * MIB,
         64 * GIB,
-        "Bytes of requests waiting for a connection to open; above it, further writes wait.",
+        "Maximum bytes of requests waiting for a connection to open. Above this, further writes"
+        " wait.",
     )

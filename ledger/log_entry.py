@@ -1,4 +1,4 @@
-"""A confirmed entry of a chain of ledgers, with its position."""
+"""The type of the entries that a log returns."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ledger.position import Position
 
 @dataclass(frozen=True, slots=True)
 class LogEntry:
-    """A confirmed entry."""
+    """A confirmed entry of a log, with its position."""
 
     position: Position
     body: bytes

@@ -1,4 +1,4 @@
-"""Positions of entries in a log: arithmetic over its list of ledgers."""
+"""Arithmetic on the positions of entries in a log."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ UNKNOWN_ENTRIES: Final = -1
 
 
 class LogPositions(ABC):
-    """A log that is a list of ledgers.
+    """Computes positions and sizes for a log that is a list of ledgers.
 
-    `last_confirmed` is its highest stored entry, or BEFORE_FIRST without any.
+    `last_confirmed` is the position of the last stored entry, or BEFORE_FIRST if there is none.
     """
 
     last_confirmed: Position
@@ -24,24 +24,24 @@ class LogPositions(ABC):
     @property
     @abstractmethod
     def record(self) -> TopicRecord:
-        """The topic's record, with the list."""
+        """The topic record, which contains the list of ledgers."""
 
     @abstractmethod
     def bytes_of(self, info: LedgerInfo) -> int:
-        """Bytes of a ledger's entries."""
+        """Return the total size of a ledger's entries."""
 
     @property
     def entries(self) -> int:
-        """Number of confirmed entries that are kept."""
+        """The number of confirmed entries that the log retains."""
         return sum(self.entries_of(info) for info in self.record.ledgers)
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of the entries that are kept; see `bytes_of`."""
+        """The total size of the retained entries, as reported by `bytes_of`."""
         return sum(map(self.bytes_of, self.record.ledgers))
 
     def entries_of(self, info: LedgerInfo) -> int:
-        """Number of confirmed entries of a ledger."""
+        """Return the number of confirmed entries in a ledger."""
         if info.entries != UNKNOWN_ENTRIES:
             return info.entries
         last = self.last_confirmed
@@ -49,20 +49,25 @@ class LogPositions(ABC):
 
     @property
     def first_position(self) -> Position:
-        """The position of the oldest entry kept, or of the next one."""
+        """The position of the oldest retained entry, or of the next entry if the log is empty."""
         ledgers = self.record.ledgers
         if ledgers:
             return Position(ledgers[0].ledger_id, EntryId(0))
         return Position(self.last_confirmed.ledger_id, EntryId(self.last_confirmed.entry_id + 1))
 
     def position_after(self, position: Position) -> Position:
-        """The position of the next entry; after the end, a position from which `read` finds new
-        entries."""
+        """Return the position of the next entry.
+
+        At the end of the log, return a position from which `read` finds future entries.
+        """
         return self.resolve(Position(position.ledger_id, EntryId(position.entry_id + 1)))
 
     def resolve(self, position: Position) -> Position:
-        """The first existing position at or after one that may be trimmed or past the end of its
-        ledger; unchanged after the end of the log."""
+        """Return the first existing position at or after `position`.
+
+        The argument may be in a trimmed ledger or past the end of its ledger. A position after the
+        end of the log is returned unchanged.
+        """
         ledgers = self.record.ledgers
         at = bisect_left(ledgers, position.ledger_id, key=lambda info: info.ledger_id)
         for info in ledgers[at:]:

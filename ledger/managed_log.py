@@ -1,9 +1,10 @@
-"""A topic's log: a chain of ledgers that its record names, with one owner at a time.
+"""A topic's log: a chain of ledgers that the topic record lists, with one owner at a time.
 
-Opening takes the record by CAS, recovers what the last owner left open, writes the list by CAS,
-and only then serves (M1). The first append, or a hand-off, opens a ledger. Nothing above the last
-confirmed entry is ever read; ledgers leave the list by CAS before they are deleted (M6); the first
-sign of another owner fences the log and its state for good (M2).
+Opening the log claims the record by compare-and-set (CAS), recovers the ledgers that the previous
+owner left open, and records their ends by CAS. Only then does the log serve (M1). The first append,
+or a hand-off, opens a new ledger. Reads never go past the last confirmed entry. A ledger is removed
+from the list by CAS before it is deleted (M6). The first sign of another owner permanently fences
+the log and its state (M2).
 """
 
 from __future__ import annotations
@@ -36,22 +37,22 @@ from metadata.topics import LedgerInfo, Owner, TopicRecord, TopicRepository
 
 MAX_OPEN_READERS: Final = 64
 TRIM_BATCH_SIZE: Final = 1_000
-"""Number of ledgers that one write removes from the list."""
+"""The maximum number of ledgers that one write removes from the list."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogPolicy:
-    """Quorums of new ledgers, and the limits at which one is full."""
+    """The quorums of new ledgers, and the limits that trigger a rollover."""
 
     quorums: Quorums = field(default_factory=Quorums)
     max_ledger_bytes: int = 1 << 30
     max_ledger_entries: int = 1_000_000
     max_ledger_age_ms: int = 4 * 3_600_000
-    """Checked at every append."""
+    """The age at which a ledger is rolled over. It is checked at every append."""
 
 
 class ManagedLog(LogPositions):
-    """The log of a topic; see the module. `open` creates it."""
+    """The message log of a topic, like Pulsar's managed ledger. Create it with `open`."""
 
     persistent: ClassVar[bool] = True
 
@@ -83,10 +84,9 @@ class ManagedLog(LogPositions):
             self._fence,
         )
         self.last_confirmed = _last_of(owned.record)
-        """Highest stored entry; BEFORE_FIRST while there is none."""
+        """The position of the last stored entry, or BEFORE_FIRST if there is none."""
         self.last_append_ms = 0
-        """The time of the last append, by the wall clock, as the caller gave it; 0 if it gave
-        none."""
+        """The wall-clock time of the last append, which the caller sets. 0 means unknown."""
         self._learned_bytes: dict[LedgerId, int] = {}
         self._first_ordinals: dict[LedgerId, int] = {}
         self.state = StateLog(
@@ -111,11 +111,13 @@ class ManagedLog(LogPositions):
         may_take: MayTake = allow_any_owner,
         warm: WarmStart | None = None,
     ) -> ManagedLog:
-        """Take ownership of the topic; `topic` is the full name of one that has a record.
+        """Take ownership of an existing topic, given by its full name, and open its log.
 
-        `on_fenced` is called once, when another owner is seen; then the log serves no more. Raises
-        NotFound, LedgerFenced (`may_take` says no, or another broker took it meanwhile),
-        RecoveryAborted (too few bookies: try again later), ConnectionLoss, SessionExpired.
+        `on_fenced` is called once if another owner is detected, after which the log stops serving.
+
+        Raises LedgerFenced if `may_take` refuses or another broker takes the topic first, and
+        RecoveryAborted if too few bookies respond. Also raises NotFound, ConnectionLoss and
+        SessionExpired.
         """
         warm = warm or WarmStart()
         owned = await OwnedTopic.claim(
@@ -137,11 +139,11 @@ class ManagedLog(LogPositions):
             log._chain.open_ahead()  # while the producers reconnect
         return log
 
-    # -- what is known -------------------------------------------------------------------------
+    # -- properties ----------------------------------------------------------------------------
 
     @property
     def owner(self) -> Owner:
-        """This broker, with its epoch."""
+        """This broker, with its ownership epoch."""
         return self._owned.owner
 
     @property
@@ -151,13 +153,13 @@ class ManagedLog(LogPositions):
 
     @property
     def doomed_ledgers(self) -> tuple[LedgerId, ...]:
-        """Ledgers that were removed from a list and may not be deleted yet."""
+        """The ledgers that are marked for deletion but may still exist."""
         gone = self._owned.deleted
         return tuple(one for one in self.record.doomed_ledgers if one not in gone)
 
     @property
     def policy(self) -> LogPolicy:
-        """Quorums and limits of future ledgers; may be set at any time."""
+        """The quorums and limits of future ledgers. It may be set at any time."""
         return self._policy
 
     @policy.setter
@@ -166,19 +168,21 @@ class ManagedLog(LogPositions):
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes appended and not yet stored."""
+        """The number of bytes that are appended but not stored yet."""
         return self._chain.pending_bytes
 
     @property
     def blocked_reason(self) -> str | None:
-        """Why appends wait, for an operator, or None."""
+        """A message for operators that says why appends are blocked, or None."""
         return (
             self._chain.blocked_reason or self.state.blocked_reason or self.schedule.blocked_reason
         )
 
     def bytes_of(self, info: LedgerInfo) -> int:
-        """Bytes of a ledger's entries; 0 while unknown, for a ledger recovered from another owner
-        before `set_ledger_size`."""
+        """Return the total size of a ledger's entries, or 0 if it is unknown.
+
+        The size of a recovered ledger may be unknown until `set_ledger_size` is called.
+        """
         writer = self._chain.writer
         if writer is not None and writer.ledger_id == info.ledger_id:
             return writer.length_bytes
@@ -187,11 +191,11 @@ class ManagedLog(LogPositions):
         return info.size_bytes or self._learned_bytes.get(info.ledger_id, 0)
 
     def note_first_ordinal(self, ledger_id: LedgerId, ordinal: int) -> None:
-        """Written to the record with the end of the ledger."""
+        """Remember the ledger's first ordinal, to be recorded once the ledger is closed."""
         self._first_ordinals[ledger_id] = ordinal
 
     def set_ledger_size(self, ledger_id: LedgerId, size_bytes: int) -> None:
-        """Set the length of a closed ledger that the record lacks; `maintain` writes it."""
+        """Set the size of a closed ledger if the topic record lacks it. `maintain` stores it."""
         for info in self.record.ledgers:
             if info.ledger_id == ledger_id and info.entries > 0 and not info.size_bytes:
                 self._learned_bytes[ledger_id] = size_bytes
@@ -200,8 +204,10 @@ class ManagedLog(LogPositions):
         return replace(record, ledgers=tuple(map(self._learned, record.ledgers)))
 
     def _learned(self, info: LedgerInfo) -> LedgerInfo:
-        """The record with lengths that are known but not written yet. The open ledger is written
-        when it ends."""
+        """Return `info` with the size and first ordinal that are known but not recorded yet.
+
+        The open ledger is returned unchanged.
+        """
         if info.entries == UNKNOWN_ENTRIES:
             return info
         size_bytes = info.size_bytes or self._learned_bytes.get(info.ledger_id, 0)
@@ -213,16 +219,20 @@ class ManagedLog(LogPositions):
     # -- writing -------------------------------------------------------------------------------
 
     def append(self, body: bytes, on_done: OnAppended) -> None:
-        """Append in order.
+        """Append an entry after all earlier ones.
 
-        `on_done` gets the position; LedgerFenced if the outcome is unknown; or LedgerClosed if the
-        entry is certainly not stored. Without enough bookies the append waits, and `blocked_reason`
-        says why.
+        `on_done` receives the entry's position, LedgerFenced if the outcome is unknown, or
+        LedgerClosed if the entry is certainly not stored. Without enough bookies the append waits,
+        and `blocked_reason` says why.
         """
 
         def done(result: Position | LedgerError) -> None:
             if isinstance(result, Position):
-                invariant(result > self.last_confirmed, "I5", f"{result} does not grow")
+                invariant(
+                    result > self.last_confirmed,
+                    "I5",
+                    f"position {result} is not after the last confirmed one",
+                )
                 self.last_confirmed = result
             on_done(result)
 
@@ -237,14 +247,18 @@ class ManagedLog(LogPositions):
         )
 
     async def roll(self) -> None:
-        """Close the open ledger once pending entries are stored; the next append opens another.
-        Raises LedgerFenced."""
+        """Close the open ledger once its pending entries are stored.
+
+        The next append opens a new ledger. Raises LedgerFenced.
+        """
         await self._chain.roll()
 
     async def close(self, successor: BrokerRegistration | None = None) -> None:
-        """Store pending entries, close the ledgers, and take no more appends (M10). The record
-        then names `successor` (M16); without one it names this broker until another takes the
-        topic. Raises LedgerFenced."""
+        """Store the pending entries, close the ledgers, and reject further appends (M10).
+
+        If `successor` is given, it is recorded as the new owner (M16). Otherwise this broker stays
+        the recorded owner until another one takes the topic. Raises LedgerFenced.
+        """
         await self.schedule.close()
         self._handing_over = successor is not None
         await all_done([self._chain.close(), self.state.close()])
@@ -256,14 +270,19 @@ class ManagedLog(LogPositions):
         self._owned.fence("it was closed by its owner")
 
     def abandon(self, reason: str) -> None:
-        """Stop at once without writing metadata, because this broker serves the topic no more. The
-        outcome of waiting appends is unknown; the next owner closes the ledgers."""
+        """Stop immediately, without writing metadata.
+
+        The outcome of pending appends is unknown. The next owner closes the ledgers.
+        """
         self._fence(LedgerFenced(f"this broker no longer serves {self.record.name}: {reason}"))
 
     async def trim(self, keep_from: Position) -> int:
-        """Delete the closed ledgers whose entries all lie before `keep_from`; returns how many. The
-        list is written first: a leak is safe, the reverse would lose data (M6). If there are very
-        many, only some are deleted at a time, because the record contains them until then."""
+        """Delete the closed ledgers that end before `keep_from`, and return their number.
+
+        The list is updated first, because a leaked ledger is harmless and a missing one is data
+        loss (M6). Ledgers are removed in batches, because the topic record holds their ids until
+        they are deleted.
+        """
         count = 0
         while True:
             gone = await self._trim_some(keep_from)
@@ -272,7 +291,7 @@ class ManagedLog(LogPositions):
                 return count
 
     async def _trim_some(self, keep_from: Position) -> list[LedgerId]:
-        """Remove the oldest ledgers from the list."""
+        """Remove one batch of the oldest ledgers from the list, and return their ids."""
         gone: list[LedgerId] = []
 
         def without_consumed(record: TopicRecord) -> TopicRecord:
@@ -300,25 +319,27 @@ class ManagedLog(LogPositions):
         return gone
 
     async def maintain(self) -> None:
-        """Write newly known lengths of ledgers, and delete ledgers that could not be deleted
-        earlier. Raises LedgerFenced."""
+        """Record newly known ledger sizes, and retry failed deletions. Raises LedgerFenced."""
         if self._with_learned(self.record) != self.record:
             await self.update_record(self._with_learned)
         await delete_doomed(self._owned, self._ledgers)
 
     async def terminate(self) -> None:
-        """Record that no message will ever follow the last one. Pending entries must be stored
-        before. Raises LedgerFenced."""
+        """Record that the topic will never get another message.
+
+        The caller must wait for pending entries first. Raises LedgerFenced.
+        """
         await self.update_record(lambda record: replace(record, terminated=True))
 
     async def mark_deleting(self) -> None:
-        """Record that the topic is being deleted: from here on it does not exist. Raises
-        LedgerFenced."""
+        """Record that the topic is being deleted, so that it no longer counts as existing.
+
+        Raises LedgerFenced.
+        """
         await self.update_record(lambda record: replace(record, deleting=True))
 
     async def update_record(self, change: Callable[[TopicRecord], TopicRecord]) -> TopicRecord:
-        """Change other fields of the record, such as properties, with a pure function. Raises
-        LedgerFenced."""
+        """Apply a pure function to the topic record and store the result. Raises LedgerFenced."""
         try:
             return await self._owned.update(change)
         except LedgerFenced as error:
@@ -326,7 +347,7 @@ class ManagedLog(LogPositions):
             raise
 
     def _fence(self, error: LedgerError) -> None:
-        """Another owner was seen, so nothing of this log is written any more (M2)."""
+        """Stop all writes to the log, its state and its schedule permanently (M2)."""
         if self._fenced:
             return
         self._fenced = True
@@ -336,10 +357,13 @@ class ManagedLog(LogPositions):
         self.schedule.fence(error)
         self._on_fenced(error)
 
-    # -- the record, as the chain keeps it -----------------------------------------------------
+    # -- ChainRecorder -------------------------------------------------------------------------
 
     async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
-        """See `ChainRecorder`. A hand-off records the last end together with the successor."""
+        """Record the closed ledgers and the newly opened one.
+
+        During a hand-off, the last ledger is recorded later, in the same write as the successor.
+        """
         self._unrecorded += ended
         if opened is not None or not self._handing_over:
             await self._record_ends(opened, self.owner)
@@ -361,21 +385,21 @@ class ManagedLog(LogPositions):
             await delete_doomed(self._owned, self._ledgers)
 
     async def may_reference(self, ledger_id: LedgerId) -> bool:
-        """See `ChainRecorder`."""
         return await self._owned.may_reference(ledger_id)
 
     async def record_snapshot(self, opened: LedgerId | None) -> None:
-        """See `ChainRecorder`: a log is never replaced."""
-        raise NotImplementedError("a topic's log has no snapshots")
+        raise NotImplementedError("a topic's message log does not support snapshots")
 
     # -- reading -------------------------------------------------------------------------------
 
     async def read(self, start: Position, max_entries: int, max_bytes: int) -> list[LogEntry]:
-        """Confirmed entries from `start` on, across ledgers, within the limits but at least one; []
-        at the end.
+        """Return confirmed entries from `start` on, or [] at the end of the log.
 
-        `start` may be trimmed or past the end of its ledger. Raises EntryUnknown (try again later),
-        EntryNotFound and LedgerNotFound (data of a listed ledger is lost).
+        The result may span ledgers. It stays within the limits, but has at least one entry. `start`
+        may be in a trimmed ledger or past the end of its ledger.
+
+        Raises EntryUnknown if the read should be retried later, and EntryNotFound or LedgerNotFound
+        if data of a listed ledger is lost.
         """
         found: list[LogEntry] = []
         size_bytes = 0
@@ -394,7 +418,7 @@ class ManagedLog(LogPositions):
                     position.ledger_id
                 ):
                     raise
-                # Trimmed during the read, which is no loss: the remaining entries follow.
+                # The ledger was trimmed during the read, so continue with the next one.
                 if (following := self.resolve(position)) == position:
                     break
                 position = following
@@ -429,8 +453,11 @@ class ManagedLog(LogPositions):
 
 
 async def _recover(record: TopicRecord, ledgers: LedgerStore) -> dict[LedgerId, tuple[int, int]]:
-    """(entries, bytes) of the ledgers that the last owner left open and that are closed now. There
-    is at most one, unless an owner failed between closing and recording."""
+    """Recover the ledgers that the previous owner left open.
+
+    Return the entry count and size of each. There is at most one such ledger, unless an owner
+    failed between closing a ledger and recording that.
+    """
     sizes: dict[LedgerId, tuple[int, int]] = {}
     for info in record.ledgers:
         if info.entries == UNKNOWN_ENTRIES:
@@ -442,7 +469,7 @@ async def _recover(record: TopicRecord, ledgers: LedgerStore) -> dict[LedgerId, 
 def _with_ended(
     record: TopicRecord, sizes: dict[LedgerId, tuple[int, int]], now_ms: int, last_append_ms: int
 ) -> TopicRecord:
-    """The record with the ends of the ledgers that are now closed, without empty ones."""
+    """Return the record with the sizes of newly closed ledgers, and without empty ledgers."""
     infos, empty = [], []
     for info in record.ledgers:
         if info.ledger_id in sizes:
@@ -464,12 +491,13 @@ def _with_ended(
 def _with_opened(record: TopicRecord, opened: LedgerId) -> TopicRecord:
     if opened <= record.last_ledger_id:
         raise LedgerFenced(
-            f"ledger {opened} is not above {record.last_ledger_id}, the last of {record.name}"
+            f"cannot add ledger {opened} to {record.name}: its id is not above that of the last"
+            f" ledger, {record.last_ledger_id}"
         )
     invariant(
         all(info.entries != UNKNOWN_ENTRIES for info in record.ledgers),
         "M3",
-        "a ledger is opened only when the one before it is closed",
+        "cannot open a ledger before the previous one is closed",
     )
     ledgers = (*record.ledgers, LedgerInfo(opened))
     return replace(record, ledgers=ledgers, last_ledger_id=opened)

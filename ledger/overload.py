@@ -1,9 +1,8 @@
-"""Repeats adds that a bookie refused because it was overloaded.
+"""Retries adds that a bookie refused because it was overloaded.
 
 If these refusals counted as failures, all bookies would fail at once when many ledgers write to
-slow disks, and each repair would send everything again. A bookie that refuses an add for
-`overload_timeout_s` does fail, and so does one that lags too far behind the others
-(`slow_bookie_bytes`).
+slow disks, and each ensemble change would send everything again. A bookie does count as failed once
+it has refused an add for `overload_timeout_s`, or lags `slow_bookie_bytes` behind the others.
 """
 
 from __future__ import annotations
@@ -21,7 +20,10 @@ NEVER_REFUSED: Final = -1.0
 
 
 class HeldAdd(NamedTuple):
-    """`deadline_s` is when the bookie counts as failed, by the monotonic clock."""
+    """A refused add that waits for its retry.
+
+    `deadline_s` is the monotonic time at which the bookie counts as failed.
+    """
 
     target: Target
     request: AddRequest
@@ -29,7 +31,7 @@ class HeldAdd(NamedTuple):
 
 
 class Overload:
-    """The refused adds of one writer. `resend` sends each add again."""
+    """Holds the refused adds of one writer, and passes them to `resend` after a backoff."""
 
     def __init__(
         self, clock: Clock, limits: LedgerLimits, resend: Callable[[HeldAdd], None]
@@ -42,7 +44,7 @@ class Overload:
         self._timer: asyncio.TimerHandle | None = None
 
     def hold(self, target: Target, request: AddRequest, deadline_s: float) -> bool:
-        """Keep a refused add; False when it has been refused for too long."""
+        """Queue a refused add for a retry. Return False instead if its deadline has passed."""
         now_s = self._clock.monotonic_s()
         limits = self._limits
         if deadline_s == NEVER_REFUSED:
@@ -68,7 +70,7 @@ class Overload:
             self._resend(add)
 
     def cancel(self) -> None:
-        """Forget all adds."""
+        """Discard all queued adds."""
         self._held.clear()
         if self._timer is not None:
             self._timer.cancel()

@@ -1,8 +1,8 @@
-"""Chooses the bookies of a new ensemble, or replacements.
+"""Chooses the bookies for a new ensemble, and replacements for failed ones.
 
-Copies go to the least used region, and there to the least used rack. Among equals, bookies with
-similar free space take turns; otherwise they are drawn in proportion to it. Choices depend only on
-the candidates and the given random generator, never on the order of a set.
+Each copy goes to the least used region, and within it to the least used rack. Ties are broken
+round-robin if the bookies have similar free space, and otherwise at random, weighted by free space.
+A choice depends only on the candidates and the given random generator, never on set order.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from magnetar.ids import BookieId
 
 _SIMILAR_RATIO: Final = 1.5
 _MAX_WEIGHT: Final = 3.0
-"""Relative to the median, so that a new, empty disk does not get all writes."""
+"""The cap on a bookie's weight relative to the median, so an empty disk does not get all writes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A bookie that accepts entries; an empty rack means that none is configured."""
+    """A bookie that may be chosen for an ensemble."""
 
     bookie_id: BookieId
     rack: str = ""
-    """`RACK`, or `/REGION/RACK` as in BookKeeper."""
+    """The location as `RACK` or, as in BookKeeper, `/REGION/RACK`. Empty if not configured."""
     free_bytes: int = 0
-    """0: unknown."""
+    """The free disk space, or 0 if it is unknown."""
 
     @property
     def region(self) -> str:
@@ -38,13 +38,13 @@ class Candidate:
 
 
 class Placement:
-    """Chooses bookies. A process has one, so that its ledgers share the turns."""
+    """A rack-aware placement policy. The ledgers of a process share one, and its rotation."""
 
     def __init__(self, random_: random.Random) -> None:
         self._rotation = random_.randrange(1 << 16)
 
     def ensemble(self, candidates: Sequence[Candidate], size: int) -> tuple[BookieId, ...]:
-        """`size` different bookies; raises NotEnoughBookies."""
+        """Choose `size` different bookies. Raises NotEnoughBookies."""
         chosen = self.extend((), candidates, size)
         if len(chosen) < size:
             raise NotEnoughBookies(f"found {len(chosen)} writable bookies, but {size} are needed")
@@ -53,7 +53,7 @@ class Placement:
     def extend(
         self, kept: Collection[Candidate], candidates: Sequence[Candidate], count: int
     ) -> list[Candidate]:
-        """Up to `count` more bookies in addition to `kept`."""
+        """Choose up to `count` bookies to add to `kept`, and return only the new ones."""
         taken = {candidate.bookie_id for candidate in kept}
         rest = self._in_order([one for one in candidates if one.bookie_id not in taken])
         ensemble = [*kept]
@@ -73,15 +73,21 @@ class Placement:
         return ring[start:] + ring[:start]
 
     def _draw(self, candidate: Candidate, median_bytes: int) -> float:
-        """Weighted rendezvous hashing: a small change of free space rarely changes the choice."""
+        """Return the candidate's sort key for weighted rendezvous hashing.
+
+        A small change in free space rarely changes the resulting order.
+        """
         digest = blake2b(f"{self._rotation}/{candidate.bookie_id}".encode(), digest_size=6).digest()
         weight = min(candidate.free_bytes / median_bytes or 1.0, _MAX_WEIGHT)
         return -math.log((int.from_bytes(digest) + 1) / 2**48) / weight
 
 
 def _crowding(candidate: Candidate, ensemble: Sequence[Candidate]) -> tuple[int, ...]:
-    """How often its region and its rack are used, and then how recently: neighbours in an ensemble
-    share write sets."""
+    """Return a sort key that is lowest for the candidate that best spreads the ensemble.
+
+    It compares how often the candidate's region and rack are already used, and then how recently,
+    because adjacent slots share write sets.
+    """
     if not candidate.rack:
         return 0, 0, -1, -1
     region = [slot for slot, one in enumerate(ensemble) if one.region == candidate.region]

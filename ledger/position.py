@@ -10,7 +10,7 @@ from magnetar.ids import EntryId, LedgerId
 
 @dataclass(frozen=True, order=True, slots=True)
 class Position:
-    """A ledger and an entry. The positions of one log are totally ordered."""
+    """A ledger id and an entry id. The positions of one log are totally ordered."""
 
     ledger_id: LedgerId
     entry_id: EntryId

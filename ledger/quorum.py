@@ -1,4 +1,4 @@
-"""The number of copies, and how many of them must be durable."""
+"""The replication settings of a ledger."""
 
 from __future__ import annotations
 
@@ -9,8 +9,11 @@ from magnetar.errors import InvalidArgument, NotEnoughBookies
 
 @dataclass(frozen=True, slots=True)
 class Quorums:
-    """Bookies over which a ledger is striped, copies of each entry, and acknowledgements that make
-    it stored (R1)."""
+    """The ensemble size, write quorum and ack quorum of a ledger (R1).
+
+    Entries are striped over `ensemble_size` bookies. Each is sent to `write_quorum` of them, and
+    counts as stored once `ack_quorum` have acknowledged it.
+    """
 
     ensemble_size: int = 3
     write_quorum: int = 3
@@ -19,19 +22,19 @@ class Quorums:
     def __post_init__(self) -> None:
         if not self.ensemble_size >= self.write_quorum >= self.ack_quorum >= 1:
             raise InvalidArgument(
-                "quorums must satisfy ensemble >= write >= ack >= 1, not "
-                f"{self.ensemble_size}/{self.write_quorum}/{self.ack_quorum}"
+                f"invalid quorums {self.ensemble_size}/{self.write_quorum}/{self.ack_quorum}: they"
+                " must satisfy ensemble >= write >= ack >= 1"
             )
 
     @property
     def negatives_needed(self) -> int:
-        """This many certain "no" of one write set prove that the ack quorum was never reached."""
+        """The number of "no such entry" responses that prove an entry missed its ack quorum."""
         return self.write_quorum - self.ack_quorum + 1
 
     def fitted(self, writable: int) -> Quorums:
-        """The quorums of a new ledger when only this many bookies are writable.
+        """Return the quorums for a new ledger when only `writable` bookies are available.
 
-        The ack quorum is never lowered: raises NotEnoughBookies when `writable` is below it.
+        The ack quorum is never lowered. Raises NotEnoughBookies if `writable` is below it.
         """
         if writable < self.ack_quorum:
             raise NotEnoughBookies(

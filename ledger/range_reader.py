@@ -1,4 +1,4 @@
-"""The asyncio shell of a range read."""
+"""Runs the state machine of `ledger.reader` with asyncio."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from metadata.ledgers import LedgerMetadata
 
 
 class RangeReader:
-    """Runs range reads with a client, and remembers which bookies did not answer."""
+    """Reads ranges of entries from bookies, and records which bookies failed to respond."""
 
     def __init__(self, client: BookieClient, health: BookieHealth) -> None:
         self._client = client
@@ -27,7 +27,7 @@ class RangeReader:
         max_entries: int,
         max_bytes: int,
     ) -> list[StoredEntry]:
-        """At least one entry; raises EntryNotFound, EntryUnknown."""
+        """Return at least one entry of the range. Raises EntryNotFound or EntryUnknown."""
         core = RangeRead(
             metadata, first_entry, last_entry, max_entries, max_bytes, self._health.suspects()
         )

@@ -1,10 +1,11 @@
-"""Reading a range of entries, as a state machine without I/O: asks out, replies in.
+"""Reads a range of entries, as a state machine without I/O.
 
-An entry is looked for on the bookies of its write set, one after the other, until one has it.
-Where a ledger is striped over more bookies than the write quorum, a bookie holds runs of
-Qw entries, so the range is cut into such runs, asked at the same time. Only certain answers of
-a whole write set make EntryNotFound; anything less is EntryUnknown (R16). The caller bounds the
-range by what is confirmed (R15).
+An entry is requested from the bookies of its write set, one after the other, until one returns it.
+If the ensemble is larger than the write quorum Qw, each bookie holds runs of Qw consecutive
+entries. The range is then split into such runs, which are read in parallel.
+
+The result is EntryNotFound only if the whole write set reports the entry as absent, and otherwise
+EntryUnknown (R16). The caller must limit the range to confirmed entries (R15).
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ MAX_PARALLEL_RUNS: Final = 16
 
 
 class RunRead(NamedTuple):
-    """One request to one bookie; its reply is returned with the run."""
+    """A read request for one bookie. Pass its reply to `on_reply`, together with `run`."""
 
     run: int
     bookie: BookieId
@@ -33,8 +34,7 @@ class RunRead(NamedTuple):
 
 @dataclass(slots=True)
 class _Run:
-    """Entries `first` to `last`, which one bookie can have, and the state of the search for
-    them."""
+    """A range of entries that one bookie can serve, and the progress of reading it."""
 
     first: int
     last: int
@@ -47,7 +47,7 @@ class _Run:
 
 
 class RangeRead:
-    """Reads one range of one ledger. `suspects` are bookies to ask last."""
+    """Reads one range of one ledger. The bookies in `suspects` are tried last."""
 
     def __init__(
         self,
@@ -58,7 +58,11 @@ class RangeRead:
         max_bytes: int,
         suspects: Collection[BookieId] = (),
     ) -> None:
-        invariant(0 <= first_entry <= last_entry, "R15", "a range begins at or before its end")
+        invariant(
+            0 <= first_entry <= last_entry,
+            "R15",
+            "the range starts below 0 or after its last entry",
+        )
         self._metadata = metadata
         self._max_bytes = max_bytes
         self._suspects = suspects
@@ -85,14 +89,16 @@ class RangeRead:
         return runs
 
     def begin(self) -> list[RunRead]:
-        """The first requests."""
+        """Return the first request for each run."""
         return [
             run_read for number in range(len(self._runs)) if (run_read := self._next_read(number))
         ]
 
     def _preferred(self, run: _Run) -> list[BookieId]:
-        """The write set of the run's first entry, starting with the bookie that has the whole
-        run."""
+        """Return the bookies of the run's write set, in the order in which to try them.
+
+        The bookie that has the whole run comes first, unless it is a suspect.
+        """
         metadata = self._metadata
         slots = write_set(EntryId(run.first), metadata.ensemble_size, metadata.write_quorum)
         bookies = [run.fragment.ensemble[slot] for slot in reversed(slots)]
@@ -114,7 +120,7 @@ class RangeRead:
         return None
 
     def on_reply(self, number: int, reply: ReadReply) -> list[RunRead]:
-        """Process a bookie's answer for a run; returns the next requests."""
+        """Process a bookie's reply for a run, and return the next requests to send."""
         run = self._runs[number]
         if reply.entries and reply.entries[0].entry_id == run.first:
             wanted = run.last - run.first + 1
@@ -130,7 +136,11 @@ class RangeRead:
 
     @property
     def finished(self) -> bool:
-        """Whether `result` is known: everything up to the first run that ended early or failed."""
+        """Whether `result` is ready.
+
+        That is the case once all runs have completed, up to the first one that failed or ended
+        early.
+        """
         for run in self._runs:
             if not run.settled:
                 return False
@@ -139,7 +149,10 @@ class RangeRead:
         return True
 
     def result(self) -> list[StoredEntry]:
-        """Contiguous entries from the first, at least one. Raises EntryNotFound, EntryUnknown."""
+        """Return the consecutive entries that were read, at least one.
+
+        Raises EntryNotFound or EntryUnknown.
+        """
         found: list[StoredEntry] = []
         size_bytes = 0
         for run in self._runs:
@@ -157,9 +170,11 @@ class RangeRead:
     def _failure(self, run: _Run) -> LedgerError:
         place = f"entry {run.first} of ledger {self._metadata.ledger_id}"
         if run.negatives == self._metadata.write_quorum:
-            return EntryNotFound(f"{place} is on none of {', '.join(run.tried)}")
+            return EntryNotFound(
+                f"{place} was not found on any of its bookies: {', '.join(run.tried)}"
+            )
         if run.negatives + run.damaged == self._metadata.write_quorum:
             return EntryDamaged(
                 f"{place} is damaged on {', '.join(run.tried)}, and there is no intact copy"
             )
-        return EntryUnknown(f"none of {', '.join(run.tried)} could say whether it has {place}")
+        return EntryUnknown(f"cannot read {place} from any of its bookies: {', '.join(run.tried)}")

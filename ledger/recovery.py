@@ -1,18 +1,19 @@
-"""Finding where a ledger ends after its writer is gone, as a state machine without I/O.
+"""Ledger recovery, which finds the last entry after the writer is gone, without doing I/O.
 
     BEGUN ─ CAS to IN_RECOVERY ─▶ FENCING ─ coverage (R8) ─▶ READING ─ end found ─▶ ENDING
       │                              │                          │                      │ CAS
       └── found CLOSED ──────────────┴──▶ CLOSED ◀──────────────┼──────────────────────┘
-                                     too few answers ──▶ ABORTED ◀── another recovery took over
+                                     too few replies ──▶ ABORTED ◀── another recovery took over
 
-READING asks the write set of the ensemble as it was when recovery started, always fencing (R11):
-one copy proves an entry, Qw - Qa + 1 certain "no" prove the end, and anything less proves
-nothing. Each entry found is added again, in order, to the ack quorum before the end is written
-(R12). Replaced bookies stay local until that last write (R13).
+READING sends fencing reads to the ensemble as it was when recovery started (R11). One copy proves
+that an entry exists, and Qw - Qa + 1 "no such entry" responses prove the end of the ledger. Fewer
+prove nothing. Each entry found is written again, in order, to an ack quorum before the ledger is
+closed (R12). Ensemble changes stay in memory until that final metadata write (R13).
 
-Where the metadata were set back, later ensembles of the ledger may be forgotten. Then every bookie
-is asked, as if all were one write set, from the first entry of the last known fragment on, and what
-is found is added to that fragment's ensemble. A ledger that was deleted meanwhile ends before it.
+Restored metadata may lack the ledger's later ensembles. In that case recovery reads from all
+bookies, as if they were one write set, starting at the last known fragment. It writes the entries
+that it finds to that fragment's ensemble. If the bookies have already deleted the ledger, it is
+closed just before that fragment.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ MAX_UNSTORED_BYTES: Final = 32 << 20
 
 
 class RecoveryState(Enum):
-    """See the diagram above."""
+    """The state of a recovery. The module docstring shows the transitions."""
 
     BEGUN = "begun"
     FENCING = "fencing"
@@ -88,7 +89,7 @@ TRANSITIONS: Final = {
 
 
 class SendReadLac(NamedTuple):
-    """Ask the bookie in a slot of the starting ensemble; pass its answer to `lac_reply`."""
+    """Send a LAC read to a bookie of the initial ensemble, and pass the reply to `lac_reply`."""
 
     slot: int
     bookie: BookieId
@@ -96,21 +97,21 @@ class SendReadLac(NamedTuple):
 
 
 class SendRead(NamedTuple):
-    """Ask a bookie of the starting ensemble; pass its answer to `read_reply`."""
+    """Send a read to a bookie of the initial ensemble, and pass the reply to `read_reply`."""
 
     bookie: BookieId
     request: ReadRequest
 
 
 class Closed(NamedTuple):
-    """The ledger is closed, as this record says."""
+    """Recovery succeeded, and the ledger is closed with this metadata."""
 
     metadata: LedgerMetadata
     version: int
 
 
 class Aborted(NamedTuple):
-    """The ledger stays in recovery; try again later."""
+    """Recovery failed and should be retried later. The ledger stays in recovery."""
 
     error: LedgerError
 
@@ -121,7 +122,7 @@ NOTHING: Final[Effects] = ()
 
 
 class LedgerRecovery:
-    """The core of one attempt. `candidates` may replace bookies that fail."""
+    """The state machine of one recovery attempt. `candidates` may replace bookies that fail."""
 
     def __init__(
         self,
@@ -131,7 +132,7 @@ class LedgerRecovery:
         candidates: Sequence[Candidate],
         all_bookies: tuple[BookieId, ...] = (),
     ) -> None:
-        """`all_bookies`: all bookies, if the metadata may have forgotten ensembles."""
+        """Create the attempt. Pass `all_bookies` only if the metadata may lack ensembles."""
         self.metadata = metadata
         self.version = version
         self.state = RecoveryState.BEGUN
@@ -163,29 +164,29 @@ class LedgerRecovery:
         self._failed = 0
         self._excluded: set[BookieId] = set()
         self._unconfirmed: dict[BookieId, BookieId] = {}
-        """Replacements that have stored nothing yet, each with the bookie that it replaced."""
+        """A map from each replacement that has stored no entry yet to the bookie it replaced."""
         self._known_length_bytes = 0
         self._length_known = False
 
     @property
     def searches_all_bookies(self) -> bool:
-        """Whether it searches for forgotten ensembles."""
+        """Whether recovery reads from all bookies, because the metadata may lack ensembles."""
         return bool(self._all_bookies)
 
     # -- R8: mark, then fence ------------------------------------------------------------------
 
     def begin(self) -> Effects:
-        """First event."""
+        """Start the recovery by marking the ledger as in recovery, unless it is closed."""
         if self.metadata.state is LedgerState.CLOSED:
             self._move(RecoveryEvent.FOUND_CLOSED)
             return (Closed(self.metadata, self.version),)
-        # A record that is already in recovery is written again: its new version makes the CAS of a
+        # Metadata that is already in recovery is written again: its new version makes the CAS of a
         # concurrent recovery fail.
         marked = replace(self.metadata, state=LedgerState.IN_RECOVERY)
         return (WriteMetadata(marked, self.version),)
 
     def metadata_written(self, written: LedgerMetadata, version: int) -> Effects:
-        """WriteMetadata succeeded."""
+        """Handle the success of a `WriteMetadata` effect."""
         self.metadata, self.version = written, version
         if self.state is RecoveryState.ENDING:
             self._move(RecoveryEvent.END_WRITTEN)
@@ -199,7 +200,7 @@ class LedgerRecovery:
         )
 
     def metadata_conflict(self, metadata: LedgerMetadata, version: int) -> Effects:
-        """WriteMetadata certainly did not apply; this is the record now."""
+        """Handle a `WriteMetadata` effect that was not applied, given the current metadata."""
         if metadata.state is LedgerState.CLOSED:
             self.metadata, self.version = metadata, version
             self._move(RecoveryEvent.FOUND_CLOSED)
@@ -207,10 +208,10 @@ class LedgerRecovery:
         if self.state is RecoveryState.BEGUN:
             self.metadata, self.version = metadata, version
             return self.begin()
-        return self._abort("the record changed meanwhile, possibly by another recovery")
+        return self._abort("its metadata changed meanwhile, possibly by another recovery")
 
     def lac_reply(self, slot: int, reply: ReadLacReply) -> Effects:
-        """Process a bookie's answer to the fencing LAC read, or UNKNOWN after the deadline."""
+        """Process a bookie's reply to the fencing LAC read, or UNKNOWN after a timeout."""
         if reply.status is Status.OK:
             self._last_entries[slot] = reply.last_entry_id
         if self.state is not RecoveryState.FENCING:
@@ -223,18 +224,18 @@ class LedgerRecovery:
         if self._coverage.covered:
             return self._begin_reading()
         if self._fence_replies == len(self._start_ensemble):
-            return self._abort(f"too few bookies answered the fence; {REMEDY}")
+            return self._abort(f"too few bookies responded to the fence request; {REMEDY}")
         return NOTHING
 
-    # -- R10-R12: read on from the LAC, add again ----------------------------------------------
+    # -- R10-R12: read forward from the LAC, and write again -----------------------------------
 
     def _begin_reading(self) -> Effects:
         self._move(RecoveryEvent.COVERED)
         last = self.metadata.fragments[-1]
-        # R10: a new last fragment may know no LAC, and older fragments never change.
+        # R10: the bookies of a new last fragment may have no LAC, and older fragments never change.
         start = max(self._max_lac, last.first_entry - 1)
         if self._all_bookies:
-            start = last.first_entry - 1  # the record may name the wrong bookies
+            start = last.first_entry - 1  # the metadata may list the wrong bookies
         self._start_lac = EntryId(start)
         self._length_known = start < 0
         self._acks = AckTracker(self._quorums, EntryId(start))
@@ -242,7 +243,7 @@ class LedgerRecovery:
         return self._continue_reading()
 
     def _continue_reading(self) -> Effects:
-        """Ask for the next entry, or continue at once if an earlier range contained it."""
+        """Write again the entries that were already read ahead, then request the next one."""
         effects: list[Effect] = []
         while (body := self._found.pop(self._next_read, None)) is not None:
             effects.extend(self._add_again(body))
@@ -264,7 +265,7 @@ class LedgerRecovery:
         return tuple(SendRead(self._start_ensemble[slot], request) for slot in slots)
 
     def read_reply(self, first_entry: int, reply: ReadReply) -> Effects:
-        """Process a bookie's answer to a recovery read, or UNKNOWN after the deadline."""
+        """Process a bookie's reply to a recovery read, or UNKNOWN after a timeout."""
         if self.state is not RecoveryState.READING or self._end is not None:
             return NOTHING
         for entry in reply.entries:
@@ -289,11 +290,11 @@ class LedgerRecovery:
 
     def _add_again(self, body: bytes) -> Effects:
         entry_id = self._acks.push(len(body))
-        invariant(entry_id == self._next_read, "R12", f"{entry_id} is not LAP + 1")
+        invariant(entry_id == self._next_read, "R12", f"entry {entry_id} is not LAP + 1")
         self._next_read += 1
         self._known_length_bytes += len(body)
-        # Not the progress of this recovery: its acknowledgements may be from bookies that only it
-        # knows (R13), and another recovery starts after the LAC that it is told (R10).
+        # Send the initial LAC, not this recovery's progress. That progress may rest on bookies that
+        # only this recovery knows (R13), and another recovery would start after it (R10).
         request = AddRequest.make(
             self._ledger_id,
             entry_id,
@@ -306,7 +307,7 @@ class LedgerRecovery:
         return (SendAdd(request, self._targets(entry_id)),)
 
     def add_reply(self, slot: int, generation: int, entry_id: int, status: Status) -> Effects:
-        """Process a bookie's answer to a recovery add, or UNKNOWN after the deadline."""
+        """Process a bookie's reply to a recovery add, or UNKNOWN after a timeout."""
         if self.state is not RecoveryState.READING or generation != self._generations[slot]:
             return NOTHING
         if self._all_bookies and status is Status.NO_LEDGER:
@@ -326,15 +327,18 @@ class LedgerRecovery:
         return NOTHING
 
     def _end_deleted(self) -> Effects:
-        """Bookies have already deleted the ledger, so nobody needed it according to the
-        metadata."""
+        """Close the ledger before its last fragment, because bookies have already deleted it.
+
+        They do that only after the ledger was deleted from the metadata, so its entries are not
+        needed.
+        """
         end = EntryId(self.metadata.fragments[-1].first_entry - 1)
         self._unstored.clear()
         self._acks = AckTracker(self._quorums, end)
         self._end = end
         return self._end_if_stored()
 
-    # -- R13: another bookie, locally ----------------------------------------------------------
+    # -- R13: ensemble changes in memory -------------------------------------------------------
 
     def _replace(self, slot: int) -> Effects:
         if self._failed >> slot & 1:
@@ -377,7 +381,7 @@ class LedgerRecovery:
             return self._abort("too few bookies accept the recovered entries")
         return NOTHING
 
-    # -- R14: the end --------------------------------------------------------------------------
+    # -- R14: closing --------------------------------------------------------------------------
 
     def _end_if_stored(self) -> Effects:
         end = self._end
@@ -387,7 +391,7 @@ class LedgerRecovery:
         invariant(
             end == self._acks.last_add_pushed == self._acks.last_add_confirmed,
             "R14",
-            "a ledger ends at its last recovered entry",
+            "the ledger's end is not its last recovered entry",
         )
         self._move(RecoveryEvent.END_FOUND)
         length = self._known_length_bytes if self._length_known else 0
@@ -400,8 +404,11 @@ class LedgerRecovery:
         return (WriteMetadata(ended, self.version),)
 
     def _marked_if_behind(self) -> LedgerMetadata:
-        """Entries up to the LAC are not added again, so repair must bring them to a bookie that
-        has not shown that it got so far (R18)."""
+        """Return the metadata, marked as under-replicated if a bookie may be behind the LAC.
+
+        Recovery does not rewrite the entries up to the LAC. So repair must copy them to any bookie
+        that has not shown that it has them (R18).
+        """
         lac, metadata = self._start_lac, self.metadata
         if self._all_bookies or lac < 0:
             return metadata
@@ -423,7 +430,7 @@ class LedgerRecovery:
 
     def _abort(self, reason: str) -> Effects:
         self._move(RecoveryEvent.GIVEN_UP)
-        return (Aborted(RecoveryAborted(f"recovery of ledger {self._ledger_id}: {reason}")),)
+        return (Aborted(RecoveryAborted(f"cannot recover ledger {self._ledger_id}: {reason}")),)
 
     def _write_set(self, entry_id: int) -> tuple[int, ...]:
         quorums = self._quorums
@@ -439,6 +446,10 @@ class LedgerRecovery:
 
     def _move(self, event: RecoveryEvent) -> None:
         following = TRANSITIONS.get((self.state, event))
-        invariant(following is not None, "R8", f"{event.value} while {self.state.value}")
+        invariant(
+            following is not None,
+            "R8",
+            f"unexpected event '{event.value}' in state '{self.state.value}'",
+        )
         assert following is not None
         self.state = following

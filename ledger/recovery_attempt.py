@@ -1,4 +1,4 @@
-"""The asyncio shell of recovery: runs attempts until one succeeds."""
+"""Runs the state machine of `ledger.recovery` with asyncio."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _log = logging.getLogger(__name__)
 
 
 class RecoveryAttempt:
-    """Runs one `LedgerRecovery` to its end."""
+    """Runs one `LedgerRecovery` until it closes the ledger or aborts."""
 
     def __init__(
         self,
@@ -32,8 +32,11 @@ class RecoveryAttempt:
         placement: Placement,
         bookies_to_search: Callable[[LedgerMetadata], Awaitable[tuple[BookieId, ...]]],
     ) -> None:
-        """`all_bookies`: all bookies, for a ledger of which the metadata may have forgotten
-        ensembles."""
+        """Create the attempt.
+
+        `bookies_to_search` returns all bookies that may have a ledger if restored metadata may lack
+        some of its ensembles, and otherwise an empty tuple.
+        """
         self._client = client
         self._records = records
         self._health = health
@@ -43,7 +46,10 @@ class RecoveryAttempt:
         self._events: asyncio.Queue[Callable[[], Effects]] = asyncio.Queue()
 
     async def run(self, ledger_id: LedgerId) -> tuple[LedgerMetadata, int]:
-        """The closed record; raises RecoveryAborted, LedgerNotFound, SessionExpired."""
+        """Recover the ledger, and return its closed metadata and the version.
+
+        Raises RecoveryAborted, LedgerNotFound or SessionExpired.
+        """
         metadata, version = await self._records.read(ledger_id)
         usable = self._health.usable(state=metadata.is_state)
         all_bookies = (
@@ -51,8 +57,8 @@ class RecoveryAttempt:
         )
         if all_bookies:
             _log.warning(
-                "the metadata were set back since ledger %d was made, so all bookies that may have"
-                " it are asked: %s",
+                "the metadata was restored after ledger %d was created, so recovery searches all"
+                " bookies that may have it: %s",
                 ledger_id,
                 ", ".join(all_bookies),
             )
@@ -81,8 +87,8 @@ class RecoveryAttempt:
             and not core.searches_all_bookies
             and await self._bookies_to_search(effect.metadata)
         ):
-            # Bookies notice it before they answer, perhaps only after this recovery started.
-            raise RecoveryAborted("restored metadata was noticed meanwhile")
+            # Bookies detect a restore before they respond, which may be after this recovery began.
+            raise RecoveryAborted("a restore of the metadata was detected during recovery")
         outcome = await self._records.write(effect.metadata, effect.version)
         if isinstance(outcome, Conflict):
             event = partial(core.metadata_conflict, outcome.metadata, outcome.version)
@@ -119,5 +125,5 @@ class RecoveryAttempt:
 
 
 def log_abort(ledger_id: LedgerId, error: LedgerError) -> None:
-    """Log an attempt that ended without a result."""
+    """Log a recovery attempt that was aborted."""
     _log.warning("an attempt to recover ledger %d failed: %s", ledger_id, error)

@@ -1,8 +1,8 @@
-"""The incoming messages of a topic's schedule: records in their own ledgers, of which the oldest
-are deleted.
+"""The log of a topic's incoming delayed messages, which is trimmed from its oldest end.
 
-The topic's record lists the ledgers, under the compare-and-set that protects its log, so that a new
-owner fences both. The first append creates the chain: a topic without delayed messages has none.
+The topic record lists these ledgers under the same compare-and-set as the message log, so a new
+owner fences both. The first append creates the chain, so a topic without delayed messages has no
+schedule ledgers.
 """
 
 from __future__ import annotations
@@ -25,11 +25,14 @@ from magnetar.ids import EntryId, LedgerId
 from metadata.topics import TopicRecord
 
 MAX_LEDGER_BYTES: Final = 32 << 20
-"""A full ledger is closed and the next created, because only whole ledgers are deleted."""
+"""The size at which a ledger is rolled over. Space is freed only in whole ledgers."""
 
 
 class ScheduleLog:
-    """`ManagedLog.open` creates it; both are fenced together."""
+    """The log of a topic's delayed messages.
+
+    `ManagedLog` creates it, and fences it along with the message log.
+    """
 
     def __init__(
         self,
@@ -50,7 +53,7 @@ class ScheduleLog:
         self._chain: LedgerChain | None = None
         self._error: LedgerError | None = None
         self.last_confirmed = BEFORE_FIRST
-        """Highest stored entry of the remaining ledgers, or BEFORE_FIRST without any."""
+        """The position of the last stored entry, or BEFORE_FIRST if there is none."""
         for reader in readers:
             if reader.last_entry >= 0:
                 self.last_confirmed = Position(reader.ledger_id, reader.last_entry)
@@ -59,28 +62,28 @@ class ScheduleLog:
     async def recover(
         cls, schedule_ledgers: Sequence[LedgerId], ledgers: LedgerStore
     ) -> list[ReadHandle]:
-        """Close the ledgers. Raises RecoveryAborted."""
+        """Recover the ledgers and return a reader for each. Raises RecoveryAborted."""
         return await asyncio.gather(*(ledgers.recover(one) for one in schedule_ledgers))
 
     @property
     def ledger_ids(self) -> tuple[LedgerId, ...]:
-        """The remaining ledgers, oldest first."""
+        """The ids of the ledgers that are not trimmed yet, oldest first."""
         return self._owned.record.schedule_ledgers
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes appended and not yet stored."""
+        """The number of bytes that are appended but not stored yet."""
         return self._chain.pending_bytes if self._chain is not None else 0
 
     @property
     def blocked_reason(self) -> str | None:
-        """Why appends wait, for an operator, or None."""
+        """A message for operators that says why appends are blocked, or None."""
         return self._chain.blocked_reason if self._chain is not None else None
 
     # -- writing -------------------------------------------------------------------------------
 
     def append(self, record: bytes, on_done: OnAppended) -> None:
-        """Append in order; `on_done` as for `ManagedLog.append`."""
+        """Append a record. `on_done` is called as in `ManagedLog.append`."""
         if self._error is not None:
             asyncio.get_running_loop().call_soon(on_done, self._error)
             return
@@ -102,41 +105,49 @@ class ScheduleLog:
         self._chain.append(record, done)
 
     async def roll(self) -> None:
-        """End the open ledger, if it has entries, so that it can be deleted. Raises
-        LedgerFenced."""
+        """Close the open ledger, if there is one, so that it can be trimmed.
+
+        Raises LedgerFenced.
+        """
         if self._chain is not None:
             await self._chain.roll()
 
     async def close(self) -> None:
-        """Store pending entries and take no more."""
+        """Store the pending entries and reject further appends."""
         if self._chain is not None:
             await self._chain.close()
 
     def fence(self, error: LedgerError) -> None:
-        """Stop permanently."""
+        """Stop writing permanently, and fail pending and future appends with `error`."""
         self._error = self._error or error
         if self._chain is not None:
             self._chain.fence(error)
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of the remaining ledgers, as far as known."""
+        """The total size of the ledgers. A ledger of unknown size counts as 0."""
         writer = self._chain.writer if self._chain is not None else None
         open_bytes = writer.length_bytes if writer is not None else 0
         return open_bytes + sum(self._sizes.values())
 
-    # -- freeing -------------------------------------------------------------------------------
+    # -- trimming ------------------------------------------------------------------------------
 
     def first_needed_ledger(self, last_unneeded: Position) -> int:
-        """The first ledger that `trim` would keep, or the lowest id that the next may have."""
+        """Return the id of the first ledger that `trim` would keep.
+
+        If it would keep none, return the lowest id that the next ledger may have.
+        """
         for ledger_id in self.ledger_ids:
             if not self._is_unneeded(ledger_id, last_unneeded):
                 return ledger_id
         return max(self.last_confirmed.ledger_id, last_unneeded.ledger_id) + 1
 
     async def trim(self, last_unneeded: Position) -> int:
-        """Delete the closed ledgers without entries after this one; returns how many. The list is
-        written first: a leak is safe, the reverse would lose data (M6)."""
+        """Delete the closed ledgers with no entries after `last_unneeded`, and return how many.
+
+        The list is updated first, because a leaked ledger is harmless and a missing one is data
+        loss (M6).
+        """
         gone = [
             ledger_id
             for ledger_id in self.ledger_ids
@@ -158,8 +169,10 @@ class ScheduleLog:
         return len(gone)
 
     def _is_unneeded(self, ledger_id: LedgerId, last_unneeded: Position) -> bool:
-        """Whether it is closed and has no entries after this one. An owner that failed while
-        opening a ledger may have left it empty."""
+        """Return whether the ledger is closed and has no entries after `last_unneeded`.
+
+        A ledger may be empty if an owner failed while opening it.
+        """
         end = self._ends.get(ledger_id)
         return end is not None and (end < 0 or Position(ledger_id, end) <= last_unneeded)
 
@@ -171,10 +184,13 @@ class ScheduleLog:
         if gone:
             await delete_doomed(self._owned, self._ledgers)
 
-    # -- the record, as the chain keeps it -----------------------------------------------------
+    # -- ChainRecorder -------------------------------------------------------------------------
 
     async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
-        """See `ChainRecorder`. Only the ledger's own record has its end."""
+        """Add the opened ledger to the topic record, and delete closed ledgers that are empty.
+
+        The topic record does not store the sizes of schedule ledgers.
+        """
         empty = [one.ledger_id for one in ended if one.entries == 0]
 
         def changed(record: TopicRecord) -> TopicRecord:
@@ -182,8 +198,8 @@ class ScheduleLog:
             if opened is not None:
                 if record.schedule_ledgers and opened <= record.schedule_ledgers[-1]:
                     raise LedgerFenced(
-                        f"schedule ledger {opened} is not above {record.schedule_ledgers[-1]}"
-                        f" of {record.name}"
+                        f"cannot add schedule ledger {opened} to {record.name}: its id is not"
+                        f" above that of the last one, {record.schedule_ledgers[-1]}"
                     )
                 kept = (*kept, opened)
             return with_doomed(replace(record, schedule_ledgers=kept), empty)
@@ -197,19 +213,18 @@ class ScheduleLog:
             await self._owned.mark_scheduled(opened)
 
     async def may_reference(self, ledger_id: LedgerId) -> bool:
-        """See `ChainRecorder`."""
         return await self._owned.may_reference(ledger_id)
 
     async def record_snapshot(self, opened: LedgerId | None) -> None:
-        """See `ChainRecorder`: these records are never replaced, only deleted."""
-        raise LedgerFenced("a schedule has no snapshots")
+        raise LedgerFenced("a schedule log does not support snapshots")
 
     # -- reading -------------------------------------------------------------------------------
 
     async def read_after(self, after: Position, max_entries: int, max_bytes: int) -> list[LogEntry]:
-        """Confirmed entries after `after`, from one ledger, at least one if there are any.
+        """Return confirmed entries that follow `after`, all from one ledger, or [] at the end.
 
-        Raises EntryUnknown (try again later), EntryNotFound and LedgerNotFound (data is lost).
+        Raises EntryUnknown if the read should be retried later, and EntryNotFound or LedgerNotFound
+        if data is lost.
         """
         for ledger_id in self.ledger_ids:
             first = after.entry_id + 1 if ledger_id == after.ledger_id else 0
@@ -219,7 +234,10 @@ class ScheduleLog:
         return []
 
     async def entry_at(self, position: Position) -> bytes | None:
-        """The entry, if its ledger remains. Raises as `read_after`."""
+        """Return the entry's body, or None if it was trimmed or does not exist.
+
+        Raises the same errors as `read_after`.
+        """
         ledger_id = position.ledger_id
         if ledger_id not in self.ledger_ids or not (
             0 <= position.entry_id <= self._last_entry(ledger_id)

@@ -1,7 +1,7 @@
-"""Sorted runs of a topic's schedule, each in its own closed ledger.
+"""Stores sorted runs of a topic's delayed messages, each in its own closed ledger.
 
-The topic's record contains a run, as unfinished, before its first entry is written. So after a
-crash the next owner deletes it. It counts once the record says that it is finished; the same
+A run is added to the topic record as unfinished before its first entry is written, so after a crash
+the next owner deletes it. It takes effect once the record marks it as finished. The same
 compare-and-set removes the runs that it replaces.
 """
 
@@ -25,20 +25,23 @@ from metadata.topics import ScheduleRun, TopicRecord
 
 UNFINISHED: Final = -1
 PENDING_BYTES: Final = 2 << 20
-"""Unstored bytes of a run that is being written."""
+"""The maximum number of bytes that may be in flight while a run is written."""
 MAX_OPEN_READERS: Final = 128
 
 
 class Covered(NamedTuple):
-    """The runs contain all incoming messages up to this record, and all with lower numbers than
-    that."""
+    """The point in the schedule log up to which messages have been moved into runs.
+
+    The runs contain all messages up to the position `record`, and all with a sequence number below
+    `sequence`.
+    """
 
     record: Position
     sequence: int
 
 
 class RunWriter:
-    """One run that is being written. `ScheduleRuns.begin` creates it."""
+    """Writes one run. Create it with `ScheduleRuns.begin`."""
 
     def __init__(self, runs: ScheduleRuns, writer: LedgerWriterHandle) -> None:
         self._runs = runs
@@ -46,7 +49,9 @@ class RunWriter:
         self._error: LedgerError | None = None
         self._moved = asyncio.Event()
         writer.on_stopped = self._stopped
-        writer.on_stuck = lambda: self._stopped(LedgerClosed("its bookies are permanently gone"))
+        writer.on_stuck = lambda: self._stopped(
+            LedgerClosed("the run's ledger is stuck and accepts no more entries")
+        )
         self.entries = 0
         self.size_bytes = 0
 
@@ -55,7 +60,10 @@ class RunWriter:
         return self._writer.ledger_id
 
     async def write(self, body: bytes) -> None:
-        """Append, and wait for space. Raises LedgerClosed, LedgerFenced: start another run."""
+        """Append an entry, and wait while too many bytes are in flight.
+
+        Raises LedgerClosed or LedgerFenced, after which the caller must start a new run.
+        """
         self._check()
         self._writer.add_nowait(body, self._added)
         self.entries += 1
@@ -64,8 +72,10 @@ class RunWriter:
             await self._wait()
 
     async def complete(self, replaced: Sequence[LedgerId], covered: Covered | None) -> ScheduleRun:
-        """Wait until all entries are stored and close the ledger. From then on the run counts, and
-        those that it replaces do not. Raises as `write`."""
+        """Wait until all entries are stored, close the ledger, and record the run as finished.
+
+        The same write removes the `replaced` runs. Raises the same errors as `write`.
+        """
         while self._writer.last_add_confirmed + 1 < self.entries:
             await self._wait()
         await self._writer.close()
@@ -74,7 +84,7 @@ class RunWriter:
         return run
 
     def abandon(self, reason: str) -> None:
-        """Stop writing."""
+        """Stop writing, and leave the run unfinished."""
         self._writer.abandon(reason)
 
     async def _wait(self) -> None:
@@ -101,7 +111,7 @@ class RunWriter:
 
 
 class ScheduleRuns:
-    """The runs in a topic's record."""
+    """Creates, reads and deletes the runs that a topic record lists."""
 
     def __init__(
         self,
@@ -118,12 +128,11 @@ class ScheduleRuns:
 
     @property
     def finished(self) -> tuple[ScheduleRun, ...]:
-        """The finished runs."""
         return tuple(run for run in self._owned.record.schedule_runs if run.entries != UNFINISHED)
 
     @property
     def covered(self) -> Covered:
-        """The incoming messages that the runs contain."""
+        """The point up to which the runs contain the messages of the schedule log."""
         record = self._owned.record
         ledger_id, entry_id = record.schedule_covered
         return Covered(
@@ -131,8 +140,10 @@ class ScheduleRuns:
         )
 
     async def begin(self) -> RunWriter:
-        """Create a run that the record already contains. Raises NotEnoughBookies, ConnectionLoss,
-        LedgerFenced."""
+        """Create a ledger, record it as an unfinished run, and return its writer.
+
+        Raises NotEnoughBookies, ConnectionLoss or LedgerFenced.
+        """
         writer = RunWriter(self, await self._ledgers.create(self._quorums()))
         try:
             await self._update(
@@ -151,8 +162,7 @@ class ScheduleRuns:
     async def completed(
         self, run: ScheduleRun, replaced: Sequence[LedgerId], covered: Covered | None
     ) -> None:
-        """The run is written and closed: from now on it counts, and those that it replaces do not.
-        Raises LedgerFenced."""
+        """Record the run as finished, and delete the runs that it replaces. Raises LedgerFenced."""
 
         def changed(record: TopicRecord) -> TopicRecord:
             kept = tuple(
@@ -172,7 +182,7 @@ class ScheduleRuns:
         await self._deleted(replaced)
 
     async def drop(self, ledger_ids: Sequence[LedgerId]) -> None:
-        """Remove these runs from the record. Raises LedgerFenced."""
+        """Remove these runs from the topic record and delete them. Raises LedgerFenced."""
         if ledger_ids:
             await self._update(lambda record: _without(record, ledger_ids))
             await self._deleted(ledger_ids)
@@ -181,7 +191,7 @@ class ScheduleRuns:
         """Delete unfinished runs of an earlier owner or a failed attempt."""
         unfinished = _unfinished(self._owned.record)
         if unfinished:
-            # Ask the record again: a write whose caller was cancelled may have completed a run.
+            # Check the record again: a write whose caller was cancelled may have completed a run.
             await self._update(
                 lambda record: _without(
                     record, [one for one in _unfinished(record) if one in unfinished]
@@ -192,10 +202,10 @@ class ScheduleRuns:
     async def read(
         self, ledger_id: LedgerId, first: int, max_entries: int, max_bytes: int
     ) -> list[bytes]:
-        """Entries of a finished run from `first` on, at least one, within the limits.
+        """Return entries of a finished run from `first` on, within the limits but at least one.
 
-        Raises EntryUnknown (try again later), EntryNotFound and LedgerNotFound (data of a finished
-        run is lost).
+        Raises EntryUnknown if the read should be retried later, and EntryNotFound or LedgerNotFound
+        if data is lost.
         """
         reader = self._readers.get(ledger_id)
         if reader is None:

@@ -1,8 +1,8 @@
-"""The state of a topic: records in their own ledgers, which a snapshot replaces from time to time.
+"""The log of a topic's state records, which a snapshot replaces from time to time.
 
-The topic's record lists the ledgers, and replay reads them in order. A snapshot is stored
-completely in a new ledger before the record is changed to contain only that one. So after a crash
-at any moment either the old ledgers or the new one count (M4).
+The topic record lists the state ledgers, and replay reads them in order. A snapshot is stored
+completely in a new ledger before the list is changed to contain only that ledger. So after a crash
+at any moment, either the old ledgers or the new one are in effect (M4).
 """
 
 from __future__ import annotations
@@ -26,11 +26,14 @@ REPLAY_ENTRIES: Final = 4096
 REPLAY_BYTES: Final = 4 << 20
 
 ReadAhead = dict[LedgerId, list[bytes]]
-"""The first records of state ledgers. Confirmed entries never change, so they cannot be stale."""
+"""The records read so far from each state ledger. Confirmed entries never change or go stale."""
 
 
 class StateLog:
-    """`ManagedLog.open` creates it; both are fenced together."""
+    """The log of a topic's state.
+
+    `ManagedLog` creates it, and fences it along with the message log.
+    """
 
     def __init__(
         self,
@@ -53,14 +56,16 @@ class StateLog:
             STATE_PROPERTIES,
         )
         self.size_bytes = sum(map(len, recovered))
-        """Bytes that a replay would read."""
+        """The number of bytes that a replay would read."""
 
     @classmethod
     async def recover(
         cls, state_ledgers: Sequence[LedgerId], ledgers: LedgerStore, read: ReadAhead
     ) -> list[bytes]:
-        """Close the ledgers and return their records, some of which may be `read` already. Raises
-        RecoveryAborted, EntryUnknown."""
+        """Recover the ledgers and return their records, reusing those that are already in `read`.
+
+        Raises RecoveryAborted or EntryUnknown.
+        """
         readers = await asyncio.gather(*(ledgers.recover(one) for one in state_ledgers))
         for reader in readers:
             await _read_remaining(reader, read)
@@ -70,51 +75,60 @@ class StateLog:
     async def read_ahead(
         cls, state_ledgers: Sequence[LedgerId], ledgers: LedgerStore, read: ReadAhead
     ) -> None:
-        """Add the confirmed records to `read`, without fencing their writer (R15). Raises
-        LedgerNotFound, EntryUnknown."""
+        """Add the confirmed records to `read`, without fencing their writer (R15).
+
+        Raises LedgerNotFound or EntryUnknown.
+        """
         for ledger_id in state_ledgers:
             await _read_remaining(await ledgers.open(ledger_id), read)
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes appended and not yet stored."""
+        """The number of bytes that are appended but not stored yet."""
         return self._chain.pending_bytes
 
     @property
     def blocked_reason(self) -> str | None:
-        """Why appends wait, for an operator, or None."""
+        """A message for operators that says why appends are blocked, or None."""
         return self._chain.blocked_reason
 
     async def replay(self) -> list[bytes]:
-        """The records from before this owner, oldest first. This frees their memory, so a second
-        call returns nothing."""
+        """Return the records that earlier owners wrote, oldest first.
+
+        This releases their memory, so a second call returns an empty list.
+        """
         records, self._recovered = self._recovered, []
         return records
 
     def append(self, record: bytes, on_done: OnAppended) -> None:
-        """Append in order; `on_done` as for `ManagedLog.append`."""
+        """Append a record. `on_done` is called as in `ManagedLog.append`."""
         self.size_bytes += len(record)
         self._chain.append(record, on_done)
 
     async def compact(self, snapshot_records: Sequence[bytes]) -> None:
-        """Replace everything appended before this call with the snapshot. Later appends follow it.
-        Raises LedgerFenced, LedgerClosed, ConnectionLoss."""
+        """Replace everything appended before this call with the snapshot.
+
+        Later appends follow the snapshot. Raises LedgerFenced, LedgerClosed or ConnectionLoss.
+        """
         before = self.size_bytes
         await self._chain.replace_with_snapshot([*snapshot_records])
         self.size_bytes += sum(map(len, snapshot_records)) - before
 
     async def close(self) -> None:
-        """Store pending entries and take no more."""
+        """Store the pending entries and reject further appends."""
         await self._chain.close()
 
     def fence(self, error: LedgerError) -> None:
-        """Stop permanently."""
+        """Stop writing permanently, and fail pending and future appends with `error`."""
         self._chain.fence(error)
 
-    # -- the record, as the chain keeps it -----------------------------------------------------
+    # -- ChainRecorder -------------------------------------------------------------------------
 
     async def record_chain(self, ended: Sequence[EndedLedger], opened: LedgerId | None) -> None:
-        """See `ChainRecorder`. Only the ledger's own record has its end."""
+        """Add the opened ledger to the topic record, and delete closed ledgers that are empty.
+
+        The topic record does not store the sizes of state ledgers.
+        """
         empty = [one.ledger_id for one in ended if one.entries == 0]
 
         def changed(record: TopicRecord) -> TopicRecord:
@@ -126,11 +140,10 @@ class StateLog:
             await delete_doomed(self._owned, self._ledgers)
 
     async def may_reference(self, ledger_id: LedgerId) -> bool:
-        """See `ChainRecorder`."""
         return await self._owned.may_reference(ledger_id)
 
     async def record_snapshot(self, opened: LedgerId | None) -> None:
-        """See `ChainRecorder`."""
+        """Replace all state ledgers with the snapshot ledger `opened`, and delete the old ones."""
 
         def changed(record: TopicRecord) -> TopicRecord:
             return with_doomed(_with_state_ledger(record, (), opened), record.state_ledgers)
@@ -153,11 +166,12 @@ def _with_state_ledger(
         return replace(record, state_ledgers=kept)
     if record.state_ledgers and opened <= record.state_ledgers[-1]:
         raise LedgerFenced(
-            f"state ledger {opened} is not above {record.state_ledgers[-1]} of {record.name}"
+            f"cannot add state ledger {opened} to {record.name}: its id is not above that of the"
+            f" last one, {record.state_ledgers[-1]}"
         )
     return replace(record, state_ledgers=(*kept, opened))
 
 
 def _is_full(writer: LedgerWriterHandle, opened_s: float) -> bool:
-    """State ledgers grow until a snapshot replaces them."""
+    """Return False, because a state ledger grows until a snapshot replaces it."""
     return False

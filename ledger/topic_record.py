@@ -1,5 +1,8 @@
-"""A topic's record, held by its owner: taken and changed by CAS, and lost permanently at the first
-sign of another owner (M2)."""
+"""The owner's access to a topic's metadata record.
+
+The owner claims and changes the record by compare-and-set. It loses the record permanently at the
+first sign of another owner (M2).
+"""
 
 from __future__ import annotations
 
@@ -26,23 +29,27 @@ from metadata.topics import Owner, TopicRecord, TopicRepository
 MAX_CLAIM_ATTEMPTS: Final = 5
 
 MayTake = Callable[[Owner | None], Awaitable[bool]]
-"""Whether the topic may be taken from this owner, which its record names."""
+"""Returns whether the topic may be taken from its recorded owner."""
 
 
 async def allow_any_owner(_owner: Owner | None) -> bool:
-    """From any owner."""
+    """Allow the topic to be taken from any owner."""
     return True
 
 
 @dataclass(slots=True)
 class Grant:
-    """The epoch under which a hand-off will name this broker, and the record as last read."""
+    """An expected hand-off of a topic to this broker.
+
+    `epoch` is the ownership epoch that this broker will get. `record` and `version` are the topic
+    record as it was last read.
+    """
 
     epoch: int
     record: TopicRecord
     version: TopicVersion
     changes: int = 0
-    """Counted by whoever watches the record."""
+    """The number of change notifications for the record. The caller's watch increments it."""
     _changes_read: int = 0
 
     @property
@@ -50,7 +57,7 @@ class Grant:
         return self._changes_read != self.changes
 
     async def refresh(self, topics: TopicRepository) -> TopicRecord:
-        """Raises NotFound."""
+        """Read the topic record again and return it. Raises NotFound."""
         changes = self.changes
         self.record, self.version = await topics.get(self.record.name, self.version.bucket)
         self._changes_read = changes
@@ -58,7 +65,7 @@ class Grant:
 
 
 class OwnedTopic:
-    """The record and its version. Only `update` changes it."""
+    """The record of a topic that this broker owns. All changes go through `update`."""
 
     def __init__(
         self,
@@ -76,11 +83,12 @@ class OwnedTopic:
         self._lock = asyncio.Lock()
         self._fenced: LedgerFenced | None = None
         self._unconfirmed: TopicRecord | None = None
-        """A change that may have been written: its caller was cancelled before the answer came."""
+        """A record that may have been written, because its caller was cancelled during the write.
+        """
         self.record = record
         self.owner = owner
         self.deleted: set[LedgerId] = set()
-        """Deleted ledgers that the next write removes from the doomed ones."""
+        """The ledgers that are deleted but still in `doomed_ledgers`, until the next write."""
 
     @classmethod
     async def claim(
@@ -94,11 +102,12 @@ class OwnedTopic:
         may_take: MayTake = allow_any_owner,
         grant: Grant | None = None,
     ) -> OwnedTopic:
-        """Become the owner, with a higher epoch than all before. That takes no write if a hand-off
-        named this broker as `grant` expects.
+        """Become the topic's owner, with a higher epoch than all earlier owners.
 
-        Raises NotFound without such a topic, LedgerFenced when it may not be taken or another
-        broker took it meanwhile, ConnectionLoss, SessionExpired.
+        No write is needed if a hand-off has already recorded this broker as `grant` expects.
+
+        Raises NotFound if the topic does not exist, and LedgerFenced if `may_take` refuses or
+        another broker takes the topic first. Also raises ConnectionLoss and SessionExpired.
         """
         if grant is not None:
             owner = Owner(broker_id, incarnation, grant.epoch)
@@ -124,12 +133,12 @@ class OwnedTopic:
         raise LedgerFenced(f"{topic} was taken by {record.owner}")
 
     def fence(self, reason: str) -> None:
-        """Never write again."""
+        """Make all further updates fail with LedgerFenced."""
         if self._fenced is None:
             self._fenced = LedgerFenced(f"this broker no longer owns {self.record.name}: {reason}")
 
     async def may_reference(self, ledger_id: LedgerId) -> bool:
-        """False only if the record, as read now, certainly does not contain the ledger."""
+        """Read the topic record, and return False only if it certainly does not list the ledger."""
         try:
             record, _ = await self._topics.get(self.record.name)
         except NotFound:
@@ -139,8 +148,11 @@ class OwnedTopic:
         return ledger_id in record.every_ledger
 
     async def mark_scheduled(self, ledger_id: LedgerId) -> None:
-        """Let brokers find the topic by its schedule when none has it loaded. Repeats the request
-        while the metadata does not answer. Raises LedgerFenced when the session ended."""
+        """Mark the topic as having delayed messages, so brokers find it even when it is unloaded.
+
+        Retries while the metadata store is unavailable. Raises LedgerFenced if the session has
+        ended.
+        """
         pause_s = self._limits.metadata_retry_min_s
         while self._fenced is None:
             try:
@@ -153,7 +165,7 @@ class OwnedTopic:
         raise self._fenced
 
     async def drop_deleted(self) -> None:
-        """Remove deleted ledgers from the doomed ones. Raises LedgerFenced."""
+        """Remove the deleted ledgers from the record's `doomed_ledgers`. Raises LedgerFenced."""
         if self.deleted:
             await self.update(
                 lambda record: replace(
@@ -165,10 +177,11 @@ class OwnedTopic:
             )
 
     async def update(self, change: Callable[[TopicRecord], TopicRecord]) -> TopicRecord:
-        """Apply a pure change to the record; calls run one at a time, in order.
+        """Apply a pure function to the record, store the result and return it.
 
-        Repeats the request while the metadata does not answer. Raises LedgerFenced, now and in all
-        later calls, when another broker changed the record, it was deleted, or the session ended.
+        Calls run one at a time, in order, and retry while the metadata store is unavailable. If
+        another broker changed the record, the topic was deleted or the session ended, this and all
+        later calls raise LedgerFenced.
         """
         async with self._lock:
             if self._fenced is not None:
@@ -192,8 +205,10 @@ class OwnedTopic:
             return wanted
 
     async def _resolve_unconfirmed(self, unconfirmed: TopicRecord) -> None:
-        """Whether that change was written. If the record is neither the old one nor the changed
-        one, another broker wrote it, and the next write notices."""
+        """Find out whether a cancelled write was applied, and adopt its result if it was.
+
+        If another broker has changed the record instead, the next write detects that.
+        """
         while True:
             try:
                 record, version = await self._topics.get(unconfirmed.name)
@@ -226,11 +241,15 @@ class OwnedTopic:
             pause_s = min(pause_s * 2, self._limits.metadata_retry_max_s)
 
     async def _settled(self, wanted: TopicRecord) -> TopicVersion | None:
-        """The version that our own write got although its answer was lost; None: ask again."""
+        """Return the version created by our own write, whose response was lost.
+
+        Return None if the record cannot be read now. Raises BadVersion if another process changed
+        it.
+        """
         try:
             record, version = await self._topics.get(wanted.name)
         except ConnectionLoss:
             return None
         if version.node == self._version.node + 1 and record == wanted:
             return version
-        raise BadVersion(f"{wanted.name} was changed by another")
+        raise BadVersion(f"the record of {wanted.name} was changed by another process")

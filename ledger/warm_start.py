@@ -1,6 +1,6 @@
-"""What a topic's next owner does before a hand-off, so that producers need not wait for it (M16).
+"""Prepares a topic's next owner before a hand-off, so that producers wait less (M16).
 
-It fences nothing and creates nothing, so it can be dropped at any time.
+The preparation fences nothing and creates no ledger, so it can be discarded at any time.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ from metadata.topics import TopicRecord
 
 @dataclass(slots=True)
 class WarmStart:
-    """For one `ManagedLog.open` only, since no epoch or ledger id may be used twice."""
+    """Data that was fetched ahead of a hand-off.
+
+    Pass it to only one `ManagedLog.open`, because an epoch or a ledger id must not be used twice.
+    """
 
     grant: Grant | None = None
     state: ReadAhead = field(default_factory=dict)
@@ -26,8 +29,11 @@ class WarmStart:
     being_written: bool = False
 
     async def prepare(self, record: TopicRecord, ledgers: LedgerStore, quorums: Quorums) -> None:
-        """If this is cancelled, what it did so far can be used. Raises NotEnoughBookies, and the
-        errors of reading."""
+        """Reserve a ledger id and read the topic's state ledgers ahead.
+
+        If this is cancelled, the partial result is still usable. Raises NotEnoughBookies,
+        MetadataError, or the errors of `StateLog.read_ahead`.
+        """
         self.being_written = bool(record.ledgers) and record.ledgers[-1].entries == UNKNOWN_ENTRIES
         self.ledger_id = await ledgers.reserve_id(quorums)
         await StateLog.read_ahead(record.state_ledgers, ledgers, self.state)

@@ -1,18 +1,18 @@
-"""Frames between broker and bookie: broker -> bookie requests, bookie -> broker replies.
+"""The frames between a broker and a bookie.
 
     frame body   u8 kind | u64 request id | payload            all integers big-endian
     ADD          u64 ledger | i64 entry | i64 LAC | u8 flags | u32 digest | body
                  flags: 1 recovery, 2 state (only on links that agreed on it, see the handshake)
-    ADD_REPLY    u8 status | u32 count      answers `count` adds from the request id on
+    ADD_REPLY    u8 status | u32 count      covers `count` adds from the request id on
     READ         u64 ledger | i64 first entry | u32 max entries | u32 max bytes | u8 flags
     READ_REPLY   u8 status | u32 count | count x
                  (i64 entry | i64 LAC | u32 digest | u32 length | body)
     READ_LAC     u64 ledger | u8 flags
     READ_LAC_REPLY  u8 status | i64 LAC | i64 last entry
 
-The handshake frames are in `ledger.handshake`. The codec does no I/O; decoding copies nothing
-out of the frame for adds (the body is a view: copy it if it outlives the call) and copies the
-bodies of read replies. Every decoder raises InvalidFrame on bytes that do not follow the format.
+The handshake frames are in `ledger.handshake`. The codec does no I/O. The body of a decoded add is
+a view of the frame, so copy it if it outlives the call. The bodies of read replies are copied.
+Every decoder raises InvalidFrame on malformed bytes.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
 from magnetar.runtime.network import Buffer
 
 MAX_FRAME_BYTES: Final = 32 << 20
-"""Maximum length of a frame body, checked before memory is allocated."""
+"""The maximum length of a frame body, checked before memory is allocated."""
 
 PROTOCOL_VERSION_MIN: Final = 1
 PROTOCOL_VERSION_MAX: Final = 1
 
 
 class Kind(IntEnum):
-    """Kinds of frames."""
+    """The type of a frame."""
 
     HELLO = 1
     CHALLENGE = 2
@@ -53,7 +53,7 @@ class Kind(IntEnum):
 
 
 class Status(IntEnum):
-    """A bookie's answer. Only NO_ENTRY and NO_LEDGER are a certain "no"."""
+    """The status in a bookie's reply. Only NO_ENTRY and NO_LEDGER prove that data is absent."""
 
     OK = 0
     FENCED = 1
@@ -66,11 +66,11 @@ class Status(IntEnum):
     BAD_REQUEST = 8
     OVERLOADED = 9
     DAMAGED = 10
-    """The entry is here and cannot be read. Release 0.1.0 gets UNKNOWN instead."""
+    """The bookie has the entry but cannot read it. Release 0.1.0 treats this as UNKNOWN."""
 
 
 NEGATIVES: Final = frozenset((Status.NO_ENTRY, Status.NO_LEDGER))
-"""The certain answers "it is not here". After any other failure the outcome is unknown."""
+"""The statuses that prove an entry is absent. After any other failure, that is unknown."""
 
 _HEADER = struct.Struct(">BQ")
 _ADD = struct.Struct(">BQQqqBI")
@@ -92,18 +92,18 @@ _STATUSES: Final = {int(status): status for status in Status}
 def entry_digest(
     ledger_id: LedgerId, entry_id: EntryId, last_add_confirmed: EntryId, body: Buffer
 ) -> int:
-    """CRC32C over the entry's position and its body, so that a misplaced body is noticed too."""
+    """Return the CRC32C of the entry's ids, LAC and body, which also detects a misplaced body."""
     place = _DIGEST.pack(ledger_id, entry_id, last_add_confirmed, len(body))
     return crc32c(body, crc32c(place))
 
 
 @dataclass(slots=True)
 class AddRequest:
-    """Store one entry.
+    """A request to store one entry.
 
-    `recovery` adds pass a fence; normal adds do not (R9). `state` marks the state of a topic, for
-    which a full disk still has space, because consuming needs it. The class is not frozen, because
-    one object is made for every entry, and frozen ones cost three times as much.
+    A fenced ledger accepts `recovery` adds but not normal ones (R9). `state` marks the state of a
+    topic, which a full bookie still accepts, because consuming needs it. The class is not frozen,
+    because one object is made for every entry, and frozen ones cost three times as much.
     """
 
     ledger_id: LedgerId
@@ -124,12 +124,12 @@ class AddRequest:
         recovery: bool = False,
         state: bool = False,
     ) -> AddRequest:
-        """With its digest computed."""
+        """Create a request and compute its digest."""
         digest = entry_digest(ledger_id, entry_id, last_add_confirmed, body)
         return cls(ledger_id, entry_id, last_add_confirmed, recovery, body, digest, state)
 
     def verify(self) -> bool:
-        """Whether the digest is correct."""
+        """Return whether the digest is correct."""
         return self.digest == entry_digest(
             self.ledger_id, self.entry_id, self.last_add_confirmed, self.body
         )
@@ -137,7 +137,7 @@ class AddRequest:
 
 @dataclass(frozen=True, slots=True)
 class ReadRequest:
-    """Read a contiguous range from `first_entry_id`; `fence` fences the ledger first (R11)."""
+    """A request for consecutive entries. With `fence`, the ledger is fenced first (R11)."""
 
     ledger_id: LedgerId
     first_entry_id: EntryId
@@ -148,7 +148,7 @@ class ReadRequest:
 
 @dataclass(frozen=True, slots=True)
 class ReadLacRequest:
-    """Ask for the highest LAC the bookie saw; `fence` fences the ledger first (R8)."""
+    """A request for the bookie's highest LAC. With `fence`, the ledger is fenced first (R8)."""
 
     ledger_id: LedgerId
     fence: bool = False
@@ -156,7 +156,7 @@ class ReadLacRequest:
 
 @dataclass(frozen=True, slots=True)
 class AddReply:
-    """The same answer for the adds `request_id` to `request_id + count - 1`."""
+    """The common status of `count` adds with consecutive request ids."""
 
     status: Status
     count: int = 1
@@ -172,7 +172,7 @@ class StoredEntry:
     digest: int
 
     def verify(self, ledger_id: LedgerId) -> bool:
-        """Whether the digest is correct for this ledger."""
+        """Return whether the digest is correct for this ledger."""
         return self.digest == entry_digest(
             ledger_id, self.entry_id, self.last_add_confirmed, self.body
         )
@@ -180,7 +180,7 @@ class StoredEntry:
 
 @dataclass(frozen=True, slots=True)
 class ReadReply:
-    """Contiguous entries from the first requested one. Without entries, `status` says why."""
+    """Consecutive entries from the first requested one. If there are none, `status` says why."""
 
     status: Status
     entries: tuple[StoredEntry, ...] = ()
@@ -188,7 +188,7 @@ class ReadReply:
 
 @dataclass(frozen=True, slots=True)
 class ReadLacReply:
-    """The highest LAC known to the bookie and its highest entry, -1 each when it has none."""
+    """The bookie's highest LAC and highest entry id for a ledger. Each is -1 if it has none."""
 
     status: Status
     last_add_confirmed: EntryId = NO_ENTRY_ID
@@ -199,7 +199,7 @@ Message = AddRequest | AddReply | ReadRequest | ReadReply | ReadLacRequest | Rea
 
 
 def encode_add(request_id: int, request: AddRequest) -> tuple[bytes, Buffer]:
-    """Header and body as two parts, so that the body is not copied for each bookie."""
+    """Encode an add as a header and a body, so that the body is not copied for each bookie."""
     flags = _RECOVERY_FLAG if request.recovery else 0
     if request.state:
         flags |= _STATE_FLAG
@@ -218,7 +218,7 @@ def encode_add(request_id: int, request: AddRequest) -> tuple[bytes, Buffer]:
 
 
 def without_state_flag(parts: tuple[Buffer, ...]) -> tuple[Buffer, ...]:
-    """The parts of any request, in the form for a bookie of release 0.1.0."""
+    """Return an encoded request without the state flag, which bookies of release 0.1.0 reject."""
     header, *body = parts
     if header[0] != Kind.ADD or not header[_FLAGS_AT] & _STATE_FLAG:
         return parts
@@ -228,12 +228,16 @@ def without_state_flag(parts: tuple[Buffer, ...]) -> tuple[Buffer, ...]:
 
 
 def decode_add(frame: memoryview) -> AddRequest:
-    """The body is a view of the frame; the digest is not verified here."""
+    """Decode an add without verifying its digest. The body is a view of the frame."""
     if len(frame) < _ADD.size:
-        raise InvalidFrame(f"an add of {len(frame)} bytes is shorter than its header")
+        raise InvalidFrame(
+            f"invalid ADD frame: expected at least {_ADD.size} bytes, got {len(frame)}"
+        )
     _, _, ledger_id, entry_id, confirmed, flags, digest = _ADD.unpack_from(frame)
     if entry_id < 0 or not -1 <= confirmed < entry_id or flags & ~(_RECOVERY_FLAG | _STATE_FLAG):
-        raise InvalidFrame(f"an add of entry {entry_id} with LAC {confirmed}, flags {flags}")
+        raise InvalidFrame(
+            f"invalid ADD frame: entry id {entry_id}, LAC {confirmed} or flags {flags} out of range"
+        )
     return AddRequest(
         ledger_id,
         entry_id,
@@ -246,20 +250,18 @@ def decode_add(frame: memoryview) -> AddRequest:
 
 
 def encode_add_reply(first_request_id: int, status: Status, count: int = 1) -> bytes:
-    """Answers `count` consecutive request ids at once."""
+    """Encode one reply for `count` adds with consecutive request ids."""
     return _ADD_REPLY.pack(Kind.ADD_REPLY, first_request_id, status, count)
 
 
 def decode_add_reply(frame: memoryview) -> AddReply:
-    """See `AddReply`."""
     _, _, status, count = _unpack(_ADD_REPLY, frame)
     if count < 1:
-        raise InvalidFrame("an add reply that answers no request")
+        raise InvalidFrame("invalid ADD_REPLY frame: the count must be at least 1")
     return AddReply(_status(status), count)
 
 
 def encode_read(request_id: int, request: ReadRequest) -> bytes:
-    """One frame body."""
     return _READ.pack(
         Kind.READ,
         request_id,
@@ -272,17 +274,20 @@ def encode_read(request_id: int, request: ReadRequest) -> bytes:
 
 
 def decode_read(frame: memoryview) -> ReadRequest:
-    """A request for at least one entry."""
+    """Decode a read request, which must be for at least one entry."""
     _, _, ledger_id, first, max_entries, max_bytes, flags = _unpack(_READ, frame)
     if first < 0 or max_entries < 1 or flags & ~_FENCE_FLAG:
-        raise InvalidFrame(f"a read of {max_entries} entries from {first}, flags {flags}")
+        raise InvalidFrame(
+            f"invalid READ frame: first entry {first}, entry count {max_entries} or flags {flags}"
+            " out of range"
+        )
     return ReadRequest(
         LedgerId(ledger_id), EntryId(first), max_entries, max_bytes, bool(flags & _FENCE_FLAG)
     )
 
 
 def encode_read_reply(request_id: int, reply: ReadReply) -> list[Buffer]:
-    """The parts of one frame; bodies are not copied."""
+    """Encode a read reply as the parts of one frame, without copying the bodies."""
     entries = reply.entries
     parts: list[Buffer] = [
         _READ_REPLY.pack(Kind.READ_REPLY, request_id, reply.status, len(entries))
@@ -297,21 +302,24 @@ def encode_read_reply(request_id: int, reply: ReadReply) -> list[Buffer]:
 
 
 def decode_read_reply(frame: memoryview) -> ReadReply:
-    """Copies the bodies. Checks that the entries are contiguous, but not their digests."""
+    """Decode a read reply and copy its bodies. Check the entry ids, but not the digests."""
     if len(frame) < _READ_REPLY.size:
-        raise InvalidFrame("a read reply shorter than its header")
+        raise InvalidFrame(
+            f"invalid READ_REPLY frame: expected at least {_READ_REPLY.size} bytes, got"
+            f" {len(frame)}"
+        )
     _, _, status, count = _READ_REPLY.unpack_from(frame)
     at = _READ_REPLY.size
     entries: list[StoredEntry] = []
     for _ in range(count):
         if len(frame) < at + _STORED.size:
-            raise InvalidFrame("a read reply ends in the middle of an entry's header")
+            raise InvalidFrame("invalid READ_REPLY frame: an entry header is truncated")
         entry_id, confirmed, digest, length = _STORED.unpack_from(frame, at)
         at += _STORED.size
         if len(frame) < at + length:
-            raise InvalidFrame("a read reply ends in the middle of an entry")
+            raise InvalidFrame("invalid READ_REPLY frame: an entry body is truncated")
         if entries and entry_id != entries[-1].entry_id + 1:
-            raise InvalidFrame("a read reply whose entries are not contiguous")
+            raise InvalidFrame("invalid READ_REPLY frame: the entries are not contiguous")
         entries.append(
             StoredEntry(
                 EntryId(entry_id), EntryId(confirmed), bytes(frame[at : at + length]), digest
@@ -319,43 +327,43 @@ def decode_read_reply(frame: memoryview) -> ReadReply:
         )
         at += length
     if at != len(frame):
-        raise InvalidFrame("a read reply with bytes after its last entry")
+        raise InvalidFrame("invalid READ_REPLY frame: extra bytes after the last entry")
     return ReadReply(_status(status), tuple(entries))
 
 
 def encode_read_lac(request_id: int, request: ReadLacRequest) -> bytes:
-    """One frame body."""
     flags = _FENCE_FLAG if request.fence else 0
     return _READ_LAC.pack(Kind.READ_LAC, request_id, request.ledger_id, flags)
 
 
 def decode_read_lac(frame: memoryview) -> ReadLacRequest:
-    """See `ReadLacRequest`."""
     _, _, ledger_id, flags = _unpack(_READ_LAC, frame)
     if flags & ~_FENCE_FLAG:
-        raise InvalidFrame(f"a LAC read with flags {flags}")
+        raise InvalidFrame(f"invalid READ_LAC frame: unknown flags {flags}")
     return ReadLacRequest(LedgerId(ledger_id), bool(flags & _FENCE_FLAG))
 
 
 def encode_read_lac_reply(request_id: int, reply: ReadLacReply) -> bytes:
-    """One frame body."""
     return _READ_LAC_REPLY.pack(
         Kind.READ_LAC_REPLY, request_id, reply.status, reply.last_add_confirmed, reply.last_entry_id
     )
 
 
 def decode_read_lac_reply(frame: memoryview) -> ReadLacReply:
-    """See `ReadLacReply`."""
     _, _, status, confirmed, last_entry = _unpack(_READ_LAC_REPLY, frame)
     if confirmed < -1 or last_entry < -1:
-        raise InvalidFrame(f"a LAC reply with LAC {confirmed} and last entry {last_entry}")
+        raise InvalidFrame(
+            f"invalid READ_LAC_REPLY frame: LAC {confirmed} or last entry {last_entry} is below -1"
+        )
     return ReadLacReply(_status(status), EntryId(confirmed), EntryId(last_entry))
 
 
 def peek(frame: memoryview) -> tuple[int, int]:
-    """(kind, request id) of any frame; the kind may be one this version does not know."""
+    """Return the kind and request id of any frame. The kind may be unknown to this version."""
     if len(frame) < _HEADER.size:
-        raise InvalidFrame(f"a frame of {len(frame)} bytes is shorter than its header")
+        raise InvalidFrame(
+            f"invalid frame: expected at least {_HEADER.size} bytes, got {len(frame)}"
+        )
     kind, request_id = _HEADER.unpack_from(frame)
     return kind, request_id
 
@@ -371,21 +379,21 @@ _DECODERS: Final[dict[int, Callable[[memoryview], Message]]] = {
 
 
 def decode_message(frame: memoryview) -> tuple[int, Message]:
-    """(request id, message) of any frame but the handshake's."""
+    """Decode any frame other than a handshake frame, and return its request id and message."""
     kind, request_id = peek(frame)
     decoder = _DECODERS.get(kind)
     if decoder is None:
-        raise InvalidFrame(f"a frame of unknown kind {kind}")
+        raise InvalidFrame(f"invalid frame: unknown kind {kind}")
     return request_id, decoder(frame)
 
 
 def _unpack(layout: struct.Struct, frame: memoryview) -> tuple[int, ...]:
     if len(frame) != layout.size:
-        raise InvalidFrame(f"a frame of {len(frame)} bytes; expected {layout.size}")
+        raise InvalidFrame(f"invalid frame: expected {layout.size} bytes, got {len(frame)}")
     values: tuple[int, ...] = layout.unpack(frame)
     return values
 
 
 def _status(value: int) -> Status:
-    """The status; one that this version does not know counts as UNKNOWN (R16)."""
+    """Convert a status code. A code that this version does not know becomes UNKNOWN (R16)."""
     return _STATUSES.get(value, Status.UNKNOWN)

@@ -1,18 +1,18 @@
-"""The one writer of a ledger (R2), as a state machine: events in, effects out, no I/O.
+"""The single writer of a ledger (R2), as a state machine that turns events into effects.
 
     OPEN ── replacements found ──▶ CHANGING ── CAS won, or lost to a harmless change ──▶ OPEN
       │                               │
       ├── close ──▶ CLOSING ── CAS ──▶ CLOSED      (what was in flight is certainly not stored)
-      └──────────────┴──── fenced, or another wrote the end ──▶ STOPPED  (in flight: unknown)
+      └──────────────┴──── fenced, or closed by a recovery ───▶ STOPPED  (in flight: unknown)
 
-In CHANGING and CLOSING nothing is confirmed, because both write LAC + 1 or LAC into the metadata
-(R6, R14). A failed bookie with no replacement at hand stays in its slot: the fragment is marked
-under-replicated once, entries complete on the ack quorum of the others, and the slot is filled
-when a bookie appears, be it the same one come back. Answers carry the generation of their slot,
-so that those of a bookie replaced meanwhile do not count.
+In CHANGING and CLOSING no entry is confirmed, because both write LAC + 1 or the LAC into the
+metadata (R6, R14). A failed bookie without an available replacement stays in its slot. The fragment
+is then marked as under-replicated, and entries reach their ack quorum on the other bookies. The
+slot is filled as soon as a bookie is available, which may be the same one. Replies carry the
+generation of their slot, so that replies from a replaced bookie do not count.
 
-The caller owns all metadata traffic and does one thing at a time: it reads the record, calls
-`repair` or `begin_close`, executes the WriteMetadata it gets, and tells the outcome.
+The caller does all metadata I/O, one operation at a time. It reads the metadata, calls `repair` or
+`begin_close`, executes the returned `WriteMetadata`, and reports the outcome.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from metadata.ledgers import LedgerMetadata, LedgerState
 
 
 class WriterState(Enum):
-    """See the diagram above."""
+    """The state of a writer. The module docstring shows the transitions."""
 
     OPEN = "open"
     CHANGING = "changing its ensemble"
@@ -69,7 +69,7 @@ TRANSITIONS: Final = {
 
 
 class Target(NamedTuple):
-    """The destination of an add. Its answer returns with the slot and the generation."""
+    """The destination of an add. Pass `slot` and `generation` to `add_reply` with the reply."""
 
     slot: int
     generation: int
@@ -84,20 +84,20 @@ class SendAdd(NamedTuple):
 
 
 class Complete(NamedTuple):
-    """All entries up to this one are stored."""
+    """Report that all entries up to `last_entry` are stored."""
 
     last_entry: EntryId
 
 
 class WriteMetadata(NamedTuple):
-    """Replace the ledger's record if it still has this version, and report the outcome."""
+    """Write the ledger's metadata if it still has this version, and report the outcome."""
 
     metadata: LedgerMetadata
     version: int
 
 
 class SlotFailed(NamedTuple):
-    """A bookie failed; read the metadata and call `repair`."""
+    """A bookie has failed. The caller must read the metadata and call `repair`."""
 
     slot: int
     bookie: BookieId
@@ -105,7 +105,7 @@ class SlotFailed(NamedTuple):
 
 
 class Stop(NamedTuple):
-    """The writer has ended: every entry above LAC fails with this error, in order."""
+    """The writer has stopped. Every entry above the LAC fails with this error, in order."""
 
     error: LedgerError
 
@@ -117,14 +117,17 @@ NOTHING: Final[Effects] = ()
 
 @dataclass(frozen=True, slots=True)
 class _Change:
-    """An ensemble change whose CAS is under way."""
+    """An ensemble change whose metadata write is in progress."""
 
     metadata: LedgerMetadata
     replaced: tuple[tuple[int, BookieId], ...]
 
 
 class LedgerWriter:
-    """The core of the writer. A bookie that is `slow_limit_bytes` behind LAC counts as failed."""
+    """The state machine of a ledger's writer.
+
+    A bookie that lags more than `slow_limit_bytes` behind the LAC counts as failed.
+    """
 
     def __init__(
         self, metadata: LedgerMetadata, version: int, placement: Placement, slow_limit_bytes: int
@@ -132,7 +135,7 @@ class LedgerWriter:
         invariant(
             metadata.state is LedgerState.OPEN and len(metadata.fragments) == 1,
             "R2",
-            "only the creator of a ledger writes to it",
+            "cannot write to a ledger that is not newly created",
         )
         self.metadata = metadata
         self.version = version
@@ -151,21 +154,21 @@ class LedgerWriter:
         self._closing: LedgerMetadata | None = None
         self._targets = self._compute_targets()
 
-    # -- what is known -------------------------------------------------------------------------
+    # -- properties ----------------------------------------------------------------------------
 
     @property
     def last_add_confirmed(self) -> EntryId:
-        """Highest entry that is stored with all before it; -1 for none."""
+        """The highest entry id that is stored along with all earlier ones, or -1."""
         return EntryId(self._acks.last_add_confirmed)
 
     @property
     def last_add_pushed(self) -> EntryId:
-        """Highest entry id given out."""
+        """The highest entry id assigned so far."""
         return EntryId(self._acks.last_add_pushed)
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes of pending entries."""
+        """The total size of the entries that are not confirmed yet."""
         return self._acks.pending_bytes
 
     @property
@@ -175,25 +178,28 @@ class LedgerWriter:
 
     @property
     def failed_slots(self) -> tuple[int, ...]:
-        """Slots of failed bookies that are not replaced yet."""
+        """The slots of failed bookies that are not replaced yet."""
         return tuple(
             slot for slot in range(self.metadata.ensemble_size) if self._failed >> slot & 1
         )
 
     @property
     def reaches_quorum(self) -> bool:
-        """Whether the bookies that did not fail suffice to store every entry."""
+        """Whether every write set can reach its ack quorum without the failed bookies."""
         return self._acks.reachable(self._failed)
 
     @property
     def banned(self) -> frozenset[BookieId]:
-        """Bookies that can never serve this ledger again."""
+        """The bookies that reported a conflicting entry, and may never serve this ledger again."""
         return frozenset(self._banned)
 
     # -- entries -------------------------------------------------------------------------------
 
     def add(self, body: Buffer) -> SendAdd:
-        """Accept the next entry. Raises LedgerClosed unless OPEN or CHANGING."""
+        """Accept the next entry, and return the effect that sends it.
+
+        Raises LedgerClosed unless the state is OPEN or CHANGING.
+        """
         if self.state is not WriterState.OPEN and self.state is not WriterState.CHANGING:
             raise LedgerClosed(f"ledger {self.metadata.ledger_id} is {self.state.value}")
         acks = self._acks
@@ -207,7 +213,7 @@ class LedgerWriter:
         return SendAdd(request, self._targets[entry_id % acks.ensemble_size])
 
     def add_reply(self, slot: int, generation: int, entry_id: int, status: Status) -> Effects:
-        """Process a bookie's answer, or UNKNOWN after a deadline or a lost connection."""
+        """Process a bookie's reply to an add, or UNKNOWN after a timeout or a lost connection."""
         if generation != self._generations[slot]:
             return NOTHING
         if status is Status.OK:
@@ -217,11 +223,11 @@ class LedgerWriter:
         if self.state is WriterState.STOPPED or self.state is WriterState.CLOSED:
             return NOTHING
         if status is Status.FENCED:
-            return self._stop("a bookie was told that another recovers this ledger")
+            return self._stop("a bookie reports that another process has fenced it for recovery")
         return self._fail_slot(slot, status)
 
     def expects(self, target: Target) -> bool:
-        """Whether an answer for this slot and generation still counts."""
+        """Return whether a reply from this target still counts."""
         return (
             target.generation == self._generations[target.slot]
             and not self._failed >> target.slot & 1
@@ -262,7 +268,7 @@ class LedgerWriter:
         return (SlotFailed(slot, bookie, status),)
 
     def can_be_repaired(self, candidates: Sequence[Candidate]) -> bool:
-        """Whether `repair` would write a change."""
+        """Return whether `repair` would write a change."""
         if self.state is not WriterState.OPEN or not self._failed:
             return False
         return bool(self._replacements(candidates)) or not (
@@ -272,10 +278,10 @@ class LedgerWriter:
     def repair(
         self, metadata: LedgerMetadata, version: int, candidates: Sequence[Candidate]
     ) -> Effects:
-        """Fill failed slots from the candidates, based on the record as just read.
+        """Replace failed bookies with candidates, given the metadata as just read.
 
-        If there are none, it marks the fragment as under-replicated, once. It stops completions
-        only if there is a change to write.
+        If there is no replacement, mark the fragment as under-replicated, once. Confirmations are
+        frozen only during an ensemble change.
         """
         if self.state is not WriterState.OPEN:
             return NOTHING
@@ -307,7 +313,10 @@ class LedgerWriter:
     def _assign(
         self, failed: tuple[int, ...], chosen: list[BookieId]
     ) -> tuple[tuple[int, BookieId], ...]:
-        """A bookie that returns gets its own slot again; no bookie may have two."""
+        """Assign the chosen bookies to the failed slots.
+
+        A bookie that has come back gets its old slot again.
+        """
         ensemble = self.ensemble
         own = [(slot, ensemble[slot]) for slot in failed if ensemble[slot] in chosen]
         taken = {bookie for _, bookie in own}
@@ -332,22 +341,25 @@ class LedgerWriter:
         self._change = _Change(changed, replaced)
         return (WriteMetadata(changed, self.version),)
 
-    # -- the record ----------------------------------------------------------------------------
+    # -- metadata ------------------------------------------------------------------------------
 
     def metadata_seen(self, metadata: LedgerMetadata, version: int) -> Effects:
-        """Process the record as read outside our own writes: adopt changes that re-replication made
-        to older fragments, and stop if another process ends the ledger."""
+        """Process metadata that another process may have changed.
+
+        Adopt the changes that re-replication made to older fragments. Stop if the ledger is being
+        recovered, is closed, or has a different last ensemble.
+        """
         if self.state is not WriterState.OPEN or version < self.version:
             return NOTHING
         if metadata.state is not LedgerState.OPEN:
-            return self._stop(f"its record says {metadata.state.value}")
+            return self._stop(f"its metadata has the state {metadata.state.value}")
         if not _same_ensemble(metadata, self.metadata):
-            return self._stop("another changed the ensemble that entries are written to")
+            return self._stop("another process changed its current ensemble")
         self.metadata, self.version = metadata, version
         return NOTHING
 
     def metadata_written(self, written: LedgerMetadata, version: int) -> Effects:
-        """WriteMetadata succeeded."""
+        """Handle the success of a `WriteMetadata` effect."""
         if self.state is WriterState.STOPPED:
             return NOTHING
         self.metadata, self.version = written, version
@@ -360,7 +372,7 @@ class LedgerWriter:
 
     def _change_written(self) -> Effects:
         change, self._change = self._change, None
-        invariant(change is not None, "R6", "a change was written that was not begun")
+        invariant(change is not None, "R6", "an ensemble change was written that was never started")
         assert change is not None
         for slot, _ in change.replaced:
             self._acks.replace_slot(slot)
@@ -371,8 +383,8 @@ class LedgerWriter:
         self._targets = self._compute_targets()
         effects: list[Effect] = []
         replaced = {slot for slot, _ in change.replaced}
-        # Also those that the others are confirming now, because the new fragment says that they are
-        # here.
+        # Resend even the entries that the other bookies are about to confirm, because the new
+        # fragment says that the replacement has them.
         for entry_id, request in self._unstored.items():
             targets = self._targets[entry_id % self._acks.ensemble_size]
             again = tuple(target for target in targets if target.slot in replaced)
@@ -382,14 +394,14 @@ class LedgerWriter:
         return effects
 
     def metadata_conflict(self, metadata: LedgerMetadata, version: int) -> Effects:
-        """WriteMetadata certainly did not apply; this is the record now."""
+        """Handle a `WriteMetadata` effect that was not applied, given the current metadata."""
         if self.state is WriterState.CLOSING:
             return self._close_conflict(metadata, version)
         if self.state is not WriterState.CHANGING:
             return self.metadata_seen(metadata, version)
         assert self._change is not None
         if metadata.state is not LedgerState.OPEN:
-            return self._stop(f"its record says {metadata.state.value}")
+            return self._stop(f"its metadata has the state {metadata.state.value}")
         if _same_ensemble(metadata, self._change.metadata):
             return self.metadata_written(metadata, version)
         self._change = None
@@ -397,10 +409,10 @@ class LedgerWriter:
         self._move(WriterEvent.CHANGE_LOST)
         return self.metadata_seen(metadata, version) or self._advance()
 
-    # -- the end -------------------------------------------------------------------------------
+    # -- closing -------------------------------------------------------------------------------
 
     def begin_close(self, metadata: LedgerMetadata, version: int) -> Effects:
-        """End the ledger at LAC; pending entries will not be part of it (R14)."""
+        """Start to close the ledger at the LAC. Pending entries will not be part of it (R14)."""
         if self.state is not WriterState.OPEN:
             return NOTHING
         if stopped := self.metadata_seen(metadata, version):
@@ -427,24 +439,30 @@ class LedgerWriter:
             and (metadata.length_bytes in (0, self.length_bytes))
         ):
             return self.metadata_written(metadata, version)
-        return self._stop(f"its record says {metadata.state.value}, not as closed by its writer")
+        return self._stop(
+            f"another process changed its metadata during the close (state: {metadata.state.value})"
+        )
 
     def fence(self, reason: str) -> Effects:
-        """Stop permanently, for example when the session that owns the ledger is lost."""
+        """Stop the writer permanently, for example when its metadata session is lost."""
         if self.state in (WriterState.STOPPED, WriterState.CLOSED):
             return NOTHING
         return self._stop(reason)
 
     def _stop(self, reason: str) -> Effects:
-        """R7: the outcome of pending entries is unknown; they did not fail."""
+        """Stop the writer with LedgerFenced: the outcome of pending entries is unknown (R7)."""
         self._move(WriterEvent.FENCED)
         self._acks.frozen = True
         ledger_id = self.metadata.ledger_id
-        return (Stop(LedgerFenced(f"ledger {ledger_id} takes no more entries: {reason}")),)
+        return (Stop(LedgerFenced(f"ledger {ledger_id} accepts no more entries: {reason}")),)
 
     def _move(self, event: WriterEvent) -> None:
         following = TRANSITIONS.get((self.state, event))
-        invariant(following is not None, "R2", f"{event.value} while {self.state.value}")
+        invariant(
+            following is not None,
+            "R2",
+            f"unexpected event '{event.value}' in state '{self.state.value}'",
+        )
         assert following is not None
         self.state = following
 
@@ -461,6 +479,6 @@ class LedgerWriter:
 
 
 def _same_ensemble(one: LedgerMetadata, other: LedgerMetadata) -> bool:
-    """Whether new entries go to the same bookies with both."""
+    """Return whether the last fragments of both have the same first entry and ensemble."""
     last, wanted = one.fragments[-1], other.fragments[-1]
     return (last.first_entry, last.ensemble) == (wanted.first_entry, wanted.ensemble)

@@ -1,8 +1,8 @@
-"""The asyncio shell of a ledger's writer.
+"""Runs the state machine of `ledger.writer` with asyncio.
 
-An entry needs no coroutine and no Future: `add_nowait` sends it, answers arrive by callback, and
-completions leave by callback. Ensemble changes, closing and following the record are slow, so one
-task for each ledger does them, one at a time. It exists only while there is work.
+Adding an entry needs no coroutine and no Future: `add_nowait` sends it, and replies and completions
+use callbacks. Ensemble changes, closing and reading changed metadata are slow, so one task for each
+ledger does them, one at a time. That task exists only while there is work.
 """
 
 from __future__ import annotations
@@ -40,14 +40,16 @@ from metadata.bookies import BookieDirectory
 from metadata.ledgers import LedgerMetadata
 
 OnAdded = Callable[[EntryId | LedgerError], None]
-"""Called once for each entry, in order, with its id, LedgerClosed (certainly not stored) or
-LedgerFenced (outcome unknown)."""
+"""The callback of an add, which is called once and in order.
+
+It receives the entry's id, LedgerClosed (certainly not stored) or LedgerFenced (outcome unknown).
+"""
 
 _log = logging.getLogger(__name__)
 
 
 class LedgerWriterHandle:
-    """One open ledger with its only writer. `LedgerStore.create` creates it."""
+    """The handle for writing to one open ledger. Create it with `LedgerStore.create`."""
 
     def __init__(
         self,
@@ -77,10 +79,13 @@ class LedgerWriterHandle:
         self._end: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._stopped: LedgerError | None = None
         self.on_stopped: Callable[[LedgerError], None] | None = None
-        """Called once when the ledger takes no more entries, after their callbacks."""
+        """Called once when the writer stops, after the callbacks of all pending entries."""
         self.on_stuck: Callable[[], None] | None = None
-        """Called when a new ledger should replace this one: its bookies cannot be replaced, it has
-        too many fragments, or repair asks for it."""
+        """Called when a new ledger should replace this one.
+
+        That is the case if its failed bookies cannot be replaced, it has too many fragments, or
+        repair requests it.
+        """
         self._cancels = [
             directory.on_change(self._bookies_changed),
             records.repository.watch(self.ledger_id, self._record_may_have_changed),
@@ -92,46 +97,46 @@ class LedgerWriterHandle:
 
     @property
     def metadata(self) -> LedgerMetadata:
-        """The record as the writer last saw it."""
+        """The ledger's metadata as the writer last saw it."""
         return self._core.metadata
 
     @property
     def last_add_confirmed(self) -> EntryId:
-        """Highest entry that is stored with all before it; -1 for none."""
+        """The highest entry id that is stored along with all earlier ones, or -1."""
         return self._core.last_add_confirmed
 
     @property
     def last_add_pushed(self) -> EntryId:
-        """Highest entry id given out."""
+        """The highest entry id assigned so far."""
         return self._core.last_add_pushed
 
     @property
     def length_bytes(self) -> int:
-        """Bytes of the confirmed entries."""
+        """The total size of the confirmed entries."""
         return self._core.length_bytes
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes of pending entries."""
+        """The total size of the entries that are not confirmed yet."""
         return self._core.pending_bytes
 
     @property
     def blocked_reason(self) -> str | None:
-        """Why nothing can be stored now, for an operator, or None."""
+        """A message for operators that says why entries cannot be stored now, or None."""
         core = self._core
         if self._stopped is not None or core.reaches_quorum:
             return None
         failed = ", ".join(core.ensemble[slot] for slot in core.failed_slots)
         text = (
-            f"ledger {self.ledger_id} needs {core.metadata.ack_quorum} bookies to store an "
-            f"entry; failed without replacement: {failed}"
+            f"ledger {self.ledger_id} needs {core.metadata.ack_quorum} bookies to store an entry,"
+            f" but these have failed and have no replacement: {failed}"
         )
         why = self._directory.why_read_only()
         return f"{text}; {why}" if why else text
 
     @property
     def beyond_repair(self) -> bool:
-        """Whether this ledger is permanently stuck, while a new one would find bookies."""
+        """Whether this ledger is permanently stuck, although a new one would find bookies."""
         core = self._core
         if core.reaches_quorum or core.state is not WriterState.OPEN:
             return False
@@ -144,7 +149,10 @@ class LedgerWriterHandle:
         return self._health.usable(state=self._core.metadata.is_state)
 
     def add_nowait(self, body: Buffer, on_done: OnAdded) -> None:
-        """Append; raises LedgerClosed (or LedgerFenced) when the ledger takes no more entries."""
+        """Add an entry without waiting for it to be stored.
+
+        Raises LedgerClosed or LedgerFenced if the ledger accepts no more entries.
+        """
         if self._stopped is not None:
             raise self._stopped
         send = self._core.add(body)
@@ -152,13 +160,16 @@ class LedgerWriterHandle:
         self._send(send)
 
     async def add(self, body: Buffer) -> EntryId:
-        """Append and wait until the entry is stored."""
+        """Add an entry, wait until it is stored, and return its id."""
         future: asyncio.Future[EntryId] = asyncio.get_running_loop().create_future()
         self.add_nowait(body, partial(_resolve, future))
         return await future
 
     async def read(self, first: EntryId, max_entries: int, max_bytes: int) -> list[StoredEntry]:
-        """Entries from `first` on, never above LAC (R15). Raises EntryUnknown, EntryNotFound."""
+        """Return entries from `first` on, never above the LAC (R15).
+
+        Raises EntryUnknown or EntryNotFound.
+        """
         confirmed = self.last_add_confirmed
         if first > confirmed:
             raise EntryUnknown(f"entry {first} of ledger {self.ledger_id} is not confirmed")
@@ -167,8 +178,11 @@ class LedgerWriterHandle:
         )
 
     async def close(self) -> EntryId:
-        """End the ledger at LAC; pending adds end with LedgerClosed. Returns the last entry. Raises
-        LedgerFenced when another process ended or recovers it."""
+        """Close the ledger at the LAC, and return the id of its last entry.
+
+        Pending adds fail with LedgerClosed. Raises LedgerFenced if another process has closed the
+        ledger or is recovering it.
+        """
         if self._core.state is not WriterState.CLOSED:
             self._close_wanted = True
             self._kick()
@@ -176,7 +190,7 @@ class LedgerWriterHandle:
         return self.last_add_confirmed
 
     def abandon(self, reason: str) -> None:
-        """Stop at once without writing metadata; the outcome of pending adds is unknown."""
+        """Stop immediately, without writing metadata. The outcome of pending adds is unknown."""
         self._execute(self._core.fence(reason))
 
     # -- effects -------------------------------------------------------------------------------
@@ -206,7 +220,7 @@ class LedgerWriterHandle:
             self._client.add_nowait(held.target.bookie, held.request, on_reply)
 
     def _execute(self, effects: Effects) -> WriteMetadata | None:
-        """Carry out effects. A write of metadata is returned to the task that requested it."""
+        """Carry out the effects, except for a metadata write, which is returned to the caller."""
         write = None
         for effect in effects:
             if isinstance(effect, Complete):
@@ -229,8 +243,10 @@ class LedgerWriterHandle:
         return write
 
     def _complete(self, last_entry: EntryId) -> None:
-        """The oldest waiting callback belongs to the first entry not reported yet. It may add
-        entries, or stop this writer."""
+        """Call the callbacks of the entries up to `last_entry`, in order.
+
+        A callback may add entries or stop this writer.
+        """
         waiting = self._waiting
         while waiting and self._last_notified < last_entry:
             self._last_notified += 1
@@ -250,11 +266,11 @@ class LedgerWriterHandle:
                 self._end.set_result(None)
             else:
                 self._end.set_exception(error)
-                self._end.exception()  # retrieved, so that it is not reported as never retrieved
+                self._end.exception()  # avoids the "exception was never retrieved" warning
         if self.on_stopped is not None:
             self.on_stopped(error)
 
-    # -- the record ----------------------------------------------------------------------------
+    # -- metadata ------------------------------------------------------------------------------
 
     def _record_may_have_changed(self) -> None:
         self._record_changed = True
@@ -265,7 +281,7 @@ class LedgerWriterHandle:
             self._kick()
 
     def _kick(self) -> None:
-        """Process the record soon."""
+        """Start the maintenance task, unless it is running or the writer has stopped."""
         if self._stopped is None and self._task is None:
             self._task = asyncio.create_task(
                 self._maintain(), name=f"ledger {self.ledger_id} maintenance"
@@ -286,7 +302,8 @@ class LedgerWriterHandle:
                 except (AlreadyClosed, SessionExpired, LedgerNotFound) as error:
                     self._execute(self._core.fence(str(error)))
                 except Exception as error:
-                    # Nobody else would continue with the record, and callers would wait for ever.
+                    # Fence the writer: nothing else would finish the work, and callers would wait
+                    # forever.
                     _log.exception("the maintenance of ledger %d failed", self.ledger_id)
                     self._execute(self._core.fence(f"its maintenance failed: {error!r}"))
         finally:
@@ -324,7 +341,7 @@ class LedgerWriterHandle:
             write = self._execute(effects)
 
     def _schedule_retry(self) -> None:
-        """Bookies in quarantine are tried again when it ends, because no event reports that."""
+        """Schedule maintenance for the end of the next quarantine, which no event reports."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

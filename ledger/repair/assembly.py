@@ -17,7 +17,12 @@ from metadata.store import MetadataStore
 
 
 class RepairParts:
-    """Has no tasks. The caller owns the directory and the client, and refreshes the roster."""
+    """The components of repair.
+
+    They start no tasks.
+
+    The caller owns the directory and the client, and refreshes the roster.
+    """
 
     def __init__(
         self,
@@ -44,7 +49,7 @@ class RepairParts:
         )
 
     def copier_at(self, bytes_per_second: float) -> Copier:
-        """A copier with a rate of its own."""
+        """Return a new copier with its own rate limit."""
         return Copier(
             self._client,
             self.ledgers.range_reader,

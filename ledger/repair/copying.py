@@ -1,4 +1,4 @@
-"""Checks one bookie's copy of a fragment by reading it, and fills its gaps from the others."""
+"""Verifies one bookie's copy of a fragment, and fills its gaps from the other bookies."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ _BATCH_ENTRIES: Final = 256
 _BATCH_BYTES: Final = 1 << 20
 _SLOW_READ_S: Final = 1.0
 _MAX_SLOW_FAILURES: Final = 8
-"""After this many reads that failed slowly, the other bookies are probably out of reach."""
+"""The number of slow, failed reads after which the other bookies count as unreachable."""
 _FAILED_READ_BYTES: Final = 16 << 10
-"""What a failed read costs at the throttle."""
+"""The number of bytes that the throttle charges for a failed read."""
 
 
 class RepairIncomplete(LedgerError):
-    """A repair cannot be finished now; the text says why. What was copied stays."""
+    """A repair cannot be finished now. The entries that were already copied are kept."""
 
 
 class Gap(NamedTuple):
-    """An entry that a bookie did not serve, and its answer."""
+    """An entry that a bookie did not return, and the status of that read."""
 
     entry_id: EntryId
     status: Status
@@ -47,7 +47,7 @@ class CopyCounters:
 
 
 class Copier:
-    """Reads and writes at a limited rate. It never fences."""
+    """Copies entries between bookies at a limited rate. It never fences a ledger."""
 
     def __init__(
         self,
@@ -65,10 +65,10 @@ class Copier:
         self._clock = clock
         self._throttle = Throttle(clock, bytes_per_second)
         self.failing: set[BookieId] = set()
-        """Bookies that refused the last entries sent to them."""
+        """The bookies that refused the last entries sent to them."""
 
     async def first_gap(self, ledger_id: LedgerId, copy: Copy, start: int = 0) -> Gap | None:
-        """None if the bookie serves all its entries from `start` on, with correct checksums."""
+        """Return the first entry from `start` on that the bookie lacks or cannot read, or None."""
         while (entry_id := copy.next_entry(max(start, copy.first))) is not None:
             count = min(_BATCH_ENTRIES, copy.last - entry_id + 1)
             reply = await self._client.read(
@@ -83,8 +83,10 @@ class Copier:
         return None
 
     async def fill(self, source: LedgerMetadata, copies: Iterable[Copy]) -> None:
-        """Make the copies complete and durable, reading from the bookies that `source` names.
-        Raises RepairIncomplete, after it has copied all that it can."""
+        """Make the copies complete and durable, reading from the bookies in `source`.
+
+        If that fails for any entry, copy as much as possible and then raise RepairIncomplete.
+        """
         problem: RepairIncomplete | None = None
         for copy in copies:
             try:
@@ -95,7 +97,7 @@ class Copier:
             raise problem
 
     async def fill_ends(self, source: LedgerMetadata, copies: Iterable[Copy]) -> None:
-        """Like `fill`, but a copy that has its last entry is taken to be complete."""
+        """Fill only the copies that lack their last entry, and assume the others are complete."""
         await self.fill(
             source,
             [copy for copy in copies if await self.first_gap(source.ledger_id, copy, copy.tail)],
@@ -127,8 +129,8 @@ class Copier:
     async def _store(
         self, ledger_id: LedgerId, bookie: BookieId, entries: list[StoredEntry]
     ) -> None:
-        # These are recovery adds, to pass fences. A full bookie would take them into the space that
-        # it reserves for recovery.
+        # These are recovery adds, so that fences do not stop them. A full bookie would store them
+        # in the space that it reserves for recovery, so check first.
         if not self._roster().is_writable(bookie):
             raise RepairIncomplete(f"bookie {bookie} is down or read-only")
         statuses = await asyncio.gather(

@@ -1,7 +1,10 @@
-"""What a ledger needs to have all its copies again. Pure functions; the caller copies and writes.
+"""Plans the re-replication of a ledger.
 
-Only sealed fragments change: all of a closed ledger, and all but the last of an open one. The last
-fragment of an open ledger belongs to its writer, and a ledger in recovery to whoever recovers it.
+These are pure functions, and the caller does the I/O.
+
+Only sealed fragments are changed: all fragments of a closed ledger, and all but the last of an open
+one. Only the writer may change the last fragment of an open ledger, and only the recovering process
+may change a ledger in recovery.
 """
 
 from __future__ import annotations
@@ -21,8 +24,10 @@ from metadata.ledgers import Fragment, LedgerMetadata, LedgerState
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """The share of one bookie in one fragment: those entries from `first` to `last` whose write set
-    has its slot."""
+    """The entries of one fragment that one bookie must store.
+
+    These are the entries from `first` to `last` whose write set contains the bookie's slot.
+    """
 
     bookie: BookieId
     first: int
@@ -33,21 +38,21 @@ class Copy:
 
     @property
     def tail(self) -> int:
-        """The bookie's last entry is this one or a later one."""
+        """A lower bound for the id of the last entry in this copy."""
         return self.last - (self.ensemble_size - self.write_quorum)
 
     def includes(self, entry_id: int) -> bool:
-        """Whether the bookie must have this entry of the fragment (R3)."""
+        """Return whether the bookie must store this entry of the fragment (R3)."""
         return self.slot in write_set(EntryId(entry_id), self.ensemble_size, self.write_quorum)
 
     def next_entry(self, start: int) -> EntryId | None:
-        """Its first entry from `start` on, if any."""
+        """Return the first entry of this copy from `start` on, or None."""
         return next(map(EntryId, filter(self.includes, range(start, self.last + 1))), None)
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """`metadata` may be written once all `copies` are complete."""
+    """A planned change: `metadata` may be written once all `copies` are complete."""
 
     metadata: LedgerMetadata
     copies: tuple[Copy, ...]
@@ -57,8 +62,11 @@ Step = Callable[[LedgerMetadata, Roster], Change | None]
 
 
 def steps(metadata: LedgerMetadata) -> list[Step]:
-    """What to try, in order, each on the record that the one before left. One that fails does not
-    hold up the others."""
+    """Return the repair steps for the ledger, in order.
+
+    Each step takes the metadata that the previous one left. A failed step does not block the
+    others.
+    """
     if metadata.state is LedgerState.IN_RECOVERY:
         return []
     sealed = range(len(metadata.fragments) - (metadata.state is LedgerState.OPEN))
@@ -70,7 +78,7 @@ def steps(metadata: LedgerMetadata) -> list[Step]:
 
 
 def must_close(metadata: LedgerMetadata, roster: Roster) -> bool:
-    """Whether the last fragment could be repaired if the ledger were closed."""
+    """Return whether the last fragment needs a repair that requires closing the ledger."""
     if metadata.state is LedgerState.CLOSED:
         return False
     last = metadata.fragments[-1]
@@ -79,7 +87,7 @@ def must_close(metadata: LedgerMetadata, roster: Roster) -> bool:
 
 
 def lacks_copies(metadata: LedgerMetadata, roster: Roster) -> bool:
-    """Whether the record shows that fewer copies can be read than the policy asked for."""
+    """Return whether the metadata shows fewer readable copies than the policy requires."""
     return (
         metadata.write_quorum < metadata.wanted_write_quorum
         or any(fragment.under_replicated for fragment in metadata.fragments)
@@ -88,8 +96,10 @@ def lacks_copies(metadata: LedgerMetadata, roster: Roster) -> bool:
 
 
 def can_fence(metadata: LedgerMetadata, roster: Roster) -> bool:
-    """Whether enough bookies could answer a recovery (R8). Otherwise it would only stop a writer
-    that can still replace them."""
+    """Return whether enough bookies are available to fence the ledger (R8).
+
+    With fewer, a recovery would fail, and only stop a writer that could still replace them.
+    """
     coverage = QuorumCoverage(
         Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum)
     )
@@ -102,8 +112,10 @@ def can_fence(metadata: LedgerMetadata, roster: Roster) -> bool:
 def copies_of(
     metadata: LedgerMetadata, last_entry: int, bookie: BookieId | None = None
 ) -> list[Copy]:
-    """The copies that the record promises, of one bookie or all. The last fragment ends at
-    `last_entry`."""
+    """Return the copies that the metadata assigns to `bookie`, or to all bookies for None.
+
+    The last fragment ends at `last_entry`.
+    """
     return [
         copy
         for index in range(len(metadata.fragments))
@@ -113,7 +125,7 @@ def copies_of(
 
 
 def _replace_bookies(index: int, metadata: LedgerMetadata, roster: Roster) -> Change | None:
-    """Give the slots of lost and leaving bookies to others."""
+    """Plan to replace the lost and leaving bookies of a fragment."""
     fragment = metadata.fragments[index]
     replacements = _replacements(metadata, fragment, roster)
     if not replacements:
@@ -125,7 +137,10 @@ def _replace_bookies(index: int, metadata: LedgerMetadata, roster: Roster) -> Ch
 
 
 def _clear_mark(index: int, metadata: LedgerMetadata, roster: Roster) -> Change | None:
-    """Complete a fragment that its writer marked. The mark does not say which bookie failed."""
+    """Plan to complete a fragment that is marked as under-replicated.
+
+    The mark does not say which bookie failed, so all copies are checked.
+    """
     fragment = metadata.fragments[index]
     if not fragment.under_replicated or not all(one in roster.running for one in fragment.ensemble):
         return None
@@ -134,9 +149,10 @@ def _clear_mark(index: int, metadata: LedgerMetadata, roster: Roster) -> Change 
 
 
 def _widen(metadata: LedgerMetadata, roster: Roster) -> Change | None:
-    """Add copies to a ledger that was created while there were too few bookies.
+    """Plan to add copies to a ledger that was created while there were too few bookies.
 
-    Such a ledger is not striped, and stays so: readers of the old record still find every entry.
+    Such a ledger is not striped and stays so, which lets readers with the old metadata still find
+    every entry.
     """
     size = metadata.ensemble_size
     wanted = metadata.wanted_write_quorum - size
@@ -160,7 +176,10 @@ def _widen(metadata: LedgerMetadata, roster: Roster) -> Change | None:
 def _replacements(
     metadata: LedgerMetadata, fragment: Fragment, roster: Roster
 ) -> dict[BookieId, BookieId]:
-    """With too few spares, lost bookies come first: a leaving one still has its copy."""
+    """Map the fragment's lost and leaving bookies to their replacements.
+
+    If there are too few spares, lost bookies come first, because a leaving one still has its copy.
+    """
     going = sorted(
         filter(roster.needs_replacement, fragment.ensemble), key=lambda one: one in roster.running
     )
@@ -173,8 +192,11 @@ def _replacements(
 def _spares(
     metadata: LedgerMetadata, staying: Sequence[BookieId], roster: Roster, count: int
 ) -> list[BookieId]:
-    """The choice depends on the ledger and the roster alone, so an interrupted repair usually
-    resumes at the same bookie, whoever resumes it."""
+    """Choose up to `count` bookies to add to `staying`.
+
+    The choice depends only on the ledger and the roster, so any process that resumes an interrupted
+    repair usually picks the same bookies.
+    """
     kept = list(map(roster.candidate, staying))
     writable = list(map(roster.candidate, roster.writable))
     placement = Placement(Random(metadata.ledger_id))

@@ -1,4 +1,4 @@
-"""Carries out the plan for one ledger: copy first, then compare-and-set."""
+"""Repairs one ledger by copying its entries first, and then updating its metadata."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _log = logging.getLogger(__name__)
 
 
 class Repairer:
-    """Calls may raise LedgerError and MetadataError, and can always be repeated."""
+    """Repairs ledgers. Its methods raise LedgerError or MetadataError, and are safe to retry."""
 
     def __init__(
         self,
@@ -38,8 +38,10 @@ class Repairer:
         self._waiting_since_s: dict[tuple[LedgerId, LedgerState], float] = {}
 
     async def repair(self, ledger_id: LedgerId) -> LedgerMetadata:
-        """Do all that the present bookies allow, and return the record. Raises RepairIncomplete if
-        another attempt could do more."""
+        """Repair the ledger as far as the available bookies allow, and return its metadata.
+
+        Raises RepairIncomplete if another attempt could do more.
+        """
         metadata, version = await self._records.get(ledger_id)
         problem: RepairIncomplete | None = None
         for step in plan.steps(metadata):
@@ -70,24 +72,32 @@ class Repairer:
         await self._copier.fill(source, change.copies)
         after = self._roster()
         for copy in change.copies:
-            # It may have come back without its disk, and restores only what records name.
+            # The bookie may have restarted without its disk, and would then restore only the
+            # entries that the metadata assigns to it.
             if before.incarnation_of(copy.bookie) != after.incarnation_of(copy.bookie):
                 raise RepairIncomplete(f"bookie {copy.bookie} restarted during the repair")
 
     async def close(self, metadata: LedgerMetadata, version: int) -> None:
-        """Ask the ledger's writer to continue in a new one, and raise RepairIncomplete until it has
-        had time for that. A writer or a recovery that has not closed it by then counts as dead,
-        and the ledger is recovered, which is safe even if they live."""
+        """Ask the ledger's writer to roll over, and recover the ledger after a timeout.
+
+        Raises RepairIncomplete until `close_timeout_s` has passed. A writer or a recovery that has
+        not closed the ledger by then is presumed dead. Recovering is safe even if it is still
+        alive.
+        """
         ledger_id, waiting = metadata.ledger_id, self._waiting_since_s
         if metadata.state is LedgerState.OPEN and not metadata.close_requested:
             await self._records.update(replace(metadata, close_requested=True), version)
         if len(waiting) >= _CLOSINGS_REMEMBERED:
-            waiting.clear()  # nearly all are long closed; the others only wait once more
+            waiting.clear()  # most are long closed, and the others only wait once more
         now_s = self._ledgers.clock.monotonic_s()
         if now_s - waiting.setdefault((ledger_id, metadata.state), now_s) < self._close_timeout_s:
-            raise RepairIncomplete("waiting for its owner to close it")
+            raise RepairIncomplete(
+                "the ledger is not closed yet; waiting for its owner to close it"
+            )
         if not plan.can_fence(metadata, self._roster()):
-            raise RepairIncomplete("it is open, and too many of its bookies are down or lost data")
+            raise RepairIncomplete(
+                "cannot recover the open ledger: too many of its bookies are down or have lost data"
+            )
         _log.warning(
             "recovering ledger %d, which no owner closed within %g s (repair.close_timeout_s)",
             ledger_id,

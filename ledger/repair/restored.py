@@ -1,7 +1,8 @@
-"""After restored metadata, the records do not say everything that a bookie holds (R8, R19).
+"""Checks that every stored ledger is accounted for after a restore of the metadata (R8, R19).
 
-Until they do again, no bookie may leave limbo or be forgotten: recovery and adoption ask every
-bookie, and count on those that lost entries not to deny them.
+Restored metadata may lack ledgers that bookies store. Until those are adopted or dropped, no bookie
+may leave limbo or be removed from the cluster. Recovery and adoption query every bookie, and rely
+on a bookie that lost entries not to report them as absent.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from metadata.unclaimed_ledgers import UnclaimedLedgers
 
 
 async def require_all_claimed(parts: RepairParts) -> None:
-    """Raise RepairIncomplete unless every ledger on every disk has a record or was given up."""
+    """Raise RepairIncomplete unless every ledger on every disk has metadata or was dropped."""
     end = (await Restorations(parts.store).read()).end
     if not end:
         return
@@ -22,11 +23,11 @@ async def require_all_claimed(parts: RepairParts) -> None:
     for bookie in await parts.bookies.known():
         if bookie not in given_up and await unclaimed.reported_below(bookie) < end:
             raise RepairIncomplete(
-                f"the metadata were restored, and bookie {bookie} has not reported its ledgers yet;"
+                f"the metadata was restored, and bookie {bookie} has not reported its ledgers yet;"
                 " start it, or decommission it if its disk is lost"
             )
     if await unclaimed.list():
         raise RepairIncomplete(
-            "the metadata were restored; first adopt or drop the ledgers that"
+            "the metadata was restored; first adopt or drop the ledgers that"
             " `magnetar admin ledgers unclaimed` lists"
         )

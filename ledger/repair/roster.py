@@ -1,4 +1,4 @@
-"""Which bookies run, which are expected back, and which must be replaced."""
+"""Tracks which bookies are running, which are expected back, and which must be replaced."""
 
 from __future__ import annotations
 
@@ -13,22 +13,25 @@ from metadata.bookies import BookieDirectory, BookieRegistration, BookieReposito
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """The bookies at one moment. One that is neither running nor expected is lost."""
+    """A snapshot of the cluster's bookies.
+
+    A bookie that is neither running nor expected is lost.
+    """
 
     running: Mapping[BookieId, BookieRegistration]
     expected: frozenset[BookieId] = frozenset()
-    """Down for less than the grace period."""
+    """The bookies that have been down for less than the grace period."""
     leaving: frozenset[BookieId] = frozenset()
-    """Being decommissioned."""
+    """The bookies that are being decommissioned."""
     failing: frozenset[BookieId] = frozenset()
-    """Refused the last entries that repair sent them; chosen as spares last."""
+    """The bookies that refused the last entries from repair. They are chosen as spares last."""
 
     def needs_replacement(self, bookie: BookieId) -> bool:
-        """Whether its copies belong on other bookies."""
+        """Return whether the bookie is lost or leaving, so that its copies must be moved."""
         return bookie in self.leaving or not (bookie in self.running or bookie in self.expected)
 
     def is_writable(self, bookie: BookieId) -> bool:
-        """Whether repair may store entries on it."""
+        """Return whether repair may store entries on the bookie."""
         known = self.running.get(bookie)
         return known is not None and not known.read_only and bookie not in self.leaving
 
@@ -37,18 +40,20 @@ class Roster:
         return list(filter(self.is_writable, self.running))
 
     def candidate(self, bookie: BookieId) -> Candidate:
-        """Without rack and free space if it is down."""
+        """Return the bookie as a placement candidate, without rack or free space if it is down."""
         known = self.running.get(bookie)
         return Candidate(bookie, known.rack, known.free_bytes) if known else Candidate(bookie)
 
     def incarnation_of(self, bookie: BookieId) -> str | None:
-        """Changes with each start; None if it is down."""
+        """Return the id that changes with each start of the bookie, or None if it is down."""
         return self.running[bookie].incarnation if bookie in self.running else None
 
 
 class RosterView:
-    """The roster as one process sees it. The grace period counts from when this process noticed
-    that a bookie is down."""
+    """Maintains the roster for one process.
+
+    A bookie's grace period starts when this process notices that the bookie is down.
+    """
 
     def __init__(
         self,
@@ -65,7 +70,10 @@ class RosterView:
         self._expected = self._leaving = frozenset[BookieId]()
 
     async def refresh(self) -> None:
-        """Call it before the first `now`, then at intervals. Raises MetadataError."""
+        """Reload the known and leaving bookies from the metadata store.
+
+        Call this before the first `now`, and then periodically. Raises MetadataError.
+        """
         known, leaving = await self._bookies.known(), await self._bookies.leaving()
         now_s = self._clock.monotonic_s()
         self._down_since_s = {
@@ -81,6 +89,6 @@ class RosterView:
         self._leaving = frozenset(leaving)
 
     def now(self) -> Roster:
-        """With the registrations of this moment."""
+        """Return the roster with the current registrations."""
         running = {bookie.bookie_id: bookie for bookie in self._directory.all()}
         return Roster(running, self._expected.difference(running), self._leaving)

@@ -1,4 +1,4 @@
-"""Slows background work down to a rate."""
+"""Limits the rate of background work."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from typing import Final
 from magnetar.runtime.clock import Clock
 
 _BURST_S: Final = 0.05
-"""How far work may run ahead or catch up, so that small steps do not sleep one by one."""
+"""The time by which work may run ahead of its rate, so that not every small step sleeps."""
 
 
 class Throttle:
-    """Tasks that share one share its rate."""
+    """A rate limiter. Tasks that use the same instance share its rate."""
 
     def __init__(self, clock: Clock, units_per_second: float) -> None:
         self._clock = clock
@@ -19,7 +19,7 @@ class Throttle:
         self._paid_until_s = clock.monotonic_s()
 
     async def spend(self, units: int) -> None:
-        """Account for work, and wait if it was too fast."""
+        """Count `units` of work, and sleep if the rate is exceeded."""
         now_s = self._clock.monotonic_s()
         start_s = max(self._paid_until_s, now_s - _BURST_S)
         self._paid_until_s = start_s + units / self._units_per_second

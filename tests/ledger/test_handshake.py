@@ -114,4 +114,4 @@ def test_versions_without_overlap_are_refused_in_words() -> None:
     assert step.reply is not None
     refused = client.receive(memoryview(step.reply))
     assert isinstance(refused.failed, ConnectionFailed)
-    assert "no common version" in str(refused.failed)
+    assert "no common protocol version" in str(refused.failed)
