@@ -1,4 +1,4 @@
-"""A bookie's measurements under BookKeeper's names, for Pulsar's Grafana dashboards."""
+"""A bookie's metrics under BookKeeper's names, for Pulsar's Grafana dashboards."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ BOOKKEEPER_METRICS: Final = MetricTable(
     {
         "BookKeeper's names": {
             "bookie_SERVER_STATUS": "1 while this bookie is writable, 0 while it is read-only.",
-            "bookie_ledger_writable_dirs": "1 while the data folder takes new messages.",
+            "bookie_ledger_writable_dirs": "1 while the data folder accepts new messages.",
             "bookie_WRITE_BYTES": "The same as `magnetar_bookie_added_bytes_total`.",
             "bookie_READ_BYTES": "The same as `magnetar_bookie_read_bytes_total`.",
             "bookie_write_cache_size": "The same as `magnetar_bookie_unindexed_bytes`.",
@@ -46,7 +46,7 @@ BOOKKEEPER_METRICS: Final = MetricTable(
 
 
 def bookkeeper_values(server: BookieServer) -> dict[str, Value]:
-    """The values of `BOOKKEEPER_METRICS`."""
+    """Return the current values of `BOOKKEEPER_METRICS`."""
     storage, now_s = server.storage, server.clock.monotonic_s()
     values: dict[str, Value] = {
         "bookie_SERVER_STATUS": not storage.space.read_only,

@@ -1,8 +1,8 @@
 """Repairs the index from the log while the bookie runs.
 
-After a failed write the index is reopened without the batches since its last flush, but the log has
-all of them. Until they are indexed again, reads answer UNKNOWN, because a missing entry would look
-like a certain "no" (R16).
+After a failed write, the index is reopened and lacks the batches written since its last flush. The
+log still has them. Until they are indexed again, reads return UNKNOWN, because a missing entry
+would be mistaken for one that never existed (R16).
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ _BATCH_RECORDS: Final = 512
 
 
 async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
-    """Index the log from the index's position to `reached`. Raises StorageError: try again."""
+    """Index the log from the index's position up to `reached`.
+
+    Raises StorageError, after which the call can be retried.
+    """
     start = index.position() or LOG_START
     batch = IndexBatch(is_repeated=True)
     for file_id in files.ids():
@@ -30,8 +33,8 @@ async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
         first = start.offset if file_id == start.file_id else 0
         for found in scan_file(files[file_id], file_id, first):
             if isinstance(found, Damage) or not _is_indexable(found):
-                # Without the missing records the index would deny entries. The next start examines
-                # the damage.
+                # Without the damaged records, the index would report stored entries as missing. The
+                # next start examines the damage.
                 raise CorruptRecord(f"{file_name(file_id)} is damaged; restart this bookie")
             if found.end > reached:
                 break
@@ -50,15 +53,14 @@ async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
 
 
 def _is_indexable(commit: FoundCommit) -> bool:
-    """Whether every record of the commit is identified, and every record other than an entry is
-    intact."""
+    """Return whether all record headers are intact, and all bodies other than entries."""
     return commit.damaged_at is None and all(
         record.body_is_intact or record.header.kind == RecordKind.ADD for record in commit.records
     )
 
 
 def _add_commit(batch: IndexBatch, commit: FoundCommit) -> None:
-    """Keep the newest state of each ledger, merged with the earlier ones."""
+    """Add the commit's records to the batch. A later state replaces an earlier one."""
     for record in commit.records:
         header = record.header
         if header.kind == RecordKind.ADD:

@@ -12,15 +12,19 @@ _FIELD: Final = b',"crc32c":'
 
 
 def with_checksum(record: bytes) -> bytes:
-    """`record` is a JSON object with at least one field."""
+    """Add a checksum field to `record`, a JSON object with at least one field."""
     return b"%s%s%d}" % (record[:-1], _FIELD, crc32c(record))
 
 
 def verified(content: bytes) -> bytes:
-    """The record in a file; older releases wrote no checksum. Raises InvalidFrame."""
+    """Verify the checksum of a file's content and return the record without it.
+
+    Content without a checksum, as older releases wrote it, is returned unchanged. Raises
+    InvalidFrame.
+    """
     head, found, _ = content.rpartition(_FIELD)
     if not found:
         return content
     if with_checksum(record := head + b"}") != content.rstrip():
-        raise InvalidFrame("its checksum is wrong")
+        raise InvalidFrame("checksum mismatch")
     return record

@@ -1,17 +1,19 @@
-"""Gives back the space of deleted ledgers: moves what lives into sorted runs.
+"""Reclaims the space of deleted ledgers by rewriting the log files that are mostly dead.
 
-    1 write live entries of the victims, sorted by ledger, into a new run   crash: run unlisted,
-    2 record: the run belongs to the log (FILES)                            unlinked at start
-    3 point the index at the run, flush                                     crash: both are there
-    4 record: newest states of the victims' ledgers, and FILES without
-      the victims                                                           crash: unlinked at
-    5 unlink the victims                                                    the next start
+The live entries of the chosen files, the victims, are copied into a run: a new file that is sorted
+by ledger. The steps are safe against a crash at any point:
 
-What lives is decided record by record against the index, not by the sums that chose the victim.
+1. Write the run. After a crash, the next start deletes it, because it is not listed.
+2. Write a FILES record that lists the run.
+3. Point the index at the run and flush it. After a crash, both copies exist.
+4. Write the newest states of the victims' ledgers, and a FILES record without the victims.
+5. Delete the victims. After a crash, the next start deletes them.
 
-A round goes on until the files are small enough: files in which nothing lives go first, without
-reading them and without any room; then the emptiest ones, as much at a time as fits into one
-run, and each batch gives its room back before the next.
+The index decides for each entry whether it is live. The usage counters only choose the victims.
+
+A round continues until the files are small enough. Files without live entries go first, because
+deleting them needs no free space. The emptiest files follow, in batches that fit into one run. Each
+batch frees its space before the next one starts.
 """
 
 from __future__ import annotations
@@ -48,21 +50,24 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.disk import AppendFile
 from magnetar.runtime.network import Buffer
 
-_COMMIT_BYTES: Final = 1 << 20  # short, for the log's commits wait behind them
+_COMMIT_BYTES: Final = 1 << 20  # small, because the log's commits wait behind these writes
 _LOOKUP_BYTES: Final = 2 << 10
-"""The assumed cost of one entry of the index, in bytes read from a file."""
+"""The estimated cost of one index lookup, as a number of bytes read from a file."""
 _MAX_DEAD_FILES_PER_BATCH: Final = 16
 _SMALL_RUN_DIVISOR: Final = 16
 _MIN_SMALL_RUNS: Final = 32
 _MIN_DEAD_BYTES_TO_ROLL: Final = 1 << 20
 _MAX_LIVE_RATIO: Final = 0.9
-"""A file with a higher share of live bytes is not rewritten: that would free almost nothing."""
+"""The share of live bytes above which rewriting a file would free too little to be worthwhile."""
 
 _log = logging.getLogger(__name__)
 
 
 _LIVE: Final = struct.Struct(">QQQQI")
-"""An entry to move, as bytes that sort by ledger and entry. There may be a million of them."""
+"""The packed form of an entry to move.
+
+It sorts by ledger and entry id, and is compact because there may be a million entries.
+"""
 
 
 def _pack_live(ledger_id: LedgerId, entry_id: EntryId, location: Location) -> bytes:
@@ -76,7 +81,10 @@ def _unpack_live(live: bytes) -> tuple[LedgerId, EntryId, Location]:
 
 @dataclass(frozen=True, slots=True)
 class CompactionResult:
-    """The result of one round. With `short_of_bytes` more free space it could do more."""
+    """The result of one compaction round.
+
+    `short_of_bytes` is the additional free space that compaction needs to continue.
+    """
 
     victims: tuple[FileId, ...] = ()
     moved_entries: int = 0
@@ -85,7 +93,7 @@ class CompactionResult:
 
 
 class Compactor:
-    """Runs one round at a time."""
+    """Compacts the log files of one bookie, one round at a time."""
 
     def __init__(
         self,
@@ -96,9 +104,12 @@ class Compactor:
         disk_ratio: float = 1.3,
         max_victims: int = 64,
     ) -> None:
-        """A file is rewritten if less than `live_ratio` of it is live. The emptiest files are
-        rewritten too while all files together are longer than `disk_ratio` times the live bytes
-        plus one file. One round rewrites at most `max_victims` files that contain live entries."""
+        """Set the thresholds for compaction.
+
+        A file is rewritten if less than `live_ratio` of it is live. The emptiest files are also
+        rewritten while the total size exceeds `disk_ratio` times the live bytes plus one file. One
+        round rewrites at most `max_victims` files that contain live entries.
+        """
         self._storage = storage
         self._random = random_
         self._live_ratio = live_ratio
@@ -108,14 +119,16 @@ class Compactor:
         self._lock = asyncio.Lock()
 
     def _new_pace(self) -> Pace:
-        """Writers come first, unless they may soon need the space."""
+        """Return a pace that gives writers priority, unless disk space is running out."""
         storage = self._storage
         urgent = storage.space.is_short or self._usable_bytes() < storage.files.total_bytes() // 2
         return Pace(storage.clock, lambda: storage.log.commits, 0 if urgent else MAX_TOTAL_PAUSE_S)
 
     def _candidates(self) -> list[FileId]:
-        """Files that may be rewritten, emptiest first; never the current file or one that is not
-        fully indexed."""
+        """Return the files that may be rewritten, emptiest first.
+
+        The active file and files that are not fully indexed are excluded.
+        """
         storage, files = self._storage, self._storage.files
         reached = storage.indexer.position
         damaged = self._known_damage() if self._in_limbo() else frozenset()
@@ -138,7 +151,7 @@ class Compactor:
 
     @property
     def excess_bytes(self) -> int:
-        """Bytes by which the files are longer than they should be."""
+        """The number of bytes by which the total size of the files exceeds its target."""
         files = self._storage.files
         allowed = self._disk_ratio * files.usage.total_bytes + self._storage.limits.file_bytes
         return files.total_bytes() - int(allowed)
@@ -154,8 +167,11 @@ class Compactor:
         return frozenset(place.file_id for place in self._storage.states.node_state.known_damage)
 
     async def rewrite(self, file_id: FileId) -> bool:
-        """Replace a damaged file. False if it must stay for now: it has a damaged live entry, the
-        disk is too full, or a limbo may depend on it. Raises StorageError."""
+        """Replace a damaged file, and return whether it is gone.
+
+        The file stays if one of its live entries is damaged, if the disk is too full, or if its
+        damage may be the reason for the current limbo. Raises StorageError.
+        """
         storage = self._storage
         async with self._lock:
             if file_id == storage.log.active_file_id:
@@ -170,7 +186,7 @@ class Compactor:
             return file_id not in storage.files
 
     async def compact(self) -> CompactionResult:
-        """Run one round. Raises StorageError when a step failed; no data is lost by that."""
+        """Run one compaction round. Raises StorageError if a step fails, but loses no data."""
         async with self._lock:
             return await self._round()
 
@@ -187,7 +203,7 @@ class Compactor:
             result = await self._compact(batch, pace)
             if not result.victims:
                 if not tried.issuperset(batch):
-                    return done  # the log takes no records now, so no file can be removed
+                    return done  # the log accepts no records now, so no file can be removed
                 continue
             done = CompactionResult(
                 (*done.victims, *result.victims),
@@ -197,8 +213,10 @@ class Compactor:
         return done
 
     async def _roll_if_mostly_dead(self) -> None:
-        """End the current file if compacting it would free enough: it is never compacted while it
-        is current, and on a full disk it would stay current."""
+        """Start a new log file if compacting the active one would free enough space.
+
+        The active file is never compacted, and on a full disk it would stay active forever.
+        """
         storage = self._storage
         file_id = storage.log.active_file_id
         size_bytes = storage.files[file_id].size_bytes
@@ -213,7 +231,7 @@ class Compactor:
             storage.indexer.write_all()
 
     def _next_batch(self, tried: set[FileId]) -> tuple[list[FileId], int]:
-        """Files to rewrite together, and the free bytes that one more file would need."""
+        """Return the next files to rewrite, and the free bytes missing for one more file."""
         files = self._storage.files
         candidates = [one for one in self._candidates() if one not in tried]
         dead = [one for one in candidates if not files.live_bytes(one)]
@@ -236,11 +254,11 @@ class Compactor:
         if not batch:
             batch = self._small_runs(candidates, usable_bytes)
         if short_of and not batch:
-            _log.warning("%d bytes more of free space are needed to compact what is left", short_of)
+            _log.warning("compaction needs %d more bytes of free space to continue", short_of)
         return batch, short_of
 
     def _small_runs(self, candidates: list[FileId], usable_bytes: int) -> list[FileId]:
-        """Runs to merge once many of them are small: each keeps a file descriptor open."""
+        """Return the small runs to merge if there are many, since each uses a file descriptor."""
         files, limit = self._storage.files, self._storage.limits.file_bytes // _SMALL_RUN_DIVISOR
         small = [one for one in candidates if is_run(one) and files[one].size_bytes < limit]
         if len(small) < _MIN_SMALL_RUNS or sum(map(files.live_bytes, small)) > usable_bytes:
@@ -248,7 +266,7 @@ class Compactor:
         return small
 
     def _usable_bytes(self) -> int:
-        """Free bytes that compaction may use; the rest is reserved for fences and recovery."""
+        """Return the free bytes, less those that are reserved for fences and recovery."""
         disk = self._storage.disk
         return disk.free_bytes() - self._storage.limits.reserve_at(disk.total_bytes())
 
@@ -285,19 +303,21 @@ class Compactor:
     async def _live_entries(
         self, file_id: FileId, ledgers: set[LedgerId], pace: Pace
     ) -> list[bytes] | None:
-        """Entries of this file that are in the index, or None if one of them is damaged. Adds the
-        ledgers whose states may be in the file to `ledgers`."""
+        """Return the file's live entries, or None if one of them is damaged.
+
+        Also add to `ledgers` every ledger that may have a state record in the file.
+        """
         storage = self._storage
         live: list[bytes] = []
         with_state = storage.files.ledgers_with_state.get(file_id)
         if with_state is not None and await self._index_is_faster(file_id):
-            # The whole file was written and indexed since the start, so nothing in it is unknown.
+            # This process wrote and indexed the whole file, so it knows the file's contents.
             ledgers |= with_state
             return await self._live_by_index(file_id, pace)
         for found in scan_file(storage.files[file_id], file_id):
             if isinstance(found, Damage) or not found.is_intact:
-                # Only the index knows what the damage hides. It has all of that, or else the replay
-                # that built it declared a limbo (R17).
+                # Only the index knows which entries are in the damaged region. It has all of them,
+                # unless the replay that built it put the bookie in limbo (R17).
                 ledgers.update([one async for one, _ in with_yields(storage.index.states())])
                 return await self._live_by_index(file_id, pace)
             async for record in with_yields(found.records):
@@ -313,7 +333,10 @@ class Compactor:
         return live
 
     async def _index_is_faster(self, file_id: FileId) -> bool:
-        """A scan reads the dead bytes too; the index is read for whole ledgers."""
+        """Return whether index lookups find the file's live entries faster than a scan.
+
+        A scan also reads the dead bytes. Lookups read the index of each whole ledger.
+        """
         files, index = self._storage.files, self._storage.index
         ledgers = with_yields([*files.usage.in_file(file_id)])
         entries = sum([index.last_entry(one) + 1 async for one in ledgers])
@@ -339,7 +362,7 @@ class Compactor:
         try:
             moved = await self._write_run(run_id, run, live, pace)
         except StorageError:
-            # A run that no list names is a leftover and only takes space.
+            # A run that is not listed only wastes space.
             await files.unlink(run_id)
             raise
         files.listed.add(run_id)
@@ -397,8 +420,10 @@ class Compactor:
         return moved
 
     def _update_index(self, run_id: FileId, live: list[bytes], moved: list[Location]) -> None:
-        """The entries that are still at the place where they were found; a ledger may have been
-        deleted meanwhile."""
+        """Point the index at the new locations of the moved entries.
+
+        Entries whose index record has changed meanwhile, for example by a deletion, are skipped.
+        """
         batch = IndexBatch()
         usage = self._storage.files.usage
         for entry, location in zip(live, moved, strict=True):

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class StorageCounters:
-    """Monotonic counts since the start, for metrics."""
+    """Counters of storage operations since the bookie started."""
 
     adds: int = 0
     added_bytes: int = 0

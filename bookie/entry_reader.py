@@ -18,7 +18,7 @@ _log = logging.getLogger(__name__)
 
 
 class EntryReader:
-    """Answers reads of one ledger. It answers NO_ENTRY only when that is certain (R16)."""
+    """Serves read requests. It returns NO_ENTRY only if the entry is certainly absent (R16)."""
 
     def __init__(
         self,
@@ -31,11 +31,13 @@ class EntryReader:
         self._table, self._index, self._files = table, index, files
         self._limits, self._counters = limits, counters
         self.damage_accepted = False
-        """Set by an operator, until the next start: recovery may end ledgers before a damaged
-        entry."""
+        """Whether recovery may close a ledger before a damaged entry.
+
+        An operator sets this, and it lasts until the next start.
+        """
 
     def read(self, ledger: Ledger, request: ReadRequest) -> ReadReply:
-        """A contiguous range from the request's first entry on, or the reason why there is none."""
+        """Return consecutive entries from the first requested one, or an error status."""
         entries: list[StoredEntry] = []
         status: Status | None = None
         if not ledger.deleted:
@@ -57,8 +59,10 @@ class EntryReader:
         return ReadReply(status)
 
     def _gather(self, ledger: Ledger, request: ReadRequest, entries: list[StoredEntry]) -> None:
-        """Append the available entries. A damaged record raises CorruptRecord after those before
-        it."""
+        """Append the available entries to `entries`.
+
+        A damaged record raises CorruptRecord, after the entries before it were appended.
+        """
         recent = ledger.recent
         entry_limit = min(request.max_entries, self._limits.max_read_entries)
         bytes_left = min(request.max_bytes, self._limits.max_read_bytes)
@@ -100,9 +104,7 @@ class EntryReader:
         expected = first
         for header, body in self._files.read(locations):
             if header.ledger_id != ledger.ledger_id or header.entry_id != expected:
-                raise CorruptRecord(
-                    f"the index has the place of another record for entry {expected}"
-                )
+                raise CorruptRecord(f"the index points to the wrong record for entry {expected}")
             entries.append(StoredEntry(expected, header.last_add_confirmed, body, header.digest))
             bytes_left -= len(body)
             expected = EntryId(expected + 1)

@@ -1,13 +1,13 @@
 """Deletes the data of ledgers that no longer exist (R19), then compacts.
 
-A ledger's data is deleted only after two reads, `absent_for_s` apart, found that its metadata does
-not exist: a replica of the metadata may lag behind without noticing, but not for that long. An
-error, a lost connection or an empty list proves nothing; lists only select the ledgers to ask
-about. Tombstones are kept for a while, so that a late add does not bring back a deleted ledger.
+A ledger's data is deleted only after two reads, `absent_for_s` apart, found no metadata for it. A
+replica of the metadata store may lag without knowing it, but not for that long. An error, a lost
+connection or an empty listing proves nothing. Listings only select the ledgers to check. Tombstones
+are kept for a while, so that a late add does not bring back a deleted ledger.
 
-A round is cheap enough to run every few seconds. One list covers up to 4096 ledgers. If the
-bookie's ledgers are in more lists than a round reads, it reads those of the newest ledgers every
-time, because most deleted ledgers are new, and the others in turn.
+A round is cheap enough to run every few seconds. One listing covers up to 4096 ledgers. If the
+bookie's ledgers span more listings than a round reads, each round reads those of the newest
+ledgers, because most deleted ledgers are new, and rotates through the others.
 """
 
 from __future__ import annotations
@@ -26,30 +26,35 @@ from magnetar.runtime.clock import Clock, yield_to_loop
 
 TOMBSTONE_AGE_MS: Final = 24 * 3600 * 1000
 FOLDER_BITS: Final = 12
-"""One list of the metadata covers the ledgers whose ids differ only in this many low bits."""
+"""The number of low bits in which the ledger ids of one metadata listing may differ."""
 NEWEST_LISTS: Final = 256
 OTHER_LISTS: Final = 256
-"""Lists read in a round: those of the newest ledgers, and others in turn."""
+"""The number of older listings that a round reads, in addition to the newest ones."""
 ROUNDS_PER_FULL_SCAN: Final = 240
-"""The whole index is read once in this many rounds, for ledgers that have only a state here and for
-old tombstones."""
+"""The number of rounds between two scans of the whole index.
+
+A full scan also finds old tombstones, and ledgers that have a state but no entries.
+"""
 DELETE_BATCH_SIZE: Final = 32
 ABSENT_FOR_S: Final = 12.0
-"""A ZooKeeper leader that has lost its quorum steps down within `syncLimit` ticks and one more. Its
-followers can give outdated answers for that long, with the usual 5 ticks of 2 s."""
+"""The longest time for which ZooKeeper may return stale data.
+
+A leader that has lost its quorum steps down within `syncLimit` + 1 ticks, and its followers serve
+reads until then. The usual settings are 5 ticks of 2 s.
+"""
 
 LedgerExists = Callable[[LedgerId], Awaitable[bool]]
-"""Whether the metadata contains the ledger. Raises MetadataError when that is not certain."""
+"""Returns whether the ledger has metadata. Raises MetadataError if that is uncertain."""
 
 ListedBeside = Callable[[LedgerId], Awaitable[frozenset[LedgerId]]]
-"""The existing ledgers in the same list as this one. Raises MetadataError."""
+"""Returns the existing ledgers in the same listing as the given one. Raises MetadataError."""
 
 _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class GarbageResult:
-    """The result of one round; `complete` is False when the metadata did not answer."""
+    """The result of one round. `complete` is False if the metadata store was unavailable."""
 
     deleted_ledgers: int = 0
     complete: bool = True
@@ -57,7 +62,7 @@ class GarbageResult:
 
 
 class GarbageCollector:
-    """Runs one round at a time, at intervals or on command."""
+    """Deletes the data of deleted ledgers, periodically or on request, one round at a time."""
 
     def __init__(
         self,
@@ -78,7 +83,7 @@ class GarbageCollector:
         self._interval_s = interval_s
         self._absent_for_s = absent_for_s
         self._absent_since_s: dict[LedgerId, float] = {}
-        """Ledgers on this disk that did not exist when last checked."""
+        """The time at which each ledger on this disk was first found to have no metadata."""
         self._lock = asyncio.Lock()
         self._others_from = 0
         self.rounds = 0
@@ -97,8 +102,10 @@ class GarbageCollector:
                 _log.exception("garbage collection failed")
 
     async def collect(self, *, full_scan: bool = True) -> GarbageResult:
-        """Run one round, over all ledgers if `full_scan`. Raises StorageError when the disk or the
-        index failed."""
+        """Run one round, over all ledgers if `full_scan` is set.
+
+        Raises StorageError if the disk or the index fails.
+        """
         async with self._lock:
             ledgers = await self._storage.ledger_ids() if full_scan else self._stored()
             deleted, complete = await self._delete_absent(self._by_list(ledgers, full_scan))
@@ -111,12 +118,11 @@ class GarbageCollector:
             return self.last
 
     def _stored(self) -> list[LedgerId]:
-        """Ledgers with entries in the index. Those with entries only in memory are too new to be
-        garbage."""
+        """Return the ledgers with indexed entries. Any others are too new to be garbage."""
         return sorted(self._storage.files.usage.ledgers())
 
     def _by_list(self, ledgers: list[LedgerId], full_scan: bool) -> list[list[LedgerId]]:
-        """The ledgers on this disk, grouped by the lists that this round reads."""
+        """Group the ledgers by metadata listing, and return the groups to check in this round."""
         lists: dict[int, list[LedgerId]] = {}
         for ledger_id in ledgers:
             lists.setdefault(ledger_id >> FOLDER_BITS, []).append(ledger_id)
@@ -132,10 +138,10 @@ class GarbageCollector:
         deleted = 0
         try:
             for ledgers in lists:
-                await yield_to_loop()  # metadata in the same process answers without yielding
+                await yield_to_loop()  # an embedded metadata store responds without yielding
                 listed = await self._listed_beside(ledgers[0])
                 for ledger_id in self._absent_since_s.keys() & listed:
-                    del self._absent_since_s[ledger_id]  # an outdated answer
+                    del self._absent_since_s[ledger_id]  # the earlier read was stale
                 suspects = [ledger_id for ledger_id in ledgers if ledger_id not in listed]
                 for start in range(0, len(suspects), DELETE_BATCH_SIZE):
                     some = suspects[start : start + DELETE_BATCH_SIZE]
@@ -149,13 +155,14 @@ class GarbageCollector:
                         )
         except MetadataError as error:
             _log.info(
-                "garbage collection waits because the metadata service does not answer: %s", error
+                "garbage collection is postponed because the metadata store is unavailable: %s",
+                error,
             )
             return deleted, False
         return deleted, True
 
     async def _absent(self, suspects: list[LedgerId]) -> list[LedgerId]:
-        """Those that certainly do not exist: absent now, and already absent long enough ago."""
+        """Return the suspects that are absent now and have been absent for `absent_for_s`."""
         absent = []
         for ledger_id in suspects:
             since_s = self._absent_since_s.pop(ledger_id, None)

@@ -1,13 +1,12 @@
-"""HTTP for operators: health, metrics, state, garbage collection, accepted losses.
+"""The bookie's HTTP port for operators.
 
-GET  /healthz              200 while the process is worth keeping
-GET  /readyz               200 while it serves and is announced, else 503; the text says when it
-                           is read-only, for it is to be read all the same
-GET  /metrics              Prometheus text
-GET  /v1/bookie            state as JSON
-POST /v1/bookie/gc         collect now; answers when done
-POST /v1/bookie/read-only  {"read_only": true}
-POST /v1/bookie/accept-loss  {"reason": "...", "ledger_id": 7}   all ledgers without an id
+GET  /healthz                200 while the process is alive
+GET  /readyz                 200 while it is serving and registered, even if read-only; else 503
+GET  /metrics                Prometheus metrics
+GET  /v1/bookie              the bookie's state as JSON
+POST /v1/bookie/gc           run garbage collection and wait for the result
+POST /v1/bookie/read-only    {"read_only": true}
+POST /v1/bookie/accept-loss  {"reason": "...", "ledger_id": 7}; omit the id for all ledgers
 """
 
 from __future__ import annotations
@@ -60,24 +59,23 @@ class BookieHttp:
         return await open_admin_port(self._runner, address, tls=self._guard.tls)
 
     async def stop(self) -> None:
-        """Close the port."""
         await self._runner.cleanup()
 
     @web.middleware
     async def _refuse_while_starting(
         self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
     ) -> web.StreamResponse:
-        """The port opens before the bookie has started."""
+        """Reject API requests with 503 until the bookie has started."""
         if request.path.startswith("/v1/") and not self._node.storage.serving:
             raise _error(_UNAVAILABLE, "the bookie is still starting; /readyz shows its progress")
         return await handler(request)
 
     async def _health(self, _: web.Request) -> web.Response:
-        """Whether the process runs."""
+        """Report that the process is alive."""
         return web.Response(text="ok\n")
 
     async def _readiness(self, _: web.Request) -> web.Response:
-        """Whether it serves, and if not, why."""
+        """Report whether the bookie is ready, and if not, why."""
         if self._node.ready:
             reason = self._node.storage.space.write_status.reason
             text = f"ready, but read-only: {reason}" if reason else "ready"
@@ -91,7 +89,7 @@ class BookieHttp:
         return web.Response(text=f"{text}\n", status=503)
 
     async def _state(self, _: web.Request) -> web.Response:
-        """State of this bookie as JSON."""
+        """Return the state of this bookie as JSON."""
         storage = self._node.storage
         node_state, outcome = storage.states.node_state, storage.outcome
         return web.json_response(
@@ -143,7 +141,7 @@ class BookieHttp:
         )
 
     async def _read_only(self, request: web.Request) -> web.Response:
-        """Take no new messages, or take them again: {"read_only": true}."""
+        """Turn read-only mode on or off: {"read_only": true}."""
         body = await _json(request)
         wanted = body.get("read_only")
         if not isinstance(wanted, bool):
@@ -152,13 +150,15 @@ class BookieHttp:
         return web.json_response({"read_only": self._node.storage.space.read_only})
 
     async def _accept_loss(self, request: web.Request) -> web.Response:
-        """Give up what this bookie lost: {"reason": "..."}."""
+        """Accept the loss of this bookie's missing data: {"reason": "..."}."""
         body = await _json(request)
         reason, ledger_id = body.get("reason"), body.get("ledger_id")
         if not isinstance(reason, str) or not reason.strip():
             raise _error(_INVALID, 'the body must give a reason: {"reason": "..."}')
         if ledger_id is not None and (not isinstance(ledger_id, int) or ledger_id < 0):
-            raise _error(_INVALID, "ledger_id must be a number; leave it out for all ledgers")
+            raise _error(
+                _INVALID, "ledger_id must be a non-negative integer; omit it for all ledgers"
+            )
         chosen = None if ledger_id is None else LedgerId(ledger_id)
         if not await self._node.storage.states.accept_loss(reason, chosen):
             raise _error(_UNAVAILABLE, "the disk is full; free some space and try again")

@@ -1,16 +1,16 @@
-"""Checks whose disk this is: a cookie in the data folder must match the one in the metadata (R17).
+"""Checks that the data folder belongs to this bookie, by comparing cookies (R17).
 
-A bookie that started with another disk under its old name would deny entries that it once
-acknowledged. So it refuses to start if a cookie is missing or different.
+A bookie that started with another disk under its old id would report entries as missing that it
+once acknowledged. So it refuses to start unless the cookie on disk matches the one in the metadata.
 
     on disk   in metadata
-    none      none          a new bookie, provided its folder holds no log
-    C         none          no log yet: C was written first and the start was cut short, go on;
-                            with a log: go on only if the metadata are older than this disk
-    C         C             go on
-    C'        C             C with a damaged byte: write C again, and go on
+    none      none          a new bookie, provided that its folder contains no log
+    C         none          without a log, the first start was interrupted: continue;
+                            with a log, continue only if the metadata is older than this disk
+    C         C             continue
+    C'        C             C has a damaged byte: write C again and continue
     none      C             the disk was lost or replaced: refuse, or accept the loss (limbo)
-    C         D             another bookie's disk, or another cluster's: refuse always
+    C         D             the disk of another bookie or cluster: always refuse
 """
 
 from __future__ import annotations
@@ -30,37 +30,40 @@ from metadata.bookies import BookieRepository
 COOKIE_NAME: Final = "cookie.json"
 _FORMAT: Final = 1
 _MAX_DAMAGED_BYTES: Final = 2
-"""The random instances of two disks are this similar with a probability of about 1e-15."""
+"""The largest number of differing bytes that counts as damage to a cookie.
+
+The cookies of two different disks are this similar with a probability of about 1e-15.
+"""
 
 _log = logging.getLogger(__name__)
 
 
 class WrongIdentity(StorageError):
-    """The data folder does not belong to this bookie; the text says what to do."""
+    """The data folder does not belong to this bookie. The message says what to do."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cookie:
-    """`instance` is a random id of the disk."""
+    """The identity of a bookie's disk. `instance` is a random id of the disk."""
 
     bookie_id: str
     cluster_id: str
     instance: str
 
     def encode(self) -> bytes:
-        """As stored in both places."""
+        """Return the bytes that are stored on disk and in the metadata."""
         return json.dumps({"v": _FORMAT, **asdict(self)}, sort_keys=True).encode()
 
     @classmethod
     def decode(cls, data: bytes) -> Cookie:
-        """Raises InvalidFrame."""
+        """Parse a stored cookie. Raises InvalidFrame."""
         try:
             fields = json.loads(data)
             if fields["v"] != _FORMAT:
-                raise InvalidFrame(f"cookie format {fields['v']} is not known to this version")
+                raise InvalidFrame(f"unsupported cookie format version {fields['v']}")
             return cls(*(str(fields[name]) for name in ("bookie_id", "cluster_id", "instance")))
         except (ValueError, KeyError, TypeError) as error:
-            raise InvalidFrame(f"not a cookie: {data[:80]!r}") from error
+            raise InvalidFrame(f"invalid cookie: {data[:80]!r}") from error
 
 
 async def establish_identity(
@@ -73,12 +76,16 @@ async def establish_identity(
     accept_loss: bool = False,
     newer_than_metadata: bool = False,
 ) -> Cookie | None:
-    """Check the cookies, or make them. Raises WrongIdentity.
+    """Validate the cookies, or create them for a new bookie.
 
-    `newer_than_metadata`: they were set back, and may have forgotten a bookie that joined since.
+    Raises WrongIdentity.
 
-    A cookie is answered when a lost disk was accepted: it is to be put by `adopt` once the
-    limbo is durable, so that a crash before that is refused like the loss itself.
+    `newer_than_metadata` means that the metadata was restored from a backup, which may be older
+    than this bookie.
+
+    Return a new cookie if the loss of a disk was accepted, and None otherwise. The caller writes
+    that cookie with `adopt` once the limbo is durable, so that after an earlier crash the disk
+    still counts as lost.
     """
     await repair_cookie(disk, bookies, bookie_id)
     local = _read_local(disk)
@@ -101,14 +108,14 @@ async def establish_identity(
         return None
     if local is not None:
         raise WrongIdentity(
-            f"bookie {bookie_id} is registered with another disk (instance {known.instance}, here"
-            f" {local.instance}); give this one another bookie id, or restore the right disk"
+            f"bookie {bookie_id} is registered with another disk (instance {known.instance}, but"
+            f" this disk is {local.instance}); use another bookie id, or restore the right disk"
         )
     if not accept_loss:
         raise WrongIdentity(
-            f"the data of bookie {bookie_id} are missing: there is no log/{COOKIE_NAME}."
-            " Bring the right disk back; or, if it is lost for good, start once with"
-            " --accept-loss, which keeps the bookie from denying entries it once held"
+            f"the data of bookie {bookie_id} is missing: there is no log/{COOKIE_NAME}; restore"
+            " the right disk, or, if it is permanently lost, start once with --accept-loss, so"
+            " that the bookie does not report its lost entries as absent"
         )
     fresh = _new_cookie(bookie_id, cluster_id, random_)
     await bookies.update_cookie(bookie_id, fresh.encode(), version)
@@ -116,14 +123,14 @@ async def establish_identity(
 
 
 async def repair_cookie(disk: Disk, bookies: BookieRepository, bookie_id: BookieId) -> None:
-    """Write the cookie again if the disk has a damaged copy of this bookie's."""
+    """Restore the cookie on disk from the metadata if a few of its bytes are damaged."""
     try:
         local = disk.read(COOKIE_NAME)
         known, _ = await bookies.get_cookie(bookie_id)
     except (FileNotFoundError, NotFound):
         return
     if len(local) == len(known) and 0 < sum(map(ne, local, known)) <= _MAX_DAMAGED_BYTES:
-        _log.error("%s is damaged, and is restored from the metadata", COOKIE_NAME)
+        _log.error("%s is damaged; restoring it from the metadata", COOKIE_NAME)
         await disk.replace(COOKIE_NAME, known)
 
 
@@ -143,9 +150,10 @@ async def _register_new(
 ) -> None:
     if has_log:
         raise WrongIdentity(
-            f"this data folder holds a log, but the metadata knows no bookie {bookie_id}: it was"
-            " taken out of service, or the metadata are another cluster's. If they are a backup"
-            " older than this bookie, start the other bookies first"
+            f"this data folder contains a log, but the metadata has no bookie {bookie_id}: either"
+            " the bookie was decommissioned, or the metadata belongs to another cluster; if the"
+            " metadata was restored from a backup older than this bookie, start the other bookies"
+            " first"
         )
     cookie = local
     if cookie is None:
@@ -160,7 +168,7 @@ async def _register_new(
 
 
 def name_on_disk(disk: Disk) -> str:
-    """The bookie that the cookie names; empty on a new disk. Raises WrongIdentity."""
+    """Return the bookie id in the disk's cookie, or "" for a new disk. Raises WrongIdentity."""
     cookie = _read_local(disk)
     return cookie.bookie_id if cookie else ""
 
@@ -172,7 +180,7 @@ def _read_local(disk: Disk) -> Cookie | None:
         return None
     except InvalidFrame as error:
         raise WrongIdentity(
-            f"log/{COOKIE_NAME} cannot be read: {error}. If it is damaged and this is the right"
+            f"log/{COOKIE_NAME} cannot be read: {error}; if it is damaged and this is the right"
             " disk, delete the file and start once with --accept-loss"
         ) from error
 

@@ -1,8 +1,8 @@
-"""The index: (ledger, entry) -> place in the log, and the newest states.
+"""The interface of the index, which stores the location of each entry and the newest states.
 
-It has no journal of its own, so a crash may lose the batches written since the last flush. Each
-batch records the position in the log up to which it is complete, so that a start replays exactly
-what is missing.
+The index has no write-ahead log, so a crash may lose the batches written since the last flush. Each
+batch records the log position up to which the index is complete, so that a start replays exactly
+the missing part.
 """
 
 from __future__ import annotations
@@ -26,40 +26,48 @@ class IndexBatch:
     pruned: list[LedgerId] = field(default_factory=list)
     """Tombstones to remove."""
     usage: dict[tuple[FileId, LedgerId], int] = field(default_factory=dict)
-    """Bytes of a ledger in a file, absolute; 0 removes the pair."""
+    """The new total of a ledger's bytes in a file. 0 removes the pair."""
     node_state: bytes | None = None
     files: bytes | None = None
     position: LogPosition | None = None
-    """After this batch, the index is complete up to this position of the log."""
+    """The log position up to which the index is complete after this batch."""
     is_repeated: bool = False
-    """Read from the log again, because the index had lost it."""
+    """Whether the batch was read from the log again, because the index had lost it."""
 
 
 class Index(Protocol):
-    """Reads raise CorruptRecord when the index itself is damaged."""
+    """Maps entries to their locations in the log. Reads raise CorruptRecord if it is damaged."""
 
     damaged: bool
-    """Set once a part could not be read."""
+    """Whether a part of the index was found to be unreadable."""
 
     def verify(self) -> Iterator[int]:
-        """Read all of it from the disk, and yield the bytes of each step. Raises StorageError."""
+        """Read the whole index from disk, yielding the byte count of each step.
+
+        Raises StorageError.
+        """
 
     def replacement(self) -> Index:
-        """Close this index for good, and return an empty one. Raises StorageError."""
+        """Close this index permanently and return an empty one. Raises StorageError."""
 
     def write(self, batch: IndexBatch) -> None:
-        """Apply; durable only after `flush`. Raises StorageError."""
+        """Apply the batch. It is durable only after `flush`. Raises StorageError."""
 
     def flush(self) -> None:
         """Make every batch written so far durable."""
 
     def flush_soon(self) -> None:
-        """Begin to flush and do not wait."""
+        """Start a flush without waiting for it."""
 
     def reopen(self, reached: LogPosition | None) -> None:
-        """Accept writes again after an error. The batches since the last flush may be lost. Then
-        reads about ledgers raise CorruptRecord until a batch reaches `reached` again, and only
-        repeated batches are accepted. Raises StorageError."""
+        """Accept writes again after an error.
+
+        Raises StorageError.
+
+        The batches since the last flush may be lost. In that case, until a batch reaches the
+        position `reached`, reads about ledgers raise CorruptRecord and only repeated batches are
+        accepted.
+        """
 
     def close(self) -> None:
         """Flush and close the files."""
@@ -67,18 +75,20 @@ class Index(Protocol):
     def locate(
         self, ledger_id: LedgerId, first: EntryId, max_entries: int, max_bytes: int
     ) -> list[Location]:
-        """Places of contiguous entries from `first`, within the limits; the first one always
-        fits."""
+        """Return the locations of consecutive entries from `first`, within the limits.
+
+        The first entry is returned even if it exceeds `max_bytes`.
+        """
 
     def last_entry(self, ledger_id: LedgerId) -> EntryId:
-        """The highest entry indexed, or -1."""
+        """Return the id of the ledger's highest indexed entry, or -1."""
 
     def state(self, ledger_id: LedgerId) -> bytes | None: ...
 
     def states(self) -> Iterator[tuple[LedgerId, bytes]]: ...
 
     def ledgers(self) -> Iterator[LedgerId]:
-        """Ledgers with entries, ascending."""
+        """Yield the ids of the ledgers that have entries, in ascending order."""
 
     def usage(self) -> Iterator[tuple[FileId, LedgerId, int]]: ...
 

@@ -22,7 +22,7 @@ _log = logging.getLogger(__name__)
 
 
 class Indexer:
-    """Keeps records readable in memory until their batch is written."""
+    """Writes records to the index, and keeps them readable in memory until then."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class Indexer:
         self.position: LogPosition | None = index.position()
 
     def put(self, records: list[LogRecord], position: LogPosition) -> None:
-        """Add the records of a commit; they are written soon, together with later ones."""
+        """Queue the records of a commit for the next index batch."""
         self._waiting.extend(records)
         self._waiting.append(position)
         for record in records:
@@ -63,12 +63,12 @@ class Indexer:
             self._write_some()
 
     def kill(self) -> None:
-        """Stop writing."""
+        """Stop writing to the index, as in a crash."""
         self._scheduled = True
         self._end_pause()
 
     async def retry(self) -> None:
-        """Try again after a failure, and read from the log what the index has lost."""
+        """Reopen the index after a failure, and restore its lost batches from the log."""
         if not self.failing or self._scheduled or self._pause is not None:
             return
         try:
@@ -84,7 +84,7 @@ class Indexer:
     # internals
 
     def _schedule(self) -> None:
-        """Schedule a write: at once for a whole batch."""
+        """Schedule a write, immediately if a full batch is waiting and otherwise after a pause."""
         if self._scheduled:
             return
         loop = asyncio.get_running_loop()
@@ -142,7 +142,7 @@ class Indexer:
         self._written(taken, batch)
 
     def _count(self, batch: IndexBatch) -> list[tuple[FileId, LedgerId, int]]:
-        """Bytes in use for each file, to choose files to compact."""
+        """Add the new live bytes of each file and ledger to the batch, and return them."""
         sums: dict[tuple[FileId, LedgerId], int] = {}
         for ledger_id, _, location in batch.locations:
             pair = (location.file_id, ledger_id)
@@ -201,7 +201,7 @@ class Indexer:
             self._index.flush_soon()
 
     def evict(self, trim_to_bytes: int) -> None:
-        """Shrink the cache of the newest entries."""
+        """Shrink the cache of the newest entries to at most `keep_bytes`."""
         while self._cached and self.cached_bytes > trim_to_bytes:
             record = self._cached.popleft()
             self.cached_bytes -= len(record.body)

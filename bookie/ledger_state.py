@@ -1,7 +1,7 @@
-"""The state that a bookie stores for each ledger besides its entries, and for itself.
+"""The state that a bookie stores for each ledger, and for itself.
 
-Fenced and deleted are permanent: merging two states can only add them. So replay does not depend on
-the order in which it finds states.
+The fenced and deleted flags are permanent: merging two states never clears them. So replay does not
+depend on the order in which it finds the states.
 """
 
 from __future__ import annotations
@@ -28,8 +28,11 @@ ALL_LEDGERS: Final = LedgerId(2**63 - 1)
 
 @dataclass(frozen=True, slots=True)
 class LedgerState:
-    """`version` counts changes. `limbo_cleared` is the last limbo after which this ledger was
-    checked."""
+    """The stored state of one ledger on this bookie.
+
+    `version` counts the changes. `limbo_cleared` is the epoch of the last limbo in which this
+    ledger was verified or its loss was accepted.
+    """
 
     fenced: bool = False
     deleted: bool = False
@@ -38,7 +41,7 @@ class LedgerState:
     changed_ms: int = 0
 
     def merged(self, other: LedgerState) -> LedgerState:
-        """Both states merged, in any order."""
+        """Return the combination of both states. Their order does not matter."""
         newer = self if self.version >= other.version else other
         return replace(
             newer,
@@ -48,25 +51,26 @@ class LedgerState:
         )
 
     def encode(self) -> bytes:
-        """As stored in the log and in the index."""
+        """Return the bytes that are stored in the log and in the index."""
         flags = (_FENCED if self.fenced else 0) | (_DELETED if self.deleted else 0)
         return _LEDGER.pack(_FORMAT, flags, self.version, self.limbo_cleared, self.changed_ms)
 
     @classmethod
     def decode(cls, data: Buffer) -> LedgerState:
-        """Raises InvalidFrame."""
+        """Parse a stored ledger state. Raises InvalidFrame."""
         if len(data) != _LEDGER.size or data[0] != _FORMAT:
-            raise InvalidFrame("not the state of a ledger in a known format")
+            raise InvalidFrame("invalid ledger state: wrong length or unsupported format")
         _, flags, version, cleared, changed_ms = _LEDGER.unpack(data)
         return cls(bool(flags & _FENCED), bool(flags & _DELETED), cleared, version, changed_ms)
 
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """Limbo: after a loss of data, a "no" about ledgers up to `limbo_ceiling` is not certain.
+    """The stored state of the bookie itself, which records lost data.
 
-    A fence may be among the lost data, so ledgers up to `fence_ceiling` take no normal adds any
-    more, even after the limbo has ended.
+    After a loss the bookie is in limbo: for ledgers up to `limbo_ceiling`, it cannot be sure that a
+    missing entry never existed. A fence may have been lost too, so ledgers up to `fence_ceiling`
+    accept no more normal adds, even after the limbo has ended.
     """
 
     limbo_epoch: int = 0
@@ -74,25 +78,27 @@ class NodeState:
     fence_ceiling: LedgerId = NO_LEDGERS
     version: int = 0
     known_damage: tuple[LogPosition, ...] = ()
-    """Damaged places for which a limbo was already declared, so that a rebuild does not start
-    another."""
+    """The damaged log positions that already caused a limbo.
+
+    Rebuilding the index does not start another limbo for them.
+    """
 
     @property
     def in_limbo(self) -> bool:
-        """Whether data was lost that is neither restored nor given up."""
+        """Whether data was lost, and the loss is neither repaired nor accepted."""
         return self.limbo_ceiling != NO_LEDGERS
 
     def merged(self, other: NodeState) -> NodeState:
-        """The newer of both. The fence ceiling never decreases."""
+        """Return the newer of the two states."""
         return self if self.version >= other.version else other
 
     def entered_limbo(self, damage: tuple[LogPosition, ...] = ()) -> NodeState:
-        """The state after a loss of unknown extent."""
+        """Return the state after a loss of unknown extent."""
         known = tuple(sorted({*self.known_damage, *damage}))
         return NodeState(self.limbo_epoch + 1, ALL_LEDGERS, ALL_LEDGERS, self.version + 1, known)
 
     def bounded(self, highest: LedgerId) -> NodeState:
-        """The state once it is known that no ledger above `highest` existed when data was lost."""
+        """Return the state with the loss limited to ledger ids up to `highest`."""
         return replace(
             self,
             limbo_ceiling=min(self.limbo_ceiling, highest),
@@ -101,21 +107,21 @@ class NodeState:
         )
 
     def accepted(self) -> NodeState:
-        """The state after the loss was repaired, or accepted by the operator."""
+        """Return the state after the loss was repaired, or accepted by the operator."""
         return replace(self, limbo_ceiling=NO_LEDGERS, version=self.version + 1)
 
     def encode(self) -> bytes:
-        """As stored in the log and in the index."""
+        """Return the bytes that are stored in the log and in the index."""
         return _NODE.pack(
             _FORMAT, self.version, self.limbo_epoch, self.limbo_ceiling, self.fence_ceiling
         ) + b"".join(_PLACE.pack(*place) for place in self.known_damage)
 
     @classmethod
     def decode(cls, data: Buffer) -> NodeState:
-        """Raises InvalidFrame."""
+        """Parse a stored bookie state. Raises InvalidFrame."""
         rest = len(data) - _NODE.size
         if rest < 0 or rest % _PLACE.size or data[0] != _FORMAT:
-            raise InvalidFrame("not the state of a bookie in a known format")
+            raise InvalidFrame("invalid bookie state: wrong length or unsupported format")
         _, version, epoch, limbo, fence = _NODE.unpack_from(data)
         places = _PLACE.iter_unpack(data[_NODE.size :])
         known = tuple(LogPosition(FileId(file_id), offset) for file_id, offset in places)

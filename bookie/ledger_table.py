@@ -1,4 +1,4 @@
-"""The ledgers in memory: their state, newest entries, and entries on their way to the disk."""
+"""The ledgers in memory, with their state, their pending entries and their cached entries."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
 
 
 class Ledger:
-    """One ledger. `recent` holds all entries that are not indexed yet, and the cached ones."""
+    """The in-memory state of one ledger.
+
+    `recent` holds all entries that are not indexed yet, and the cached ones.
+    """
 
     __slots__ = (
         "deleted",
@@ -36,19 +39,21 @@ class Ledger:
         self.latest_state = self.state
         """The newest state, which may not be durable yet."""
         self.fenced = self.state.fenced or self.state.deleted
-        """Whether normal adds are refused: from the arrival of a fence, even before it is
-        durable."""
+        """Whether normal adds are refused.
+
+        This is set as soon as a fence request arrives, before the fence is durable.
+        """
         self.deleted = self.state.deleted
         self.known = state is not None
-        """Whether the bookie ever had anything of this ledger."""
+        """Whether the bookie has ever had an entry or a state of this ledger."""
         self.recent: dict[EntryId, LogRecord] = {}
         self.highest = NO_ENTRY_ID
-        """Highest entry ever accepted. A higher one cannot be a repetition."""
+        """The highest entry id ever accepted. An add with a higher id cannot be a duplicate."""
         self.last_entry = NO_ENTRY_ID
-        """Highest durable entry."""
+        """The highest durable entry id."""
         self.last_add_confirmed = NO_ENTRY_ID
         self.in_flight = 0
-        """Entries appended and not completed."""
+        """The number of entries that were appended to the log but are not committed yet."""
 
 
 class LedgerTable:
@@ -66,23 +71,23 @@ class LedgerTable:
         return iter(self._ledgers.values())
 
     def get(self, ledger_id: LedgerId) -> Ledger:
-        """The ledger; a new one if it is unknown. Raises CorruptRecord."""
+        """Return the ledger, or a new one if it is unknown. Raises CorruptRecord."""
         ledger = self._ledgers.get(ledger_id)
         return ledger if ledger is not None else self._load(ledger_id)
 
     def loaded(self, ledger_id: LedgerId) -> Ledger | None:
-        """The ledger if it is in memory."""
+        """Return the ledger if it is in memory, otherwise None."""
         return self._ledgers.get(ledger_id)
 
     def in_limbo(self, ledger: Ledger) -> bool:
-        """Whether entries of it may have been lost here, so that a "no" is not certain."""
+        """Return whether this bookie may have lost entries of the ledger."""
         node = self.node_state
         return (
             ledger.ledger_id <= node.limbo_ceiling and ledger.state.limbo_cleared < node.limbo_epoch
         )
 
     def set_node_state(self, state: NodeState) -> None:
-        """Set a new state, and fence the ledgers that it fences."""
+        """Set the bookie's state, and fence the ledgers up to its fence ceiling."""
         self.node_state = state
         for ledger in self._ledgers.values():
             ledger.fenced = (
@@ -90,17 +95,17 @@ class LedgerTable:
             )
 
     def pin(self, ledger_id: LedgerId) -> None:
-        """Keep the ledger in memory while a state of it is not in the index."""
+        """Keep the ledger in memory until a new state of it has reached the index."""
         self._pins[ledger_id] = self._pins.get(ledger_id, 0) + 1
 
     def unpin(self, ledger_id: LedgerId) -> None:
-        """The state is in the index, or will never be stored."""
+        """Undo one `pin`, once the state is in the index or will never be stored."""
         left = self._pins.pop(ledger_id, 1) - 1
         if left:
             self._pins[ledger_id] = left
 
     def drop(self, ledger_id: LedgerId) -> None:
-        """Remove it from memory; the next use loads it again."""
+        """Remove the ledger from memory. Its next use loads it again."""
         self._ledgers.pop(ledger_id, None)
 
     def _load(self, ledger_id: LedgerId) -> Ledger:
@@ -118,7 +123,10 @@ class LedgerTable:
         return ledger
 
     def _stored_confirmed(self, ledger_id: LedgerId, last: EntryId) -> EntryId:
-        """LAC of the last entry. It is a hint, so one lower than the highest ever seen is safe."""
+        """Return the LAC that is stored with the last entry, or -1 if it is unreadable.
+
+        The LAC is only a hint, so a value below the highest one ever seen is safe.
+        """
         try:
             for header, _ in self._files.read(self._index.locate(ledger_id, last, 1, 0)):
                 return header.last_add_confirmed

@@ -1,4 +1,4 @@
-"""Every limit of a bookie by name."""
+"""The configurable limits of a bookie."""
 
 from __future__ import annotations
 
@@ -18,14 +18,17 @@ _MIN_FILE_BYTES: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class ServerLimits:
-    """Bounds of one link."""
+    """Limits on the connections of clients."""
 
     handshake_timeout_s: float = setting(
         10.0, 0.1, 600, "Timeout for the handshake of a new connection.", section="Connections"
     )
-    max_links: int = setting(4_096, 1, 1_000_000, "Connections open at a time.")
+    max_links: int = setting(4_096, 1, 1_000_000, "Maximum number of open connections.")
     max_reads_in_flight: int = setting(
-        1_024, 1, 1_000_000, "Reads in progress per connection; further ones are retried later."
+        1_024,
+        1,
+        1_000_000,
+        "Maximum reads in progress per connection. Further reads are rejected as overloaded.",
     )
     max_unsent_bytes: int = setting(
         8 * MIB,
@@ -37,20 +40,21 @@ class ServerLimits:
         64 * MIB,
         MIB,
         64 * GIB,
-        "Unsent bytes above which a connection is closed, since its client reads nothing.",
+        "Unsent bytes above which a connection is closed, because its client is not reading.",
         at_least="max_unsent_bytes",
     )
 
 
 @dataclass(frozen=True, slots=True)
 class BookieLimits:
-    """Sizes in bytes, times in seconds."""
+    """Limits on a bookie's storage. Sizes are in bytes and times in seconds."""
 
     max_pending_bytes: int = setting(
         128 * MIB,
         16 * MIB,
         64 * GIB,
-        "Bytes waiting to be synced to disk; above it, writes are refused and brokers retry.",
+        "Maximum bytes waiting to be synced to disk. Above this, writes are refused and brokers"
+        " retry.",
         at_least="max_commit_bytes",
         section="Storage",
     )
@@ -58,69 +62,82 @@ class BookieLimits:
         256 * MIB,
         16 * MIB,
         64 * GIB,
-        "Bytes on disk and not yet in the index; above it, writes are refused and brokers retry.",
+        "Maximum bytes on disk that are not indexed yet. Above this, writes are refused and"
+        " brokers retry.",
     )
     cache_bytes: int = setting(
-        32 * MIB, 0, TIB, "Cache of the newest entries, for readers that keep up."
+        32 * MIB, 0, TIB, "Size of the cache of the newest entries, which serves tailing reads."
     )
-    max_commit_bytes: int = setting(8 * MIB, 64 * KIB, GIB, "Bytes written with one sync.")
-    max_commit_records: int = setting(4_096, 1, 1_000_000, "Records written with one sync.")
+    max_commit_bytes: int = setting(8 * MIB, 64 * KIB, GIB, "Maximum bytes written with one sync.")
+    max_commit_records: int = setting(4_096, 1, 1_000_000, "Maximum records written with one sync.")
     file_bytes: int = setting(
         256 * MIB,
         MIB,
         64 * GIB,
-        "Size of a log file before the next is begun; at most 1/32 of the disk.",
+        "Size at which a new log file is started, capped at 1/32 of the disk.",
     )
     index_batch_records: int = setting(
-        256, 1, 100_000, "Records put into the index with one write."
+        256, 1, 100_000, "Maximum records in one write to the index."
     )
     index_pause_s: float = setting(
-        0.02, 0, 10, "How long synced records wait for more before they are put into the index."
+        0.02, 0, 10, "How long synced records are batched before they are written to the index."
     )
-    idle_mark_s: float = setting(0.1, 0.001, 60, "An idle log records what is synced after this.")
+    idle_mark_s: float = setting(
+        0.1,
+        0.001,
+        60,
+        "Idle time after which the log writes a marker that its last commit is durable.",
+    )
     max_ledgers_in_memory: int = setting(
-        100_000, 100, 100_000_000, "Ledgers whose state is kept in memory."
+        100_000, 100, 100_000_000, "Maximum number of ledgers whose state is kept in memory."
     )
     read_only_below_bytes: int = setting(
         GIB,
         0,
         64 * TIB,
-        "Free disk space below which the bookie is read-only; at most 1/10 of the disk.",
+        "Free disk space below which the bookie is read-only, capped at 1/10 of the disk.",
         at_least="reserve_bytes",
     )
     reserve_bytes: int = setting(
         64 * MIB,
         MIB,
         64 * TIB,
-        "Free disk space below which even copies for recovery are refused; at most 1/50 of the"
-        " disk.",
+        "Free disk space below which even recovery writes are refused, capped at 1/50 of the disk.",
     )
     space_check_interval_s: float = setting(
-        1.0, 0.1, 60, "Pause between two checks of the free disk space."
+        1.0, 0.1, 60, "Interval between checks of the free disk space."
     )
-    max_read_bytes: int = setting(16 * MIB, 64 * KIB, 24 * MIB, "Bytes returned by one read.")
-    max_read_entries: int = setting(16_384, 1, 1_000_000, "Entries returned by one read.")
+    max_read_bytes: int = setting(
+        16 * MIB, 64 * KIB, 24 * MIB, "Maximum bytes returned by one read."
+    )
+    max_read_entries: int = setting(16_384, 1, 1_000_000, "Maximum entries returned by one read.")
     index_flush_bytes: int = setting(
         256 * MIB,
         MIB,
         64 * GIB,
-        "Bytes of log after which the index is saved; a restart reads at most about this much.",
+        "Bytes written to the log between two flushes of the index. A restart replays at most"
+        " about this much.",
     )
 
     def read_only_at(self, total_bytes: int) -> int:
-        """Free bytes below which the bookie refuses messages."""
+        """Return the free bytes below which the bookie refuses messages."""
         return min(self.read_only_below_bytes, total_bytes // 10)
 
     def reserve_at(self, total_bytes: int) -> int:
-        """Free bytes below which recovery adds are refused."""
+        """Return the free bytes below which the bookie refuses recovery adds."""
         return min(self.reserve_bytes, total_bytes // 50)
 
     def state_reserve_at(self, total_bytes: int) -> int:
-        """Free bytes reserved for fences and deletions. Below it the state of topics is refused
-        too."""
+        """Return the free bytes below which the bookie refuses even the state of topics.
+
+        This space is reserved for fences and deletions.
+        """
         return self.reserve_at(total_bytes) // 2
 
     def fitted(self, total_bytes: int) -> BookieLimits:
-        """The same with shorter files on a small disk, because space is freed by whole files."""
+        """Return these limits with the file size reduced to suit a small disk.
+
+        Space can only be freed in whole files.
+        """
         longest = max(total_bytes // _MIN_FILES_PER_DISK, _MIN_FILE_BYTES)
         return replace(self, file_bytes=min(self.file_bytes, longest))

@@ -1,12 +1,12 @@
-"""The log: group commit without a timer.
+"""The append-only log, with group commit and no commit delay.
 
-While one commit is being synced, the next collects records. So groups grow with the latency of the
-disk, and on an idle disk nobody waits. Only one commit is under way at a time, so the mark in each
-commit is the end of the previous one.
+While one commit is being synced, the next one collects records. So groups grow with the latency of
+the disk, and a record never waits on an idle disk. Only one commit is in progress at a time, so the
+durable mark in each commit is the end of the previous one.
 
-    idle --append--> writing --synced, nothing waits--> settling --idle_mark_s--> empty commit
+    idle --append--> writing --synced, queue empty--> waiting --idle_mark_s--> empty commit
                      ^    |                                                          |
-                     +----+ synced, something waits                        idle <----+
+                     +----+ synced, records queued                         idle <----+
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _NO_LEDGER = LedgerId(0)
 
 
 class LogRecord:
-    """One record on its way through the log. Its commit sets `file_id` and `offset`."""
+    """A record that is written to the log. Its commit sets `file_id` and `offset`."""
 
     __slots__ = (
         "body",
@@ -81,15 +81,22 @@ class LogRecord:
         self.body = body
         self.stage = PENDING
         self.is_message = False
-        """A message: others may store it, or it can be sent again once there is space."""
+        """Whether the record holds messages.
+
+        On a full disk these are dropped first, because other bookies may store them, or they can be
+        sent again later.
+        """
         self.on_done: Callable[[Status], None] | None = None
-        """Called with OK when durable, READ_ONLY when certainly not stored, UNKNOWN when the log
-        failed."""
+        """The callback for the outcome.
+
+        It receives OK if the record is durable, READ_ONLY if it is certainly not stored, and
+        UNKNOWN if the log failed.
+        """
         self.waiters: list[Callable[[Status], None]] | None = None
-        """Others that wait for the same record."""
+        """Further callbacks that wait for the same record."""
 
     def settle(self, status: Status) -> None:
-        """Call all waiting callbacks, once."""
+        """Call each waiting callback once with the outcome."""
         on_done, waiters = self.on_done, self.waiters
         self.on_done = self.waiters = None
         if on_done is not None:
@@ -106,31 +113,34 @@ class LogRecord:
 
     @classmethod
     def control(cls, kind: RecordKind, body: bytes, ledger_id: LedgerId = _NO_LEDGER) -> LogRecord:
-        """A record that is not an entry."""
+        """Create a control record, which is any record other than an entry."""
         no_entry = EntryId(-1)
         digest = entry_digest(ledger_id, no_entry, no_entry, body)
         return cls(kind, ledger_id, no_entry, no_entry, digest, body)
 
 
 PENDING, LOGGED, INDEXED, DROPPED = range(4)
-"""Stages of a record: accepted; durable; durable and indexed; not stored and never will be."""
+"""The stages of a record: accepted, durable, durable and indexed, and permanently not stored."""
 
 
 class LogOwner(Protocol):
-    """Receives the outcome of records."""
+    """The receiver of the outcome of each record that is appended to the log."""
 
     def committed(self, records: list[LogRecord], position: LogPosition) -> None:
-        """All records are durable, and the log is durable up to `position`."""
+        """Handle records that are now durable, as is the whole log up to `position`."""
 
     def dropped(self, records: list[LogRecord]) -> None:
-        """The disk was full: none of the records is stored."""
+        """Handle records that were not stored because the disk was full."""
 
     def log_failed(self, error: BaseException) -> None:
-        """The disk failed. The outcome of pending records is unknown, and the process must end."""
+        """Handle a disk failure.
+
+        The outcome of pending records is unknown, and the process must exit.
+        """
 
 
 class Log:
-    """Appends records, in order, by one task."""
+    """Appends records in order, from a single task."""
 
     def __init__(
         self,
@@ -166,19 +176,19 @@ class Log:
 
     @property
     def active_file_id(self) -> FileId:
-        """The file being written. It is never compacted."""
+        """The id of the file being written, which is never compacted."""
         return self._file_id
 
     @property
     def durable(self) -> LogPosition:
-        """Everything before this position is on the disk."""
+        """The position up to which the log is synced to disk."""
         return self._mark
 
     async def begin(self, carried: Sequence[LogRecord]) -> None:
         """Start a new file with the records that replay found after the durable mark.
 
-        Until `unpin`, commits repeat the old mark: after a crash now, the old tail must still count
-        as a tail, not as corruption. Raises DiskFull or DiskFailure.
+        Until `unpin` is called, commits repeat the old mark. After a crash in between, the old tail
+        must still count as a torn tail and not as corruption. Raises DiskFull or DiskFailure.
         """
         await self._roll()
         rest = list(carried)
@@ -189,25 +199,28 @@ class Log:
                 return
 
     async def unpin(self) -> None:
-        """The old tail has been removed from the disk. From here on marks follow the log."""
+        """Let the durable mark advance, and start the task that commits records.
+
+        Call this once the old tail has been removed from the disk.
+        """
         self._mark_pinned = False
         await self._write([])
         self._task = asyncio.create_task(self._run(), name="bookie log")
 
     def append(self, record: LogRecord) -> None:
-        """Accept a record. The owner gets its outcome when its commit ends."""
+        """Queue a record for the next commit, whose outcome is reported to the `LogOwner`."""
         self._waiting.append(record)
         self._wake.set()
 
     async def stop(self) -> None:
-        """Commit all accepted records, mark them durable and end."""
+        """Commit all queued records, mark them durable and stop."""
         self._stopping = True
         self._wake.set()
         if self._task is not None:
             await self._task
 
     def kill(self) -> None:
-        """End at once, as in a crash: write nothing more and call nobody."""
+        """Stop as in a crash, without further writes or callbacks."""
         if self._task is not None:
             self._task.cancel()
 
@@ -233,7 +246,7 @@ class Log:
             self._owner.log_failed(error)
 
     async def _mark_when_idle(self) -> None:
-        """Nothing waits: give new records a moment, then mark the last ones as durable."""
+        """Wait briefly for new records. If none arrive, mark the last commit as durable."""
         self._wake.clear()
         # A plain timer, since this runs between any two commits: asyncio.timeout costs far more.
         idle = asyncio.get_running_loop().call_later(self._limits.idle_mark_s, self._wake.set)
@@ -277,8 +290,10 @@ class Log:
                 await self._roll()
 
     async def _write_what_fits(self, batch: list[LogRecord]) -> list[LogRecord]:
-        """On a full disk, leave out the messages: the other records are small, and help to free
-        space."""
+        """Write the batch and return the written records.
+
+        On a full disk, drop the messages. The other records are small and help to free space.
+        """
         try:
             return await self._write(batch)
         except DiskFull:
@@ -312,8 +327,7 @@ class Log:
         self._nonce = self._random.getrandbits(64)
 
     async def _write(self, batch: list[LogRecord]) -> list[LogRecord]:
-        """Write one commit, records and header in one append; returns the records that it
-        contains."""
+        """Write one commit with a single append, and return the records that it contains."""
         assert self._file is not None
         parts: list[Buffer] = []
         start = self._file.size_bytes
@@ -353,14 +367,17 @@ class Log:
 
 
 def files_record(files: LogFiles) -> LogRecord:
-    """The record that lists the files that belong to the log from here on."""
+    """Return a FILES record that lists the files that now belong to the log."""
     return LogRecord.control(RecordKind.FILES, encode_files(tuple(sorted(files.listed))))
 
 
 def place_records(
     records: Sequence[LogRecord], file_id: FileId, offset: int, parts: list[Buffer]
 ) -> int:
-    """Set the place of each record, starting at `offset`, and add its bytes; returns the end."""
+    """Lay out the records from `offset` on, and return the offset after the last one.
+
+    This sets the location of each record and appends its encoded bytes to `parts`.
+    """
     add = parts.append
     for record in records:
         body = record.body

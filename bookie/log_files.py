@@ -1,7 +1,7 @@
-"""The files of the log: names, open descriptors, and the bytes of each ledger in them.
+"""The files of the log: their names, their descriptors and their live bytes.
 
-A file stays open until it is deleted. A reader that has found a location can always read it,
-because both happen without an `await` in between.
+A file stays open until it is deleted. A reader can always read a location that it has looked up,
+because there is no `await` between the lookup and the read.
 """
 
 from __future__ import annotations
@@ -21,26 +21,26 @@ _MERGE_BYTES: Final = 8 << 20
 
 
 class DamagedRecord(CorruptRecord):
-    """The index has the record's place, but it cannot be read there."""
+    """A record cannot be read at the location that the index has for it."""
 
 
 def file_id_of(number: int, run: bool = False) -> FileId:
-    """The id of log file or run `number`."""
+    """Return the id of the log file, or of the compacted run, with this number."""
     return FileId(2 * number + run)
 
 
 def is_run(file_id: FileId) -> bool:
-    """Whether compaction wrote the file."""
+    """Return whether the file is a run, which is a file written by compaction."""
     return file_id % 2 == 1
 
 
 def file_name(file_id: FileId) -> str:
-    """Its name on disk."""
+    """Return the file's name on disk."""
     return f"{_RUN if is_run(file_id) else _LOG}{file_id // 2:012d}"
 
 
 def parse_file_name(name: str) -> FileId | None:
-    """The inverse of `file_name`; None for other files."""
+    """Return the id for a file name, or None if it is not the name of a log file or run."""
     head, digits = name[:4], name[4:]
     if head not in (_LOG, _RUN) or not digits.isdigit():
         return None
@@ -48,20 +48,19 @@ def parse_file_name(name: str) -> FileId | None:
 
 
 class LogFiles:
-    """Open files by id, and the bytes that each ledger has in them."""
+    """The open log files by id, and the bytes that each ledger has in them."""
 
     def __init__(self, disk: Disk) -> None:
         self.disk = disk
         self._open: dict[FileId, AppendFile] = {}
         self.usage = Usage()
         self.ledgers_with_state: dict[FileId, set[LedgerId]] = {}
-        """Ledgers whose states were written to a file, for files started since the start."""
+        """The ledgers that have state records in each file that this process created."""
         self.listed: set[FileId] = set()
-        """Files that belong to the log. A run that is not published yet exists but is not
-        listed."""
+        """The files that belong to the log. A run is listed only once it is complete."""
         self._next_number = 1
         self.replayed_bytes = 0
-        """Bytes of the log read so far, during a start."""
+        """The number of bytes that the replay at startup has read so far."""
 
     async def open_present(self) -> None:
         """Open all log files on the disk."""
@@ -72,11 +71,11 @@ class LogFiles:
                 self.reserve(file_id)
 
     def reserve(self, file_id: FileId) -> None:
-        """Never use a number up to this one: ids are not reused."""
+        """Make sure that new files get higher numbers than this one, so ids are never reused."""
         self._next_number = max(self._next_number, file_id // 2 + 1)
 
     async def create(self, run: bool = False) -> tuple[FileId, AppendFile]:
-        """Create a file, durable with its folder entry."""
+        """Create a file and sync its directory entry."""
         file_id = file_id_of(self._next_number, run)
         self._next_number += 1
         file = await self.disk.create(file_name(file_id))
@@ -93,30 +92,32 @@ class LogFiles:
         self.ledgers_with_state.pop(file_id, None)
         self.listed.discard(file_id)
         if file is not None:
-            file.close()  # first, since the last close of a deleted file waits for the device
+            file.close()  # close first: the last close of a deleted file waits for the device
         await self.disk.unlink(file_name(file_id))
 
     def ids(self) -> tuple[FileId, ...]:
-        """All existing files, ascending."""
+        """Return the ids of all existing files, in ascending order."""
         return tuple(sorted(self._open))
 
     def __getitem__(self, file_id: FileId) -> AppendFile:
-        """Raises KeyError."""
         return self._open[file_id]
 
     def __contains__(self, file_id: FileId) -> bool:
         return file_id in self._open
 
     def total_bytes(self) -> int:
-        """Bytes in all files."""
+        """Return the total size of all files."""
         return sum(file.size_bytes for file in self._open.values())
 
     def live_bytes(self, file_id: FileId) -> int:
-        """Bytes of ledgers that are not deleted."""
+        """Return the bytes in the file that belong to ledgers that are not deleted."""
         return self.usage.file_bytes(file_id)
 
     def read(self, locations: list[Location]) -> Iterator[tuple[RecordHeader, bytes]]:
-        """The records at `locations`, adjacent ones with one read. Raises CorruptRecord."""
+        """Yield the header and body of the record at each location.
+
+        Adjacent records are fetched with one read. Raises CorruptRecord.
+        """
         at = 0
         while at < len(locations):
             first = locations[at]
@@ -129,11 +130,11 @@ class LogFiles:
                 after += 1
             file = self._open.get(first.file_id)
             if file is None:
-                raise DamagedRecord(f"{file_name(first.file_id)} is lost")
+                raise DamagedRecord(f"log file {file_name(first.file_id)} is missing")
             try:
                 data = file.read_at(first.offset, end - first.offset)
             except OutOfResources as error:
-                raise CorruptRecord(f"{error}; try again") from error  # no damage
+                raise CorruptRecord(f"{error}; try again") from error  # the disk is not at fault
             except StorageError as error:
                 raise DamagedRecord(str(error)) from error
             for location in locations[at:after]:
@@ -141,7 +142,7 @@ class LogFiles:
             at = after
 
     def is_damaged(self, location: Location) -> bool:
-        """Raises CorruptRecord if that cannot be found out now."""
+        """Return whether the record is damaged. Raises CorruptRecord if that is unknown now."""
         try:
             next(self.read([location]))
         except DamagedRecord:
@@ -161,8 +162,11 @@ def _record(location: Location, data: bytes, at: int) -> tuple[RecordHeader, byt
     try:
         header = parse_record_header(data[at:start])
     except InvalidFrame as error:
-        place = f"{file_name(location.file_id)} at {location.offset}"
-        raise DamagedRecord(f"{place}: {error}") from error
+        place = f"{file_name(location.file_id)} at offset {location.offset}"
+        raise DamagedRecord(f"the record header is damaged in {place}: {error}") from error
     if header.length != location.length or not header.body_is_intact(body):
-        raise DamagedRecord(f"{file_name(location.file_id)} at {location.offset}: body is damaged")
+        raise DamagedRecord(
+            f"the record body is damaged in {file_name(location.file_id)} at offset"
+            f" {location.offset}"
+        )
     return header, body

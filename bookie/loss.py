@@ -1,4 +1,4 @@
-"""How a bookie starts when its disk has lost data (R17)."""
+"""Decides how a bookie starts after its disk has lost data (R17)."""
 
 from __future__ import annotations
 
@@ -16,11 +16,12 @@ _log = logging.getLogger(__name__)
 def handle_loss(
     outcome: ReplayOutcome, node_state: NodeState, *, only_copy: bool
 ) -> tuple[NodeState, LogRecord]:
-    """The new state of the bookie, and the record that stores it.
+    """Return the bookie's new state after a data loss, and the log record to write.
 
-    In limbo, recovery waits for the other copies. For an only copy it would wait for ever. After a
-    restored snapshot, such a copy lacks only its newest end, so denying that end cuts off nothing
-    that is still here.
+    The bookie normally enters limbo, in which recovery waits for other copies. If it has the only
+    copy, recovery would wait forever. So it stays out of limbo if its disk was merely restored from
+    a snapshot: only the newest entries are missing then, and reporting them as absent cuts off no
+    stored data.
     """
     if outcome.rolled_back:
         _log_rollback(outcome, only_copy=only_copy)
@@ -29,8 +30,8 @@ def handle_loss(
             return node_state, LogRecord.control(RecordKind.AUDIT, text.encode())
     else:
         _log.error(
-            "something of this bookie is lost: it denies nothing (limbo), so recovery waits for"
-            " other copies. If there are none, start it once with --accept-loss"
+            "this bookie has lost data and is in limbo, so ledger recovery waits for other"
+            " copies; if there are none, start it once with --accept-loss"
         )
     node_state = node_state.entered_limbo(tuple(damage.start for damage in outcome.corrupt))
     return node_state, LogRecord.control(RecordKind.NODE_STATE, node_state.encode())
@@ -40,24 +41,23 @@ def _log_rollback(outcome: ReplayOutcome, *, only_copy: bool) -> None:
     if outcome.end == LOG_START:
         found = "this disk is empty, but the bookie has stored data before"
     else:
-        found = f"the log ends at {_place(outcome.end)}, but was synced up to"
-        found += (
-            f" {_place(outcome.reported_mark)} once: this disk was set back to an earlier moment"
+        found = (
+            f"the log ends at {_place(outcome.end)}, but was once synced up to"
+            f" {_place(outcome.reported_mark)}: this disk was restored to an earlier state"
         )
     if only_copy:
         _log.error(
-            "%s, or its folder was copied while it was in use. The newest messages and"
-            " acknowledgements may be missing; everything before them is here",
+            "%s, or its folder was copied while in use; the newest messages and acknowledgements"
+            " may be missing, but all earlier ones are intact",
             found,
         )
         return
     _log.error(
-        "%s. It serves what it has and denies nothing (limbo), so recovery may wait for other"
-        " bookies. Keep them running: it copies what it lacks from them, and then leaves limbo by"
-        " itself",
+        "%s; the bookie is in limbo, so ledger recovery may wait for other bookies; keep them"
+        " running, and this bookie will copy its missing entries from them and leave limbo",
         found,
     )
 
 
 def _place(position: LogPosition) -> str:
-    return f"{position.offset} of {file_name(position.file_id)}"
+    return f"offset {position.offset} of {file_name(position.file_id)}"

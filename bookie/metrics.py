@@ -17,9 +17,7 @@ BOOKIE_METRICS: Final = MetricTable(
     "magnetar_bookie_",
     {
         "State": {
-            "read_only": (
-                "1 while this bookie takes no new messages, usually because its disk is full."
-            ),
+            "read_only": ("1 while this bookie is read-only, usually because its disk is full."),
             "limbo": "1 after this bookie has lost data, until it is repaired or the loss is"
             " accepted.",
             "links": "Open connections from brokers.",
@@ -29,8 +27,9 @@ BOOKIE_METRICS: Final = MetricTable(
             "log_bytes": "Size of all log files.",
             "live_bytes": "Bytes in the log files that belong to existing ledgers."
             " Compaction can free the rest.",
-            "compaction_short_of_bytes": "Free space that compaction is missing to continue."
-            " 0 if it has enough.",
+            "compaction_short_of_bytes": (
+                "Additional free space that compaction needs to continue, or 0 if it has enough."
+            ),
             "ledgers_deleted_total": "Deleted ledgers.",
         },
         "Writing": {
@@ -48,20 +47,22 @@ BOOKIE_METRICS: Final = MetricTable(
             "written_bytes_total": "Bytes written to the log.",
             "pending_bytes": "Bytes received that are not on disk yet.",
             "unindexed_bytes": "Bytes on disk that are not in the index yet.",
-            "fences_total": "Ledgers fenced: another broker took over the topic,"
-            " and the former owner can no longer write.",
+            "fences_total": (
+                "Ledgers fenced to stop their writer, usually because another broker took over"
+                " the topic."
+            ),
         },
         "Repair": {
             "under_replicated_ledgers": (
-                "Ledgers with fewer copies than their policy asks for, among"
-                " those that this bookie audits. The sum over all bookies counts each ledger once."
+                "Ledgers audited by this bookie that have fewer copies than their policy"
+                " requires. The sum over all bookies counts each ledger once."
             ),
             "repair_copied_bytes_total": "Bytes of entries copied to restore missing copies.",
             "repair_checked_bytes_total": "Bytes of entries that repair and scrubs found intact.",
             "scrubs_total": "Completed checks of all entries on this disk.",
             "scrub_failures_total": "Ledgers and files that a scrub could not check or repair.",
             "damaged_files_total": (
-                "Damaged log files that scrubs found, and rebuilds of the index."
+                "Damaged log files found by scrubs, plus rebuilds of a damaged index."
             ),
         },
         "Reading": {
@@ -77,7 +78,7 @@ BOOKIE_METRICS: Final = MetricTable(
 
 
 class BookieMetrics(Collector):
-    """Reads the counters when asked, so that counting costs nothing."""
+    """Reads the bookie's counters at each scrape, so that counting stays cheap."""
 
     def __init__(self, node: BookieNode) -> None:
         self._node = node

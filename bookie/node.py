@@ -1,6 +1,7 @@
-"""A whole bookie: identity, storage, server, registration, garbage collection, repair.
+"""A complete bookie: identity, storage, server, registration, garbage collection and repair.
 
-identity -> storage (replay) -> metadata checked -> limbo bound -> port open -> registered
+A start checks the cookie, replays the log, compares the disk with the metadata, bounds any limbo,
+opens the port and registers the bookie, in that order.
 """
 
 from __future__ import annotations
@@ -47,8 +48,7 @@ _log = logging.getLogger(__name__)
 
 
 class AdminServer(Protocol):
-    """The HTTP port, so that the node works without aiohttp (`bookie.http.BookieHttp` implements
-    it)."""
+    """The interface of `bookie.http.BookieHttp`, so that the node does not need aiohttp."""
 
     async def start(self, address: Address) -> Address: ...
 
@@ -56,7 +56,7 @@ class AdminServer(Protocol):
 
 
 class BookieNode:
-    """Start it, read `address`, stop it."""
+    """Assembles the parts of one bookie, and starts and stops them."""
 
     def __init__(
         self,
@@ -71,8 +71,11 @@ class BookieNode:
         on_fatal: Callable[[BaseException], None],
         admin: Callable[[BookieNode], AdminServer] | None = None,
     ) -> None:
-        """`on_fatal` must end the process, because the contents of the disk are then unknown. The
-        node replaces a damaged `index`, so the caller closes `storage.index` in the end."""
+        """Create the node without starting it.
+
+        `on_fatal` must end the process, because the contents of the disk are then unknown. The node
+        may replace a damaged `index`, so the caller must close `storage.index` after stopping it.
+        """
         self.settings = settings
         self.keys = ClusterKeys()
         self._store = store
@@ -101,7 +104,7 @@ class BookieNode:
         self._closing = asyncio.Lock()
         self.registered = False
         self.cluster_name: Callable[[], str] = lambda: DEFAULT_CLUSTER
-        """For the metrics."""
+        """Returns the cluster's name, for the labels of metrics."""
 
     def _assemble(self, index: Index) -> None:
         """Create the parts that depend on the index."""
@@ -142,7 +145,7 @@ class BookieNode:
 
     @property
     def address(self) -> Address:
-        """The address at which brokers reach it."""
+        """The address at which brokers reach this bookie."""
         assert self.server is not None
         return announced(self.server.address, self.settings.advertised)
 
@@ -153,11 +156,15 @@ class BookieNode:
 
     @property
     def ready(self) -> bool:
-        """Whether it is serving and registered."""
+        """Whether the bookie is serving and registered."""
         return self.storage.serving and self.registered
 
     async def start(self) -> None:
-        """Raises WrongIdentity, NotFound (no cluster yet), DiskFull, DiskFailure, OSError."""
+        """Open the ports, replay the log and register the bookie.
+
+        Raises WrongIdentity, DiskFull, DiskFailure, OSError, or NotFound if the cluster does not
+        exist yet.
+        """
         if self.settings.admin_listen is not None and self._make_admin is not None:
             # The HTTP port opens first, because supervisors would not wait for the replay of a long
             # log.
@@ -184,8 +191,11 @@ class BookieNode:
             self._on_fatal(error)
 
     async def _rebuild_index(self) -> None:
-        """Stop and start within the process, since only a start can judge the whole log (R17)."""
-        _log.error("the index is damaged; this bookie starts again to rebuild it from the log")
+        """Restart the bookie within this process, with an empty index.
+
+        Only the replay at startup can decide whether the whole log is complete (R17).
+        """
+        _log.error("the index is damaged; restarting this bookie to rebuild it from the log")
         assert self.server is not None
         self.repair_status.damaged_files += 1
         listen = Address(self.settings.listen.host, self.server.address.port)
@@ -318,14 +328,17 @@ class BookieNode:
             await admin.stop()
 
     async def _bound_limbo(self) -> None:
-        """Limit the limbo after a loss: ledgers created from now on are certainly complete."""
+        """Limit the limbo to existing ledgers, since later ones cannot have lost entries."""
         if self.storage.states.node_state.limbo_ceiling == ALL_LEDGERS:
             highest: LedgerId = await self._ledgers.allocate()
             await self.storage.states.bound_limbo(highest)
 
     async def _ledger_exists(self, ledger_id: LedgerId) -> bool:
-        """R19: "absent" counts only if the metadata knows this disk. New, restored or replaced
-        metadata would otherwise have all data deleted."""
+        """Return whether the ledger's data must be kept (R19).
+
+        A ledger counts as absent only if the metadata has this disk's cookie. Otherwise new,
+        restored or replaced metadata would cause all data to be deleted.
+        """
         if await self._ledgers.exists(ledger_id):
             return True
         cookie, _ = await self._bookies.get_cookie(self.settings.bookie_id)
@@ -336,7 +349,7 @@ class BookieNode:
             return False
         return await self._unclaimed.report(ledger_id) is Claim.OPEN
 
-    # announcing
+    # registration
 
     def _session_changed(self, state: SessionState) -> None:
         if state is SessionState.LOST:
@@ -375,7 +388,7 @@ class BookieNode:
         if self._admin_address is not None and self.settings.advertised is not None:
             admin = Address(self.settings.advertised.host, self._admin_address.port)
             registration = replace(registration, admin_address=admin)
-        # Others may create ledgers as soon as they see this bookie.
+        # Brokers may create ledgers as soon as they see this bookie.
         await self._restore_detector.check()
         await self._bookies.register(registration)
         self.registered = True

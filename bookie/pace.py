@@ -1,4 +1,4 @@
-"""Keeps background work from taking the disk and the processor away from writers."""
+"""Throttles background work so that it leaves the disk and the processor to writers."""
 
 from __future__ import annotations
 
@@ -9,14 +9,17 @@ from magnetar.runtime.clock import Clock, yield_to_loop
 
 SLICE_S: Final = 0.002
 PAUSE_PER_WORK: Final = 9
-"""The work gets a tenth of the time."""
+"""The length of a pause relative to the work before it. The work gets a tenth of the time."""
 MAX_PAUSE_S: Final = 0.2
 MAX_TOTAL_PAUSE_S: Final = 15.0
 
 
 class Pace:
-    """Paces one round of work. It pauses only while `commits` grows, and for at most
-    `max_total_pause_s` in all, so that work which piles up is done at full speed."""
+    """Inserts pauses into one round of background work.
+
+    It pauses only while `commits` increases, and for at most `max_total_pause_s` in total, so that
+    a large backlog of work is done at full speed.
+    """
 
     def __init__(self, clock: Clock, commits: Callable[[], int], max_total_pause_s: float) -> None:
         self._clock = clock
@@ -26,7 +29,7 @@ class Pace:
         self._resumed_s = clock.monotonic_s()
 
     async def step(self) -> None:
-        """Call between short pieces of work."""
+        """Yield to the event loop, and pause if writers are active. Call this often."""
         await yield_to_loop()
         worked_s = self._clock.monotonic_s() - self._resumed_s
         if worked_s < SLICE_S:

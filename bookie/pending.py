@@ -18,7 +18,7 @@ _log = logging.getLogger(__name__)
 
 
 class PendingRecords:
-    """The `LogOwner`: hands records to the log and answers the requests when they are committed."""
+    """Passes records to the log and, as its `LogOwner`, completes the requests that wait."""
 
     def __init__(
         self,
@@ -32,10 +32,10 @@ class PendingRecords:
         self._counters, self._on_fatal = counters, on_fatal
         self._records: dict[LogRecord, None] = {}
         self.size_bytes = 0
-        """Accepted and not yet durable."""
+        """The number of bytes that are accepted but not durable yet."""
         self.log: Log | None = None
         self.accepting = False
-        """Between the end of the replay and stop or failure."""
+        """Whether records are accepted, which holds from the end of replay to a stop or failure."""
 
     def append(self, record: LogRecord) -> None:
         """Write the record with the next commit."""
@@ -45,7 +45,7 @@ class PendingRecords:
         self.log.append(record)
 
     async def write(self, records: list[LogRecord]) -> bool:
-        """Append records that are no entries; whether all are durable."""
+        """Write control records, and return whether all of them became durable."""
         if not self.accepting:
             return False
         for record in records:
@@ -54,7 +54,10 @@ class PendingRecords:
         return all(status is Status.OK for status in statuses)
 
     async def settled(self, record: LogRecord) -> Status:
-        """OK once it is durable, READ_ONLY if it never will be, UNKNOWN if the log failed."""
+        """Wait for the record's outcome.
+
+        Return OK if it is durable, READ_ONLY if it was dropped, and UNKNOWN if the log failed.
+        """
         if record.stage == DROPPED:
             return Status.READ_ONLY
         if record.stage != PENDING:
@@ -69,7 +72,7 @@ class PendingRecords:
         return await future
 
     def committed(self, records: list[LogRecord], position: LogPosition) -> None:
-        """See `LogOwner`: answer the requests first, index the records later."""
+        """Acknowledge the durable records, then queue them for indexing."""
         counters, pending, table = self._counters, self._records, self._table
         for record in records:
             record.stage = LOGGED
@@ -89,7 +92,7 @@ class PendingRecords:
         self._indexer.put(records, position)
 
     def dropped(self, records: list[LogRecord]) -> None:
-        """See `LogOwner`: the disk is full, and none of the records is or will be stored."""
+        """Discard records that did not fit on the disk, and fail their requests with READ_ONLY."""
         for record in records:
             record.stage = DROPPED
             self._records.pop(record, None)
@@ -107,9 +110,8 @@ class PendingRecords:
             self._notify(record, Status.READ_ONLY)
 
     def log_failed(self, error: BaseException) -> None:
-        """See `LogOwner`: the outcome of all pending records is unknown, and the process must
-        end."""
-        _log.critical("the log failed, this process must end: %s", error)
+        """Fail all pending requests with UNKNOWN, and call `on_fatal` to end the process."""
+        _log.critical("writing the log failed, so this process must exit: %s", error)
         self.accepting = False
         pending, self._records = self._records, {}
         for record in pending:
@@ -124,6 +126,8 @@ class PendingRecords:
 
 
 def _counted_bytes(record: LogRecord) -> int:
-    """Bytes of a record in `size_bytes`. A list of files counts as 0, because the log replaces
-    it."""
+    """Return the record's share of `size_bytes`.
+
+    A FILES record counts as 0, because the log replaces its body.
+    """
     return 0 if record.kind == RecordKind.FILES else len(record.body)

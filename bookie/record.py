@@ -1,4 +1,6 @@
-"""The format of log files and of compacted runs. All integers big-endian, all CRCs CRC32C.
+"""The format of log files and compacted runs.
+
+Integers are big-endian, and CRCs are CRC32C.
 
     file    file header | commit | commit | ...
     commit  commit header | record | record | ...
@@ -20,11 +22,11 @@
     | u32 digest | u32 crc of the 36 bytes before |  body, `length` bytes
     +------------+--------------------------------+
 
-The digest is the one the broker made over place and body (`ledger.wire.entry_digest`), so an
-entry is covered from the writer's memory to the reader's. The header has a CRC of its own: when
-only a body is damaged, it is still known whose it was. The nonce is drawn for each file, so that
-no body can pretend to be a commit when a damaged region is scanned. The mark says up to where
-the log was durable when the commit was written.
+The broker computes the digest over the entry's ids and body (`ledger.wire.entry_digest`), so an
+entry is protected from the writer's memory to the reader's. The record header has its own CRC, so a
+record whose body is damaged can still be identified. Each file has a random nonce, so that a scan
+of a damaged region cannot mistake part of a body for a commit header. The durable mark is the
+position up to which the log was synced when the commit was written.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.network import Buffer
 
 FileId = NewType("FileId", int)
-"""Twice the number of a file, plus one for a compacted run; never reused."""
+"""Twice the number of a file, plus one for a compacted run. Ids are never reused."""
 
 FORMAT_VERSION: Final = 1
 
@@ -59,7 +61,7 @@ RECORD_HEADER_BYTES: Final = _RECORD_HEADER.size + _CRC.size
 
 
 class RecordKind(IntEnum):
-    """What a record says."""
+    """The type of a log record."""
 
     ADD = 1
     """An entry."""
@@ -68,13 +70,13 @@ class RecordKind(IntEnum):
     NODE_STATE = 3
     """The whole state of the bookie (`bookie.ledger_state.NodeState`)."""
     FILES = 4
-    """The files that belong to the log from here on; others are left-overs, missing ones lost."""
+    """The list of the log's files. An unlisted file is a leftover, and a missing one is lost."""
     AUDIT = 5
-    """Words for the operator: why a state was changed by hand."""
+    """A note for the operator that explains a change of state."""
 
 
 class LogPosition(NamedTuple):
-    """A place in the log; compares in log order."""
+    """A position in the log. Positions compare in log order."""
 
     file_id: FileId
     offset: int
@@ -84,7 +86,7 @@ LOG_START: Final = LogPosition(FileId(0), 0)
 
 
 class Location(NamedTuple):
-    """Where a record lies; `length` is that of its body."""
+    """The location of a record in the log. `length` is the length of its body."""
 
     file_id: FileId
     offset: int
@@ -92,7 +94,7 @@ class Location(NamedTuple):
 
 
 class RecordHeader(NamedTuple):
-    """A record without its body."""
+    """The header of a record."""
 
     kind: int
     flags: int
@@ -104,7 +106,7 @@ class RecordHeader(NamedTuple):
     digest: int
 
     def body_is_intact(self, body: Buffer) -> bool:
-        """Whether `body` is the one this header was made for."""
+        """Return whether `body` matches the length and digest in this header."""
         return len(body) == self.length and self.digest == entry_digest(
             self.ledger_id, self.entry_id, self.last_add_confirmed, body
         )
@@ -112,7 +114,7 @@ class RecordHeader(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class FileHeader:
-    """The first bytes of a file."""
+    """The header at the start of a file."""
 
     file_id: FileId
     nonce: int
@@ -120,7 +122,7 @@ class FileHeader:
 
 @dataclass(frozen=True, slots=True)
 class CommitHeader:
-    """What precedes the records written and synced together."""
+    """The header of a commit, which is a group of records that are written and synced together."""
 
     nonce: int
     sequence: int
@@ -131,27 +133,25 @@ class CommitHeader:
 
     @property
     def end(self) -> int:
-        """Offset of the byte after the commit."""
+        """The offset of the first byte after the commit."""
         return self.offset + COMMIT_HEADER_BYTES + self.body_length
 
 
 def encode_file_header(header: FileHeader) -> bytes:
-    """The inverse of `parse_file_header`."""
     return _with_crc(_FILE_HEADER.pack(_FILE_MAGIC, FORMAT_VERSION, header.file_id, header.nonce))
 
 
 def parse_file_header(data: Buffer) -> FileHeader:
-    """Raises InvalidFrame, also for a version this code does not know."""
+    """Parse a file header. Raises InvalidFrame if it is damaged or has an unsupported version."""
     magic, version, file_id, nonce = _FILE_HEADER.unpack(_check_crc(data, FILE_HEADER_BYTES))
     if magic != _FILE_MAGIC:
-        raise InvalidFrame("not a log file of a bookie")
+        raise InvalidFrame("invalid log file header: wrong magic number")
     if version != FORMAT_VERSION:
-        raise InvalidFrame(f"log format {version} is not known to this version")
+        raise InvalidFrame(f"unsupported log format version {version}")
     return FileHeader(FileId(file_id), nonce)
 
 
 def encode_commit_header(header: CommitHeader) -> bytes:
-    """The inverse of `parse_commit_header`."""
     return _with_crc(
         _COMMIT_HEADER.pack(
             COMMIT_MAGIC,
@@ -167,12 +167,12 @@ def encode_commit_header(header: CommitHeader) -> bytes:
 
 
 def parse_commit_header(data: Buffer) -> CommitHeader:
-    """Raises InvalidFrame."""
+    """Parse a commit header. Raises InvalidFrame."""
     magic, nonce, sequence, offset, length, count, mark_file, mark_offset = _COMMIT_HEADER.unpack(
         _check_crc(data, COMMIT_HEADER_BYTES)
     )
     if magic != COMMIT_MAGIC:
-        raise InvalidFrame("not the start of a commit")
+        raise InvalidFrame("invalid commit header: wrong magic number")
     mark = LogPosition(FileId(mark_file), mark_offset)
     return CommitHeader(nonce, sequence, offset, length, count, mark)
 
@@ -185,25 +185,27 @@ def encode_record_header(
     last_add_confirmed: EntryId,
     digest: int,
 ) -> bytes:
-    """Header of a record whose digest is known already: once for every entry stored."""
+    """Encode the header of a record whose digest is already known."""
     head = _RECORD_HEADER.pack(kind, 0, 0, length, ledger_id, entry_id, last_add_confirmed, digest)
     return head + _CRC.pack(crc32c(head))
 
 
 def parse_record_header(data: Buffer) -> RecordHeader:
-    """Raises InvalidFrame."""
+    """Parse a record header. Raises InvalidFrame."""
     return RecordHeader._make(_RECORD_HEADER.unpack(_check_crc(data, RECORD_HEADER_BYTES)))
 
 
 def encode_files(file_ids: tuple[FileId, ...]) -> bytes:
-    """Body of a FILES record."""
+    """Encode the body of a FILES record."""
     return struct.pack(f">I{len(file_ids)}Q", len(file_ids), *file_ids)
 
 
 def parse_files(body: Buffer) -> tuple[FileId, ...]:
-    """Raises InvalidFrame."""
+    """Parse the body of a FILES record. Raises InvalidFrame."""
     if len(body) < 4 or len(body) != 4 + 8 * int.from_bytes(body[:4], "big"):
-        raise InvalidFrame("a list of files of the wrong length")
+        raise InvalidFrame(
+            f"invalid file list: its length of {len(body)} bytes does not match its count"
+        )
     return struct.unpack_from(f">{(len(body) - 4) // 8}Q", body, 4)
 
 
@@ -213,8 +215,8 @@ def _with_crc(head: bytes) -> bytes:
 
 def _check_crc(data: Buffer, length: int) -> Buffer:
     if len(data) < length:
-        raise InvalidFrame(f"{len(data)} bytes where a header of {length} belongs")
+        raise InvalidFrame(f"invalid header: expected {length} bytes, got {len(data)}")
     head = data[: length - _CRC.size]
     if crc32c(head) != _CRC.unpack_from(data, length - _CRC.size)[0]:
-        raise InvalidFrame("a header failed its checksum")
+        raise InvalidFrame("invalid header: checksum mismatch")
     return head

@@ -1,17 +1,17 @@
-"""What a start finds in the log, and what it makes of it.
+"""Replays the log at startup, and classifies any damage that it finds.
 
-The highest durable mark M divides the log. A mark is the one in any valid commit header, or the
-position the index reached, for both are written only after the log was synced up to there.
+The highest durable mark M divides the log. Marks come from valid commit headers and from the
+index's position, which are both written only after the log was synced up to the mark.
 
-    before M   everything was on the disk once: what cannot be read is corruption.
-               A record whose header holds is known by name: that entry alone is not served.
-               A region that cannot be told puts the bookie in limbo.
-    after M    a crash may have torn it: what cannot be read was never acknowledged and is
-               dropped; what can be read may have been acknowledged and is carried into a new
-               file and synced before the port opens.
+    before M   The data was synced once, so anything unreadable is corruption. If a record's
+               header is intact, only that entry is unavailable. A region whose records cannot
+               be identified puts the bookie in limbo.
+    after M    A crash may have torn the data. Unreadable records were never acknowledged and
+               are dropped. Readable ones may have been acknowledged, so they are carried into a
+               new file and synced before the port opens.
 
-A log that ends before the mark in the metadata was restored from an older snapshot, or lost its
-end. Nothing in the log itself shows that. The bookie is then in limbo as well (R17).
+A log that ends before the mark in the metadata was restored from an older snapshot, or has lost its
+end. The log itself cannot show that. The bookie then enters limbo too (R17).
 """
 
 from __future__ import annotations
@@ -46,33 +46,33 @@ _log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class ReplayOutcome:
-    """Everything that `BookieStorage` needs to continue."""
+    """The findings of a replay, from which `BookieStorage` starts."""
 
     mark: LogPosition = LOG_START
     end: LogPosition = LOG_START
-    """The log is readable up to here."""
+    """The position up to which the log is readable."""
     reported_mark: LogPosition = LOG_START
-    """The log was synced up to here once, as the metadata says."""
+    """The position up to which the log was once synced, as reported to the metadata store."""
     next_sequence: int = 0
     node_state: NodeState = field(default_factory=NodeState)
     carried: list[LogRecord] = field(default_factory=list)
-    """Records after the mark, to be written again."""
+    """The intact records after the mark, which must be written again."""
     torn: list[Damage] = field(default_factory=list)
     corrupt: list[Damage] = field(default_factory=list)
     corrupt_entries: list[tuple[LedgerId, EntryId]] = field(default_factory=list)
     lost_files: list[FileId] = field(default_factory=list)
     leftovers: list[FileId] = field(default_factory=list)
-    """Files to delete once the carried records are safe."""
+    """The files to delete once the carried records are durable."""
     index_rebuilt: bool = False
 
     @property
     def rolled_back(self) -> bool:
-        """Whether the end of the log is missing."""
+        """Whether the log ends before the reported mark, as after restoring a snapshot."""
         return self.end < self.reported_mark
 
     @property
     def damaged(self) -> bool:
-        """Whether data within the log is missing for which no limbo was declared yet."""
+        """Whether a file is lost, or a region is corrupt that has not caused a limbo before."""
         known = self.node_state.known_damage
         return bool(self.lost_files or any(d.start not in known for d in self.corrupt))
 
@@ -100,7 +100,7 @@ class Replay:
         self._marks: dict[FileId, int] = {}
 
     async def run(self) -> ReplayOutcome:
-        """Index the log up to the mark. The files are open, and none is changed here."""
+        """Index the log up to the durable mark. The files must be open and are not modified."""
         outcome = self._outcome
         self._begin()
         start = outcome.mark
@@ -121,7 +121,7 @@ class Replay:
             self._files.replayed_bytes = before
         self._end_of_logs(logs)
         for file_id in sorted(self._files.listed):
-            # Damage can set RocksDB back to before a compaction, without any error.
+            # Damage can silently roll RocksDB back to before a compaction.
             if is_run(file_id) and not self._files.live_bytes(file_id):
                 await self._index_run(file_id)
         if not outcome.limbo:
@@ -149,7 +149,7 @@ class Replay:
                 self._deleted.add(ledger_id)
         for file_id, ledger_id, size in index.usage():
             if file_id not in self._files:
-                self._batch.usage[file_id, ledger_id] = 0  # deleted, followed by a crash
+                self._batch.usage[file_id, ledger_id] = 0  # it was deleted just before a crash
                 continue
             self._files.usage.set(file_id, ledger_id, size)
 
@@ -172,7 +172,7 @@ class Replay:
             self._apply(self._tail.pop(0))
 
     def _end_of_logs(self, logs: list[FileId]) -> None:
-        """Now the mark is final: classify the damage and the records after the mark."""
+        """Classify the damage and the records after the mark, which is now final."""
         outcome = self._outcome
         for file_id, offset in sorted(self._marks.items()):
             if file_id in self._files and self._files[file_id].size_bytes < offset:
@@ -189,7 +189,7 @@ class Replay:
         self._classify_files(logs)
         for damage in outcome.corrupt:
             name = file_name(damage.start.file_id)
-            _log.error("%s is damaged from %d to %d", name, damage.start.offset, damage.end)
+            _log.error("%s is damaged from offset %d to %d", name, damage.start.offset, damage.end)
 
     def _carry(self, commit: FoundCommit) -> None:
         for record in commit.records:
@@ -220,11 +220,11 @@ class Replay:
         listed = present if self._listed is None else set(self._listed)
         outcome.lost_files = sorted(listed - present)
         for file_id in outcome.lost_files:
-            _log.error("%s is lost", file_name(file_id))
+            _log.error("log file %s is missing", file_name(file_id))
         leftovers = behind
         if not outcome.limbo:
-            # Their deletion was recorded, or compaction did not finish. If the newest list of files
-            # may be lost, all files are kept.
+            # An unlisted file was being deleted, or is an unfinished run. In limbo the newest file
+            # list may be lost, so unlisted files are kept.
             leftovers = behind | (present - listed)
         outcome.leftovers = sorted(leftovers)
         self._files.listed = present - leftovers
@@ -284,7 +284,7 @@ class Replay:
             self._batch.forgotten.append(ledger_id)
 
     async def _index_run(self, file_id: FileId) -> None:
-        """Runs are complete when they are listed, so any unreadable part is corruption."""
+        """Index a compacted run. A listed run is complete, so any unreadable part is corruption."""
         self._write()
         for found in scan_file(self._files[file_id], file_id):
             if isinstance(found, Damage):
@@ -306,4 +306,4 @@ class Replay:
         try:
             return parse_files(record.body)
         except InvalidFrame as error:
-            raise CorruptRecord(f"a list of files cannot be read: {error}") from error
+            raise CorruptRecord(f"cannot read the list of log files: {error}") from error

@@ -1,12 +1,15 @@
-"""Notices that a bookie's disk or the metadata were restored from a backup.
+"""Detects that a bookie's disk or the metadata was restored from a backup.
 
-Each of them looks sound by itself. So the bookie writes to the metadata every second how far its
-log is synced (R17), and its disk remembers what was written last (R1, R19). Acknowledgements do not
-wait for that, so a loss of entries after the last mark goes unnoticed.
+Each of them looks consistent on its own. So the bookie reports its mark, the position up to which
+its log is synced, to the metadata store every second (R17). It also saves the last reported mark on
+its disk (R1, R19). Acknowledgements do not wait for a report, so a loss of entries after the last
+mark goes unnoticed.
 
-    the log ends before the mark in the metadata     the disk was set back: limbo
-    the mark in the metadata is before the one told, the metadata were set back: ids leap, and
-    or ids would be given that were given before     ledgers that they do not know are kept
+If the log ends before the mark in the metadata, the disk was rolled back and the bookie enters
+limbo.
+
+If the mark in the metadata is older than the reported one, or the next ledger id was already used,
+the metadata was rolled back. Ledger ids then jump ahead, and ledgers without metadata are kept.
 """
 
 from __future__ import annotations
@@ -29,9 +32,9 @@ from metadata.store import MetadataStore
 
 REPORTED_MARK_NAME: Final = "told.json"
 SAVE_EVERY: Final = 10
-"""On a busy log, only every n-th mark is also written to the disk: each takes two syncs."""
+"""On a busy log, only every n-th mark is saved to disk, because each save takes two syncs."""
 _FINAL_REPORT_TIMEOUT_S: Final = 1.0
-"""A stop waits at most this long for metadata that does not answer."""
+"""The longest time that a stopping bookie waits for the metadata store."""
 _MAX_READS: Final = 4
 _NO_MARK: Final = BookieMark(0, 0)
 
@@ -39,7 +42,7 @@ _log = logging.getLogger(__name__)
 
 
 class RestoreDetector:
-    """Compares one bookie's disk with the metadata, from its start to its stop."""
+    """Compares one bookie's disk with the metadata for as long as the bookie runs."""
 
     def __init__(
         self,
@@ -61,32 +64,34 @@ class RestoreDetector:
         self._reports_since_save = 0
 
     async def load_mark(self) -> LogPosition:
-        """Before the replay: the position up to which the log was once synced, as either side
-        knows."""
+        """Return the newer of the marks on disk and in the metadata. Call this before replay."""
         self._reported = self._saved = _read(self._disk)
         recorded = await self._marks.read() or _NO_MARK
         newest = max(recorded, self._reported)
         return LogPosition(FileId(newest.file), newest.offset) if newest.file else LOG_START
 
     async def disk_is_newer(self) -> bool:
-        """Before the replay: whether the metadata is certainly older than this disk."""
+        """Return whether the metadata is certainly older than this disk. Call it before replay."""
         seen = self._reported.next_ledger
         if seen > await self._ledgers.next_id():
             return True
         return 0 < seen < (await self._restorations.read()).end
 
     async def check_stored_ledgers(self) -> None:
-        """Like `check`, after the replay and before the bookie answers. The ledgers on the disk
-        count too, also on a disk of a release without marks."""
+        """Run `check` with the highest ledger id on the disk.
+
+        Call this after replay and before serving. It also works on a disk from a release that wrote
+        no marks.
+        """
         held = max(self._storage.files.usage.ledgers(), default=-1)
         await self.check(held + 1)
 
     async def check(self, seen: int = 0) -> LedgerId:
-        """Record it if the metadata was set back; returns the id of the next ledger. Ledgers below
-        `seen` were created. Raises MetadataError."""
-        reported = (
-            self._reported
-        )  # before the reads, because another task may report more meanwhile
+        """Detect and record a rollback of the metadata, and return the next ledger id.
+
+        The caller knows that ids below `seen` were already allocated. Raises MetadataError.
+        """
+        reported = self._reported  # read first: another task may report a newer mark meanwhile
         seen = max(seen, reported.next_ledger)
         is_settled = False
         for _ in range(_MAX_READS):
@@ -96,24 +101,24 @@ class RestoreDetector:
                 return next_ledger
             if is_settled:
                 break
-            # A replica that lagged behind is up to date once it has answered a write.
+            # A lagging replica is up to date once it has completed a write.
             is_settled = await self._marks.is_current(recorded, next_ledger)
         else:
-            raise ConnectionLoss("the metadata service gave an outdated answer")
+            raise ConnectionLoss("the metadata store keeps returning stale data")
         first = min(next_ledger, recorded.next_ledger) if recorded is not None else next_ledger
         noted = await self._restorations.note(
             LedgerId(first), LedgerId(seen), self._clock.wall_ms()
         )
         _log.error(
-            "the metadata were set back to an earlier moment. Ledgers made since are kept, see"
-            " `magnetar admin ledgers unclaimed`; new ones are numbered from %d on",
+            "the metadata was restored from a backup; newer ledgers are kept (see `magnetar admin"
+            " ledgers unclaimed`), and new ledger ids start at %d",
             noted.end,
         )
         await self._write(noted.end)
         return noted.end
 
     async def run(self) -> None:
-        """Report and check until cancelled."""
+        """Check the metadata and report the mark periodically, until cancelled."""
         while True:
             await self._clock.sleep(self._interval_s)
             try:
@@ -126,11 +131,11 @@ class RestoreDetector:
                     error,
                 )
             except Exception:
-                # Without marks nobody would notice a restored disk.
+                # Keep running: without marks, a restored disk would go unnoticed.
                 _log.exception("recording how far the log is synced failed")
 
     async def report(self) -> bool:
-        """Report once; False if there is nothing new. Raises MetadataError."""
+        """Report the current mark, and return False if it is unchanged. Raises MetadataError."""
         next_ledger = await self.check()
         if (*self._storage.log.durable, next_ledger) == _values(self._reported):
             return False
@@ -138,7 +143,7 @@ class RestoreDetector:
         return True
 
     async def report_final(self) -> None:
-        """Report the end after the log was closed."""
+        """Report the final mark after the log was closed."""
         try:
             async with asyncio.timeout(_FINAL_REPORT_TIMEOUT_S):
                 await self.report()
@@ -147,7 +152,7 @@ class RestoreDetector:
             _log.info("cannot record in the metadata where the log ends: %r", error)
 
     def check_file(self) -> None:
-        """Have the file written again if it no longer holds the mark."""
+        """Verify the file with the saved mark, and schedule a rewrite if it is wrong."""
         if _read(self._disk) != self._saved:
             self._saved = _NO_MARK
 
@@ -157,14 +162,14 @@ class RestoreDetector:
         self._reported = mark
 
     async def _save(self) -> None:
-        """Write only positions that the metadata certainly has."""
+        """Save the last reported mark, so the disk never has a mark that the metadata lacks."""
         reported = self._reported
         if _values(reported) == _values(self._saved):
             return
         try:
             await self._disk.replace(REPORTED_MARK_NAME, with_checksum(encode_mark(reported)))
         except StorageError as error:
-            _log.warning("%s is not renewed: %s", REPORTED_MARK_NAME, error)
+            _log.warning("cannot update %s: %s", REPORTED_MARK_NAME, error)
             return
         self._saved, self._reports_since_save = reported, 0
 
@@ -179,5 +184,5 @@ def _read(disk: Disk) -> BookieMark:
     except FileNotFoundError:
         return _NO_MARK
     except InvalidFrame as error:
-        _log.error("%s is damaged, and will be written anew: %s", REPORTED_MARK_NAME, error)
+        _log.error("%s is damaged and will be rewritten: %s", REPORTED_MARK_NAME, error)
         return _NO_MARK

@@ -1,4 +1,4 @@
-"""The index in RocksDB: raw bytes, no journal, one column family with key prefixes.
+"""The index in RocksDB: raw bytes in one column family, without a write-ahead log.
 
 e | u64 ledger | u64 entry      -> u64 file id | u64 offset | u32 length
 s | u64 ledger                  -> ledger state
@@ -32,18 +32,20 @@ _SIZE = struct.Struct(">Q")
 _HIGHEST: Final = 2**64 - 1
 _WRITE_BUFFER_BYTES: Final = 16 << 20
 _UNREADABLE: Final = ".unreadable"
-"""Its place beside the folder, when a part of it could not be read."""
+"""The suffix of a marker file beside the folder, created when part of the index is unreadable."""
 
 _log = logging.getLogger(__name__)
 
 
 class RocksIndex:
-    """An `Index` with a folder of its own."""
+    """An `Index` that is stored in its own RocksDB folder."""
 
     def __init__(self, folder: Path) -> None:
-        """Open the index. A damaged one is set aside and rebuilt from the log. Raises
-        StorageError for errors other than damage, such as another process that uses it or too
-        few descriptors."""
+        """Open the index.
+
+        A damaged index is moved aside, to be rebuilt from the log. Other errors raise StorageError,
+        for example if another process uses the index or file descriptors have run out.
+        """
         self._unreadable = folder.with_name(folder.name + _UNREADABLE)
         self._folder = folder
         self._incomplete_until: LogPosition | None = None
@@ -53,7 +55,9 @@ class RocksIndex:
             self._files = self._open(folder)
         except CorruptRecord as error:
             aside = folder.with_name(folder.name + ".damaged")
-            _log.error("%s; it is kept as %s, and built anew from the log", error, aside.name)
+            _log.error(
+                "%s; it is kept as %s, and the index is rebuilt from the log", error, aside.name
+            )
             shutil.rmtree(aside, ignore_errors=True)
             if folder.exists():
                 folder.rename(aside)
@@ -64,8 +68,7 @@ class RocksIndex:
         self._options.disable_wal = True  # type: ignore[method-assign, assignment]
 
     def _open(self, folder: Path) -> RocksFolder:
-        """Open it and read everything that a start needs, because an index with damaged states is
-        useless."""
+        """Open the database and read all keys that a start needs, to detect damage early."""
         files = RocksFolder(
             folder,
             write_buffer_bytes=_WRITE_BUFFER_BYTES,
@@ -82,7 +85,7 @@ class RocksIndex:
         return files
 
     def _found_damage(self) -> None:
-        """Serve what can be read until the next start, which rebuilds the index."""
+        """Mark the index for a rebuild at the next start. Its readable parts stay in use."""
         self.damaged = True
         if not self._unreadable.exists():
             _log.error("a part of the index cannot be read; the bookie's next start rebuilds it")

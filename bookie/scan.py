@@ -27,7 +27,7 @@ _SEARCH_BYTES: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class FoundRecord:
-    """A record with an intact header; `body_is_intact` says whether its body is intact."""
+    """A record with an intact header, whose body may be damaged."""
 
     offset: int
     header: RecordHeader
@@ -43,11 +43,14 @@ class FoundCommit:
     header: CommitHeader
     records: list[FoundRecord]
     damaged_at: int | None
-    """From here to the end of the commit nothing can be identified."""
+    """The offset of the first damaged record header, or None.
+
+    No record from there to the end of the commit can be identified.
+    """
 
     @property
     def is_intact(self) -> bool:
-        """Whether the whole commit is intact."""
+        """Whether all record headers and bodies of the commit are intact."""
         return self.damaged_at is None and all(record.body_is_intact for record in self.records)
 
     @property
@@ -65,8 +68,10 @@ class Damage:
 
 
 def scan_file(file: AppendFile, file_id: FileId, start: int = 0) -> Iterator[FoundCommit | Damage]:
-    """Commits from `start`, which is 0 or the end of a commit; damaged regions as `Damage`. Raises
-    OutOfResources."""
+    """Yield the file's commits from `start` on, and a `Damage` for each unreadable region.
+
+    `start` must be 0 or the end of a commit. Raises HostShort.
+    """
     size = file.size_bytes
     nonce = _nonce(file, file_id)
     offset = max(start, FILE_HEADER_BYTES)
@@ -85,8 +90,10 @@ def scan_file(file: AppendFile, file_id: FileId, start: int = 0) -> Iterator[Fou
 
 
 def _read(file: AppendFile, offset: int, length: int) -> bytes:
-    """No bytes where the disk cannot be read. Raises OutOfResources, which is not an error of the
-    disk."""
+    """Read a range of the file, or return b"" on a disk error.
+
+    HostShort is raised, because it does not mean that the disk is damaged.
+    """
     try:
         return file.read_at(offset, length)
     except OutOfResources:
@@ -104,7 +111,7 @@ def _nonce(file: AppendFile, file_id: FileId) -> int | None:
 
 
 def _commit_at(file: AppendFile, offset: int, nonce: int | None) -> CommitHeader | None:
-    """The commit that starts at `offset`, unless it was written for another place or file."""
+    """Return the commit header at `offset`, or None if it is invalid or belongs elsewhere."""
     try:
         header = parse_commit_header(_read(file, offset, COMMIT_HEADER_BYTES))
     except InvalidFrame:
@@ -115,7 +122,7 @@ def _commit_at(file: AppendFile, offset: int, nonce: int | None) -> CommitHeader
 
 
 def _next_commit(file: AppendFile, offset: int, size: int, nonce: int | None) -> int:
-    """Offset of the next valid commit header, or the end of the file."""
+    """Return the offset of the next valid commit header, or the size of the file."""
     while offset < size:
         # Continue after unreadable sectors.
         window = _read(file, offset, _SEARCH_BYTES + len(COMMIT_MAGIC) - 1)

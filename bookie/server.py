@@ -57,7 +57,7 @@ class BookieServer:
         random_: random.Random,
         limits: ServerLimits | None = None,
     ) -> None:
-        """`random_` makes nonces: in production it must be `random.SystemRandom`."""
+        """Create the server. `random_` generates nonces, so production must use `SystemRandom`."""
         self.storage = storage
         self.limits = limits if limits is not None else ServerLimits()
         self._network = network
@@ -74,17 +74,17 @@ class BookieServer:
 
     @property
     def address(self) -> Address:
-        """The address, once started."""
+        """The listening address, available after `start`."""
         assert self._listener is not None
         return self._listener.address
 
     @property
     def link_count(self) -> int:
-        """Open connections, authenticated or not."""
+        """The number of open connections, authenticated or not."""
         return len(self._links)
 
     async def start(self, address: Address) -> Address:
-        """Open the port. Raises OSError when it is taken."""
+        """Open the port and return its address. Raises OSError if the port is in use."""
         self._listener = await self._network.listen(address, self._accept)
         return self._listener.address
 
@@ -96,7 +96,7 @@ class BookieServer:
             link.end()
 
     def new_handshake(self) -> ServerHandshake:
-        """Start a connection with a new nonce."""
+        """Return the handshake for a new connection, with a new nonce."""
         nonce = self._random.randbytes(NONCE_BYTES)
         return ServerHandshake(self._keys.accepted, self._bookie_id, nonce)
 
@@ -160,7 +160,7 @@ class _ServerLink:
             self.end()
 
     def end(self) -> None:
-        """Close the connection and cancel its reads; pending adds are still stored."""
+        """Close the connection and cancel its reads. Pending adds are still stored."""
         if self._closed:
             return
         self._closed = True
@@ -173,7 +173,10 @@ class _ServerLink:
 
     def _on_handshake_frame(self, frame: memoryview) -> None:
         if len(frame) > _MAX_HANDSHAKE_FRAME_BYTES:
-            raise InvalidFrame("a frame before the handshake is too long")
+            raise InvalidFrame(
+                f"handshake frame is too long: {len(frame)} bytes, the limit is"
+                f" {_MAX_HANDSHAKE_FRAME_BYTES}"
+            )
         step = self._handshake.receive(frame)
         if step.reply is not None:
             self._link.send(step.reply)
@@ -191,7 +194,7 @@ class _ServerLink:
     def _dispatch(self, frame: memoryview) -> None:
         request_id, message = decode_message(frame)
         if not isinstance(message, ReadRequest | ReadLacRequest):
-            raise InvalidFrame(f"{type(message).__name__} is no request")
+            raise InvalidFrame(f"expected a request, got {type(message).__name__}")
         if len(self._reads) >= self._server.limits.max_reads_in_flight:
             self._reply_to_read(request_id, message, None)
             return
@@ -240,7 +243,7 @@ class _ServerLink:
         self._add_replies.append((request_id, status))
 
     def _send_add_replies(self) -> None:
-        """One frame for each run of consecutive requests with the same answer."""
+        """Send the queued add replies, merging consecutive requests that have the same status."""
         replies, self._add_replies = self._add_replies, []
         if self._closed or not replies:
             return
@@ -258,7 +261,7 @@ class _ServerLink:
 
 
 def _logged(add: AddRequest, on_done: Callable[[Status], None]) -> Callable[[Status], None]:
-    """`on_done`, with a log record that has the request id of the producer's batch."""
+    """Wrap `on_done` to log the add's outcome with the request id of the producer's batch."""
     place, extra = f"{add.ledger_id}:{add.entry_id}", {"request_id": of_entry(add.body)}
 
     def log_and_reply(status: Status) -> None:

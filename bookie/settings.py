@@ -14,46 +14,52 @@ from magnetar.setting import group, setting
 
 @dataclass(frozen=True, slots=True)
 class BookieSettings:
-    """`listen` may have port 0. `advertised` is the address for others, if it differs; port 0 in it
-    stands for the port listened on."""
+    """The settings of one bookie.
+
+    `listen` may have port 0. `advertised` is the address that clients connect to, if it differs
+    from `listen`. Port 0 in `advertised` means the port that the bookie listens on.
+    """
 
     bookie_id: BookieId
     listen: Address = field(default_factory=lambda: Address("127.0.0.1", 0))
     advertised: Address | None = None
     admin_listen: Address | None = None
-    """Address for /healthz, /metrics and /v1/bookie, or None."""
+    """The address of the HTTP port for operators, or None for no such port."""
     rack: str = ""
     accept_loss: bool = False
-    """Start in limbo although the disk was lost; the operator sets it for one start."""
+    """Whether to start even though data was lost. The operator sets this for one start."""
     only_copy: bool = False
-    """No other bookie has what is here: it never waits for one after its disk was set back."""
+    """Whether this bookie has the only copy of its data.
+
+    If so, it does not enter limbo when its disk was restored from a snapshot.
+    """
     runs_repair: bool = False
-    """Take part in restoring missing copies, which needs other bookies."""
+    """Whether this bookie takes part in re-replication, which needs other bookies."""
     mark_interval_s: float = setting(
         1.0,
         0.1,
         60,
-        "Pause between two reports to the metadata of what is synced.",
+        "Interval at which the bookie reports its synced log position to the metadata store.",
         section="Deleting and compacting",
     )
     gc_interval_s: float = setting(
-        15.0, 0.1, 86_400, "Pause between two searches for deleted ledgers."
+        15.0, 0.1, 86_400, "Interval between garbage collections of deleted ledgers."
     )
     absent_for_s: float = setting(
         ABSENT_FOR_S,
         ABSENT_FOR_S,
         30 * 86_400,
-        "How long a ledger must be missing from the metadata before its data are deleted.",
+        "How long a ledger must be missing from the metadata before its data is deleted.",
     )
     compact_below_live_ratio: float = setting(
-        0.5, 0, 0.95, "A log file with a smaller share of live data is rewritten."
+        0.5, 0, 0.95, "A log file is compacted if its share of live data is below this ratio."
     )
     compact_above_disk_ratio: float = setting(
         1.3,
         1.05,
         100,
-        "Log files are also rewritten while all of them take more than this many times their live"
-        " data.",
+        "Log files are also compacted while their total size exceeds their live data by this"
+        " factor.",
     )
     limits: BookieLimits = group(BookieLimits)
     server_limits: ServerLimits = group(ServerLimits, "connections")

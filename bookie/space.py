@@ -1,5 +1,4 @@
-"""Decides when a bookie refuses to write: its disk is full, its index fails, or an operator said
-so."""
+"""Makes a bookie read-only when its disk is full, its index fails, or an operator requests it."""
 
 from __future__ import annotations
 
@@ -14,17 +13,20 @@ from magnetar.runtime.disk import Disk
 _TRY_AGAIN_CHECKS: Final = 30
 _NO_BOUND: Final = 1 << 62
 _ANNOUNCED_CHANGE: Final = 0.2
-"""Every process reads a new registration, so smaller changes of free space are not announced."""
+"""The relative change in free space at which the bookie updates its registration.
+
+Every process reads each update, so smaller changes are not published.
+"""
 
 _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class WriteStatus:
-    """What a bookie accepts now, as it announces.
+    """The kinds of writes that a bookie accepts, as published in its registration.
 
-    `reason` says why it refuses messages, and is empty while it accepts them. It may still accept
-    the state of topics then.
+    `reason` says why the bookie refuses messages, and is empty while it accepts them. `takes_state`
+    says whether it accepts the state of topics, which it may do even while read-only.
     """
 
     reason: str = ""
@@ -37,10 +39,12 @@ class WriteStatus:
 
 
 class SpaceGuard:
-    """Refuses more as the free bytes shrink: first messages, then recovery, then the state of
-    topics. Fences, deletions and other records about ledgers may use the rest.
+    """Decides which adds to refuse as the disk fills up.
 
-    The state of topics has reserved space because consuming needs it, and consuming frees space.
+    Messages are refused first, then recovery adds, then the state of topics. Fences, deletions and
+    other control records may use the remaining space.
+
+    Space is reserved for the state of topics because consuming needs it, and consuming frees space.
     """
 
     def __init__(
@@ -50,8 +54,11 @@ class SpaceGuard:
         on_change: Callable[[bool], None],
         pending_bytes: Callable[[], int],
     ) -> None:
-        """`on_change` is called with whether messages are refused; `pending_bytes` are accepted and
-        not written yet."""
+        """Create the guard.
+
+        `on_change` is called with the new value of `read_only`. `pending_bytes` returns the number
+        of bytes that are accepted but not written yet.
+        """
         self._disk = disk
         self._limits = limits
         self._on_change = on_change
@@ -62,19 +69,19 @@ class SpaceGuard:
         self._forced = self.leaving = False
         self._index_fails = False
         self._left_bytes = 0
-        """Bytes that may be accepted before the disk must be checked again."""
+        """The number of bytes that may be accepted before the disk must be checked again."""
         self.write_status = WriteStatus()
         self.rough_free_bytes = 0
         self.on_free_bytes: Callable[[], None] = lambda: None
 
     @property
     def read_only(self) -> bool:
-        """Whether messages are refused."""
+        """Whether the bookie refuses new messages."""
         return self.write_status.read_only
 
     @property
     def forced(self) -> bool:
-        """Whether an operator made it read-only."""
+        """Whether an operator made the bookie read-only."""
         return self._forced
 
     @property
@@ -83,19 +90,19 @@ class SpaceGuard:
         return self.read_only and not (self._forced or self.leaving or self._index_fails)
 
     def disk_was_full(self) -> None:
-        """A write failed because the disk was full, whatever its free bytes say."""
+        """Record that a write failed on a full disk, even if the disk reports free space."""
         if self._full_at_bytes is None:
             self._full_at_bytes = self._disk.free_bytes()
             self._checks_since_full = 0
         self.check()
 
     def index_fails(self, fails: bool) -> None:
-        """Set whether the index fails: then messages are refused."""
+        """Record whether writes to the index fail. While they do, messages are refused."""
         self._index_fails = fails
         self.check()
 
     def force(self, forced: bool) -> None:
-        """Set by an operator, for example before maintenance."""
+        """Turn read-only mode on or off for an operator, for example before maintenance."""
         self._forced = forced
         self.check()
 
@@ -106,8 +113,11 @@ class SpaceGuard:
             self.check()
 
     def refuses(self, size_bytes: int, *, recovery: bool = False, state: bool = False) -> bool:
-        """Whether an add is answered READ_ONLY. Much can be accepted between two checks, so the
-        disk is checked again once a limit may have been reached."""
+        """Return whether an add must be refused with READ_ONLY.
+
+        Many bytes can arrive between two periodic checks, so this checks the disk again whenever a
+        threshold may have been crossed.
+        """
         self._left_bytes -= size_bytes
         if self._left_bytes < 0:
             self.check()
@@ -116,7 +126,7 @@ class SpaceGuard:
         return self._no_reserve if recovery else self.write_status.read_only
 
     def check(self) -> None:
-        """Check the disk, and refuse or accept messages accordingly; called at intervals."""
+        """Check the free disk space and update the write status."""
         free, total = self._disk.free_bytes() - self._pending_bytes(), self._disk.total_bytes()
         limits = self._limits
         entries, recovery, state = (
@@ -167,7 +177,11 @@ class SpaceGuard:
         self._on_change(write_status.read_only)
 
     def _still_full(self, free: int) -> bool:
-        """Free bytes do not show every limit, so after some checks a write is tried again."""
+        """Return whether the disk still counts as full after a failed write.
+
+        The free bytes do not reflect every limit, such as a quota, so writing is retried after some
+        checks.
+        """
         if self._full_at_bytes is None:
             return False
         self._checks_since_full += 1

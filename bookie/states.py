@@ -22,7 +22,10 @@ _log = logging.getLogger(__name__)
 
 
 class StoredStates:
-    """Each change returns whether it is durable; it is not when the disk is full or fails."""
+    """Changes the stored states of ledgers and of the bookie.
+
+    Each change returns whether it became durable, which is False if the disk is full or has failed.
+    """
 
     def __init__(
         self,
@@ -35,10 +38,10 @@ class StoredStates:
         self._table, self._index, self._pending = table, index, pending
         self._clock, self._counters = clock, counters
         self.on_node_state: Callable[[], None] = lambda: None
-        """Called when a change of the limbo is durable."""
+        """Called when a change of the bookie's limbo state is durable."""
 
     async def fence(self, ledger: Ledger) -> bool:
-        """Fence the ledger. Once this is durable, so is the outcome of every earlier add."""
+        """Fence the ledger. Once the fence is durable, every earlier add has its final outcome."""
         ledger.fenced = True
         if ledger.state.fenced:
             return True
@@ -61,7 +64,10 @@ class StoredStates:
         return True
 
     async def delete_ledger(self, ledger_id: LedgerId) -> bool:
-        """Remove its entries and keep a tombstone. Only for ledgers that provably do not exist."""
+        """Remove the ledger's entries and keep a tombstone.
+
+        The caller must have proved that the ledger's metadata no longer exists.
+        """
         ledger = self._table.get(ledger_id)
         ledger.fenced = True
         if ledger.deleted:
@@ -73,7 +79,7 @@ class StoredStates:
         return True
 
     async def prune_tombstones(self, older_than_ms: int) -> int:
-        """Remove tombstones of ledgers deleted before this wall time; returns how many."""
+        """Remove the tombstones older than this wall-clock time, and return their number."""
         pruned: list[LedgerId] = []
         async for ledger_id, stored in with_yields(self._index.states()):
             state = LedgerState.decode(stored)
@@ -87,20 +93,22 @@ class StoredStates:
 
     @property
     def node_state(self) -> NodeState:
-        """The limbo and its limits."""
+        """The bookie's limbo state."""
         return self._table.node_state
 
     async def bound_limbo(self, highest: LedgerId) -> bool:
-        """Ledgers above `highest` were created after the loss, so they are served normally."""
+        """Exclude the ledgers above `highest` from the limbo, as they are newer than the loss."""
         return await self._change_node(self.node_state.bounded(highest))
 
     async def enter_limbo(self, reason: str) -> bool:
-        """On the operator's command."""
+        """Enter limbo on an operator's command, and record the reason in the log."""
         return await self._change_node(self.node_state.entered_limbo(), f"limbo: {reason}")
 
     async def accept_loss(self, reason: str, ledger_id: LedgerId | None = None) -> bool:
-        """The operator accepts the loss, of one ledger or all: a "no" is certain again. This is
-        logged."""
+        """Accept the data loss for one ledger, or for all if `ledger_id` is None.
+
+        The bookie then reports the lost entries as absent. The reason is recorded in the log.
+        """
         text = f"accept loss of {'all' if ledger_id is None else ledger_id}: {reason}"
         _log.warning("%s", text)
         if ledger_id is None:
@@ -110,15 +118,15 @@ class StoredStates:
         return await self.clear_limbo(ledger_id)
 
     def is_loss_accepted(self, ledger_id: LedgerId) -> bool:
-        """Whether the operator has given up this one ledger in the present limbo."""
+        """Return whether the operator has accepted the loss of this ledger in the current limbo."""
         return self._table.get(ledger_id).state.limbo_cleared >= self.node_state.limbo_epoch
 
     async def end_limbo(self) -> bool:
-        """Repair has restored everything that was lost."""
+        """End the limbo after repair has restored all lost entries."""
         return await self._change_node(self.node_state.accepted(), "limbo ended: repaired")
 
     async def clear_limbo(self, ledger_id: LedgerId) -> bool:
-        """All entries that this ledger should have here were checked against the other copies."""
+        """End the limbo for one ledger."""
         ledger = self._table.get(ledger_id)
         cleared = replace(ledger.latest_state, limbo_cleared=self.node_state.limbo_epoch)
         return await self._change(ledger, cleared)

@@ -1,15 +1,19 @@
-"""The rules of a bookie, over the seams: no sockets, no threads, no wall clock.
+"""The storage engine of a bookie.
+
+It uses only the seams, never sockets, threads or real time.
 
     add ──> refuse? ──> log (commit) ──> acknowledge ──> index
-             |  fenced, repeated, full, too much          |
+             |  fenced, repeated, full, overloaded        |
     read ────┴── recent entries (logged or cached), then the index, then the log files
 
-R4  an add is acknowledged only when its commit is on the disk.
-R9  a fence refuses normal adds from its arrival, is a record itself, and is answered after the
-    commit that holds it; commits are in order, so that commit also settles every add accepted
-    before the fence.
-R16 NO_ENTRY is said only when certain: not of damaged records, not in limbo, not of an entry
-    whose commit is under way.
+R4: An add is acknowledged only once its commit is synced to disk.
+
+R9: Normal adds are refused from the moment a fence request arrives. The fence is a log record, and
+the response waits for its commit. Commits are ordered, so by then every add that was accepted
+before the fence has its final outcome.
+
+R16: NO_ENTRY is returned only if the entry is certainly absent. It is not returned for a damaged
+record, in limbo, or for an entry whose commit is in progress.
 """
 
 from __future__ import annotations
@@ -43,7 +47,7 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.disk import Disk
 
-_NEW: Final = Status.NO_ENTRY  # answer of `_repeated` for an entry that is not here
+_NEW: Final = Status.NO_ENTRY  # result of `_repeated` for an entry that is not stored here
 _CHECKS_PER_LISTING: Final = 5
 _LOCATE_BATCH_SIZE: Final = 256
 
@@ -64,7 +68,10 @@ class BookieStorage:
         on_fatal: Callable[[BaseException], None] = lambda _: None,
         on_read_only: Callable[[bool], None] = lambda _: None,
     ) -> None:
-        """`on_fatal` must end the process, because the contents of the disk are then unknown."""
+        """Create the storage without starting it.
+
+        `on_fatal` must end the process, because the contents of the disk are then unknown.
+        """
         self._disk = disk
         self.index = index
         self.clock = clock
@@ -83,7 +90,7 @@ class BookieStorage:
         self.reader = EntryReader(self._table, index, self.files, self._limits, self.counters)
         self.outcome = ReplayOutcome()
 
-    # life
+    # starting and stopping
 
     async def start(
         self, reported_mark: LogPosition = LOG_START, *, only_copy: bool = False
@@ -123,7 +130,7 @@ class BookieStorage:
         self._space_watch = asyncio.create_task(self._watch_space(), name="bookie space")
 
     async def stop(self) -> None:
-        """Commit and index everything accepted. The index stays open: its creator closes it."""
+        """Commit and index all accepted records. The caller must close the index."""
         self.pending.accepting = False
         if self._space_watch is not None:
             self._space_watch.cancel()
@@ -137,7 +144,7 @@ class BookieStorage:
         self.files.close()
 
     def kill(self) -> None:
-        """Stop as in a crash, for the simulator: nothing more is written or answered."""
+        """Stop as in a crash, without further writes or responses. The simulator uses this."""
         self.pending.accepting = False
         if self._space_watch is not None:
             self._space_watch.cancel()
@@ -146,7 +153,7 @@ class BookieStorage:
             self.pending.log.kill()
 
     async def _cut_tail(self, outcome: ReplayOutcome) -> None:
-        """The carried records are safe in the new file, so the old tail can be removed."""
+        """Remove the old tail of the log, once its records are durable in the new file."""
         mark_file, offset = outcome.mark
         if mark_file in self.files and self.files[mark_file].size_bytes > offset:
             await self.files[mark_file].truncate_and_sync(offset)
@@ -156,8 +163,11 @@ class BookieStorage:
     # adds
 
     def add(self, request: AddRequest, on_done: Callable[[Status], None]) -> None:
-        """Store an entry. `on_done` is called once: at once on refusal, otherwise after the
-        commit."""
+        """Store an entry, and call `on_done` once with the outcome.
+
+        The call comes immediately if the add is refused or the entry is already durable, and
+        otherwise after the commit.
+        """
         try:
             status = self._accept(request, on_done)
         except (CorruptRecord, DiskFailure) as error:
@@ -169,7 +179,7 @@ class BookieStorage:
             on_done(status)
 
     def _accept(self, request: AddRequest, on_done: Callable[[Status], None]) -> Status | None:
-        """None once the log has the entry; otherwise the answer."""
+        """Try to accept an add. Return its status, or None if it is waiting for a commit."""
         if not self.pending.accepting:
             return Status.UNKNOWN
         if not request.verify():
@@ -217,7 +227,11 @@ class BookieStorage:
     def _repeated(
         self, ledger: Ledger, request: AddRequest, body: bytes, on_done: Callable[[Status], None]
     ) -> Status | None:
-        """The answer for an entry that is already here; `_NEW` if it is not, or damaged."""
+        """Handle an add of an entry that may be stored already.
+
+        Return `_NEW` if the entry is absent or damaged, None if it is waiting for its commit, and
+        otherwise the status for the reply.
+        """
         recent = ledger.recent.get(request.entry_id)
         if recent is not None:
             known = recent.body
@@ -248,7 +262,7 @@ class BookieStorage:
     # reads
 
     async def read(self, request: ReadRequest) -> ReadReply:
-        """A contiguous range; see `ReadReply`."""
+        """Read a range of consecutive entries, after fencing the ledger if requested."""
         if not self.pending.accepting:
             return ReadReply(Status.UNKNOWN)
         try:
@@ -259,7 +273,7 @@ class BookieStorage:
                 pending = ledger.recent.get(request.first_entry_id)
                 if pending is None or pending.stage != PENDING:
                     return self.reader.read(ledger, request)
-                # Its commit is under way, so neither "yes" nor "no" is certain yet.
+                # The entry's commit is in progress, so it may or may not be stored.
                 if await self.pending.settled(pending) is Status.UNKNOWN:
                     return ReadReply(Status.UNKNOWN)
         except CorruptRecord as error:
@@ -268,7 +282,7 @@ class BookieStorage:
             return ReadReply(Status.UNKNOWN)
 
     async def read_lac(self, request: ReadLacRequest) -> ReadLacReply:
-        """The highest durable LAC and entry."""
+        """Return the ledger's highest LAC and last durable entry, after fencing it if requested."""
         if not self.pending.accepting:
             return ReadLacReply(Status.UNKNOWN)
         try:
@@ -279,7 +293,7 @@ class BookieStorage:
             _log.error("ledger %d: %s", request.ledger_id, error)
             return ReadLacReply(Status.UNKNOWN)
         if self._table.in_limbo(ledger):
-            # Lost entries may have been higher, so this answer must not count for recovery.
+            # Higher entries may have been lost, so recovery must not count this response.
             status = Status.UNKNOWN
         elif ledger.deleted or not ledger.known:
             status = Status.NO_LEDGER
@@ -291,23 +305,22 @@ class BookieStorage:
 
     @property
     def serving(self) -> bool:
-        """Between the end of the replay and stop or failure."""
+        """Whether requests are served, which holds from the end of replay to a stop or failure."""
         return self.pending.accepting
 
     @property
     def pending_bytes(self) -> int:
-        """Accepted and not yet durable."""
+        """The number of bytes that are accepted but not durable yet."""
         return self.pending.size_bytes
 
     @property
     def log(self) -> Log:
-        """The log, after the start."""
+        """The log, available after `start`."""
         assert self.pending.log is not None
         return self.pending.log
 
     @property
     def disk(self) -> Disk:
-        """The disk with all data."""
         return self._disk
 
     async def _watch_space(self) -> None:
@@ -322,7 +335,10 @@ class BookieStorage:
                 _log.error("cannot check the disk: %s", error)
 
     def _check_log_exists(self) -> None:
-        """A deleted file can still be written and synced, but nothing of it survives a restart."""
+        """Fail the log if its active file was deleted.
+
+        A deleted file can still be written and synced, but its data does not survive a restart.
+        """
         name = file_name(self.log.active_file_id)
         if self.serving and name not in self._disk.names(name):
             self.pending.log_failed(DiskFailure(f"{name} was deleted while the bookie wrote to it"))
@@ -330,7 +346,7 @@ class BookieStorage:
     async def indexed_in(
         self, file_id: FileId
     ) -> AsyncIterator[tuple[LedgerId, EntryId, Location]]:
-        """The entries that the index has in a file, even those that damage hides from a scan."""
+        """Yield the entries that the index locates in a file, even those in damaged regions."""
         for ledger_id in list(self.files.usage.in_file(file_id)):
             first, last = 0, self.index.last_entry(ledger_id)
             while first <= last:
@@ -344,7 +360,7 @@ class BookieStorage:
                 await yield_to_loop()
 
     async def ledger_ids(self) -> list[LedgerId]:
-        """Existing ledgers with entries or a state here, ascending."""
+        """Return the sorted ids of the undeleted ledgers that have entries or a state here."""
         found: set[LedgerId] = set()
         async for ledger_id in with_yields(self.index.ledgers()):
             found.add(ledger_id)

@@ -11,17 +11,17 @@ _NOTHING: Mapping[LedgerId, int] = {}
 
 
 class Usage:
-    """Keeps sums for each file and in total, so that reading them is cheap."""
+    """The live bytes by file and ledger, with running totals that are cheap to read."""
 
     def __init__(self) -> None:
         self._files: dict[FileId, dict[LedgerId, int]] = {}
         self._file_bytes: dict[FileId, int] = {}
         self._ledgers: dict[LedgerId, list[FileId]] = {}
         self.total_bytes = 0
-        """Bytes of all ledgers that are not deleted."""
+        """The total bytes of all ledgers that are not deleted."""
 
     def set(self, file_id: FileId, ledger_id: LedgerId, size_bytes: int) -> None:
-        """Set the bytes of the ledger in the file."""
+        """Set the number of bytes that the ledger has in the file."""
         ledgers = self._files.setdefault(file_id, {})
         before = ledgers.get(ledger_id)
         if before is None:
@@ -31,23 +31,23 @@ class Usage:
         self._grow(file_id, size_bytes - before)
 
     def get(self, file_id: FileId, ledger_id: LedgerId) -> int:
-        """Bytes of the ledger in the file."""
+        """Return the number of bytes that the ledger has in the file."""
         return self._files.get(file_id, _NOTHING).get(ledger_id, 0)
 
     def in_file(self, file_id: FileId) -> Mapping[LedgerId, int]:
-        """Bytes in the file by ledger."""
+        """Return the number of bytes that each ledger has in the file."""
         return self._files.get(file_id, _NOTHING)
 
     def file_bytes(self, file_id: FileId) -> int:
-        """Bytes in the file, of all ledgers."""
+        """Return the live bytes in the file."""
         return self._file_bytes.get(file_id, 0)
 
     def ledgers(self) -> KeysView[LedgerId]:
-        """Ledgers with bytes in any file."""
+        """Return the ledgers that have bytes in any file."""
         return self._ledgers.keys()
 
     def files_of(self, ledger_id: LedgerId) -> Iterable[FileId]:
-        """Files with bytes of the ledger."""
+        """Return the files that contain bytes of the ledger."""
         return tuple(self._ledgers.get(ledger_id, ()))
 
     def drop_ledger(self, ledger_id: LedgerId) -> None:

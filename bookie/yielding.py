@@ -1,4 +1,4 @@
-"""Long loops that let other tasks run."""
+"""Iteration that yields to the event loop, so that long loops do not block other tasks."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 async def with_yields(items: Iterable[T]) -> AsyncIterator[T]:
-    """The same items, with regular pauses for other tasks: there may be very many."""
+    """Iterate over the items, regularly yielding to the event loop."""
     for number, item in enumerate(items, 1):
         yield item
         if number % 256 == 0:

@@ -1,7 +1,11 @@
-"""The repair that every bookie of a cluster runs in the background (R18).
+"""The background repair that every bookie of a cluster runs (R18), built on ``ledger.repair``.
 
-The `auditor` reads records and restores the copies of lost and leaving bookies. The `scrubber`
-reads this bookie's own entries and, with `disk_check`, its files, and replaces damaged ones.
-`limbo` refills a disk that lost data, and only then lets it deny entries again. `rejoining` fetches
-what the bookie missed while it was away. `service` runs them all over `ledger.repair`.
+- ``service``: runs the jobs below
+- ``auditor``: re-replicates the ledgers of lost and decommissioned bookies
+- ``scrubber``: verifies this bookie's entries and replaces damaged ones
+- ``disk_check``: verifies this bookie's files and index
+- ``limbo``: refills a disk that has lost data, then ends the limbo
+- ``rejoining``: fetches the entries that the bookie missed while it was away
+- ``worklist``: visits ledgers and retries those that failed
+- ``status``: counters for the metrics
 """

@@ -1,6 +1,6 @@
-"""Finds ledgers whose records show missing copies, and repairs them.
+"""Finds under-replicated ledgers and repairs them.
 
-A hash over the running bookies elects the auditor of each ledger, so the work spreads with the
+A hash over the running bookies elects the auditor of each ledger, so the work is spread over the
 cluster and needs neither locks nor a queue. If two bookies disagree, a ledger is repaired twice.
 """
 
@@ -19,13 +19,13 @@ from metadata.levels import REPAIR
 
 
 def auditor_of(ledger_id: LedgerId, roster: Roster) -> BookieId | None:
-    """Bookies of releases without repair are not elected."""
+    """Return the bookie that audits the ledger, or None if no running bookie supports repair."""
     able = (name for name, bookie in roster.running.items() if bookie.level >= REPAIR)
     return max(able, key=lambda one: blake2b(f"{one}/{ledger_id}".encode()).digest(), default=None)
 
 
 class Auditor:
-    """Reads all its records whenever the roster changes, and at an interval."""
+    """Audits the ledgers assigned to this bookie, periodically and when the roster changes."""
 
     def __init__(self, bookie_id: BookieId, parts: RepairParts, status: RepairStatus) -> None:
         self._bookie_id = bookie_id
@@ -40,12 +40,12 @@ class Auditor:
         self._audited: Roster | None = None
         self._due_s = 0.0
         self._checked: dict[LedgerId, int] = {}
-        """For each of its ledgers, the last entry of the fragments whose ends were checked."""
+        """For each audited ledger, the last entry id of the fragments whose ends were checked."""
         self._short_of_bookies = 0
-        """Ledgers that lack copies, and can get none until the roster changes."""
+        """The number of under-replicated ledgers that must wait for a change of the roster."""
 
     async def run_once(self) -> None:
-        """Do what is due. Raises MetadataError."""
+        """Start an audit if one is due, and repair the remaining ledgers. Raises MetadataError."""
         roster, now_s = self._roster(), self._clock.monotonic_s()
         if roster != self._audited or now_s >= self._due_s:
             self._worklist.replace(
@@ -69,8 +69,11 @@ class Auditor:
         self._short_of_bookies += lacks_copies(metadata, self._roster())
 
     async def _check_ends(self, metadata: LedgerMetadata) -> None:
-        """A fragment is sealed without waiting for the slowest bookie, whose last adds may then
-        fail without a mark. So the end of each copy is read once."""
+        """Check once that each bookie has the last entries of each sealed fragment.
+
+        A fragment is sealed without waiting for its slowest bookie, whose last adds may then fail
+        without the fragment being marked as under-replicated.
+        """
         checked, roster = self._checked[metadata.ledger_id], self._roster()
         new = [copy for copy in copies_of(metadata, metadata.last_entry) if copy.last > checked]
         if new and all(roster.is_writable(copy.bookie) for copy in new):

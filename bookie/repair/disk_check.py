@@ -1,7 +1,7 @@
-"""Checks the bytes of a bookie's files, including those that no read of an entry touches.
+"""Verifies every byte of a bookie's files, including those that reads of entries never touch.
 
-Damage to a header or a fence does no harm while the index is intact, and damage to the index does
-none while the log is intact. Each is repaired from the other before both are hit.
+Damage to a header or a fence record is harmless while the index is intact, and damage to the index
+is harmless while the log is intact. Each is repaired from the other before both are damaged.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ _log = logging.getLogger(__name__)
 
 
 class DiskCheck:
-    """Its calls raise StorageError and MetadataError."""
+    """Verifies and repairs the index and the log files.
+
+    Its methods raise StorageError and MetadataError.
+    """
 
     def __init__(
         self,
@@ -39,7 +42,7 @@ class DiskCheck:
         status: RepairStatus,
         small_files: Callable[[], Awaitable[None]],
     ) -> None:
-        """`small_files` checks and repairs the files that the node keeps beside the log."""
+        """Create the check. `small_files` verifies and repairs the node's files beside the log."""
         self._bookie_id = bookie_id
         self._storage = storage
         self._compactor = compactor
@@ -48,7 +51,7 @@ class DiskCheck:
         self.small_files = small_files
 
     async def index(self, throttle: Throttle) -> None:
-        """Damage marks the index, and the node then rebuilds it."""
+        """Read the whole index. Any damage sets its `damaged` flag, and the node rebuilds it."""
         async for size_bytes in with_yields(self._storage.index.verify()):
             await throttle.spend(size_bytes)
 
@@ -56,7 +59,7 @@ class DiskCheck:
         """Replace the file if any byte of it is damaged."""
         if not await self._is_damaged(file_id, throttle):
             return
-        _log.error("%s is damaged, and will be replaced; check the disk", file_name(file_id))
+        _log.error("%s is damaged and will be replaced; check the disk", file_name(file_id))
         self._status.damaged_files += 1
         await self._replace_damaged_entries(file_id)
         if not await self._compactor.rewrite(file_id):
@@ -77,10 +80,13 @@ class DiskCheck:
         return False
 
     async def _replace_damaged_entries(self, file_id: FileId) -> None:
-        """This includes entries that no record promises yet, at the end of an open ledger."""
+        """Replace the file's damaged entries with copies from other bookies.
+
+        This includes the entries in the last fragment of an open ledger.
+        """
         storage = self._storage
         storage.indexer.write_all()
-        storage.indexer.evict(0)  # the bookie takes a cached entry for a stored one
+        storage.indexer.evict(0)  # the bookie would treat a cached entry as intact on disk
         async for ledger_id, entry_id, location in storage.indexed_in(file_id):
             if storage.files.is_damaged(location):
                 with suppress(LedgerError, InvalidFrame):  # then the file stays

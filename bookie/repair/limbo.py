@@ -1,7 +1,8 @@
 """Refills a bookie that has lost data, and ends its limbo (R17).
 
-A "no" is certain again once no recovery can ask for an entry that was lost here: every ledger that
-was being written to this bookie is closed, and the bookie has all that the records say it has.
+The bookie may report entries as missing again once no recovery can request an entry that it lost.
+That is the case when every ledger that was being written to it is closed, and it has all entries
+that the ledger metadata assigns to it.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _log = logging.getLogger(__name__)
 
 
 class LimboRepair:
-    """Does nothing while its bookie is not in limbo."""
+    """Restores the entries of a bookie in limbo from the other bookies."""
 
     def __init__(self, bookie_id: BookieId, states: StoredStates, parts: RepairParts) -> None:
         self._bookie_id = bookie_id
@@ -37,7 +38,10 @@ class LimboRepair:
         self._restored_below = LedgerId(0)
 
     async def run_once(self) -> None:
-        """Do what is due. Raises MetadataError, RepairIncomplete."""
+        """Refill the remaining ledgers, and end the limbo once all are complete.
+
+        Raises MetadataError or RepairIncomplete.
+        """
         state = self._states.node_state
         if not state.in_limbo:
             await self._worklist.work()  # an operator who ends the limbo early still wants copies
@@ -45,7 +49,10 @@ class LimboRepair:
         restored_below = (await self._restorations.read()).end
         if (state.limbo_epoch, restored_below) != (self._epoch, self._restored_below):
             if await self._records.next_id() <= state.limbo_ceiling:
-                raise RepairIncomplete("this replica of the metadata is older than the loss")
+                raise RepairIncomplete(
+                    "the metadata server is out of date: its data is older than this bookie's"
+                    " data loss"
+                )
             self._worklist.replace(
                 [one async for one in self._records.list() if one <= state.limbo_ceiling]
             )

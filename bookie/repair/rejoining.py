@@ -1,5 +1,4 @@
-"""What a bookie does when it joins the cluster again: after a start, a lost session, or restored
-metadata."""
+"""The work of a bookie that rejoins after a restart, a lost session or a metadata restore."""
 
 from __future__ import annotations
 
@@ -13,7 +12,7 @@ from metadata.unclaimed_ledgers import UnclaimedLedgers
 
 
 class Rejoining:
-    """Its calls raise MetadataError."""
+    """Fetches missed entries and reports unclaimed ledgers. Its methods raise MetadataError."""
 
     def __init__(self, bookie_id: BookieId, storage: BookieStorage, parts: RepairParts) -> None:
         self._bookie_id = bookie_id
@@ -23,8 +22,10 @@ class Rejoining:
         self._session_id: int | None = None
 
     async def catch_up(self) -> None:
-        """Fetch the ends of ledgers that were closed before anybody noticed this bookie's absence,
-        and so have no mark."""
+        """Fetch the last entries of ledgers that were closed while this bookie was away.
+
+        A writer that had not noticed the absence did not mark its ledger as under-replicated.
+        """
         session_id = self._parts.store.session_id
         if session_id != self._session_id and not self._storage.states.node_state.in_limbo:
             self._worklist.replace([one async for one in self._parts.records.list()])
@@ -37,8 +38,10 @@ class Rejoining:
         await self._parts.copier.fill_ends(metadata, own)
 
     async def report_unclaimed(self) -> None:
-        """List the ledgers on this disk that restored metadata lack, and record that the list is
-        complete; see `ledger.repair.restored`."""
+        """Report the ledgers on this disk that the restored metadata lacks.
+
+        Afterwards, record that the report is complete. See `ledger.repair.restored`.
+        """
         restored = await Restorations(self._parts.store).read()
         unclaimed = UnclaimedLedgers(self._parts.store)
         if not restored.end or await unclaimed.reported_below(self._bookie_id) >= restored.end:

@@ -1,7 +1,7 @@
-"""Reads everything that this bookie has or should have, and replaces what is damaged or missing.
+"""Verifies all data that this bookie should have, and replaces damaged or missing entries.
 
-A scrub checks the files, and then follows the records to find entries that never arrived. Its
-position is kept in a file, so a bookie that restarts often still reaches its last ledger.
+A scrub checks the files first. It then reads the ledger metadata to find entries that never
+arrived. Its position is saved in a file, so a bookie that restarts often still finishes a scrub.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class Scrubber:
         self._saved_s = self._clock.monotonic_s()
 
     async def run_once(self) -> None:
-        """Start or resume a scrub if one is due. Raises MetadataError, StorageError."""
+        """Start or resume a scrub if one is due. Raises MetadataError or StorageError."""
         clock, interval_s = self._clock, self._limits.scrub_interval_s
         if self._position.next_ledger == _FINISHED:
             if abs(clock.wall_ms() - self._position.started_ms) < interval_s * 1000:

@@ -1,4 +1,4 @@
-"""The tasks of one bookie's repair."""
+"""Runs the repair jobs of one bookie."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _log = logging.getLogger(__name__)
 
 
 class RepairService:
-    """Each job has its own task, since a scrub takes days."""
+    """Runs each repair job in its own task, because a scrub takes days."""
 
     def __init__(
         self,
@@ -46,12 +46,15 @@ class RepairService:
         }
 
     async def follow_roster(self) -> None:
-        """Call it once before `run`. Raises MetadataError."""
+        """Refresh the roster, and become read-only if this bookie is being decommissioned.
+
+        Call this once before `run`. Raises MetadataError.
+        """
         await self._parts.roster.refresh()
         self._storage.space.set_leaving(self._bookie_id in self._parts.roster.now().leaving)
 
     async def run(self) -> None:
-        """Repair until cancelled."""
+        """Run the repair jobs until cancelled."""
         await asyncio.gather(
             *(self._repeat(name, run_once) for name, run_once in self._jobs.items())
         )
@@ -68,4 +71,4 @@ class RepairService:
                     _log.warning("repair (%s) is postponed: %s", name, error)
                 last_problem = str(error)
             except Exception:
-                _log.exception("repair (%s) failed, and will be tried again", name)
+                _log.exception("repair (%s) failed and will be retried", name)

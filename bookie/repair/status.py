@@ -1,4 +1,4 @@
-"""What repair has done and has left to do, for the metrics."""
+"""The progress of repair, for the metrics."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ class RepairStatus(CopyCounters):
     """The status of one bookie's repair."""
 
     under_replicated_ledgers: int = 0
-    """Ledgers of this auditor that lacked copies after its last attempt."""
+    """The number of ledgers that were still under-replicated after this bookie's last audit."""
     scrub_failures: int = 0
     scrubs: int = 0
     damaged_files: int = 0

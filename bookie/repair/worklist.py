@@ -1,4 +1,4 @@
-"""Visits ledgers, and remembers those whose visit must be repeated."""
+"""A list of ledgers to process, with retries for those that fail."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ _log = logging.getLogger(__name__)
 
 
 class Worklist:
-    """Holds each ledger at most once. The pause between attempts doubles while none succeeds."""
+    """Calls `visit` for each ledger until it succeeds.
+
+    The pause between passes doubles while no visit succeeds.
+    """
 
     def __init__(
         self,
@@ -33,12 +36,12 @@ class Worklist:
         self.remaining: list[LedgerId] = []
 
     def replace(self, ledger_ids: Iterable[LedgerId]) -> None:
-        """Start over with these ledgers."""
+        """Replace the remaining ledgers with these, and reset the backoff."""
         self.remaining = list(ledger_ids)
         self._pause_s = self._due_s = 0.0
 
     async def work(self) -> None:
-        """Visit each ledger that is left once, unless it is too early."""
+        """Visit each remaining ledger once, unless the backoff has not expired yet."""
         if self._clock.monotonic_s() < self._due_s:
             return
         failed: list[LedgerId] = []
@@ -53,7 +56,9 @@ class Worklist:
                 failed.append(ledger_id)
                 example = f"ledger {ledger_id}: {error}"
         if failed:
-            _log.warning("%s: %d ledgers are left, such as %s", self._name, len(failed), example)
+            _log.warning(
+                "%s: %d ledgers are left to retry, such as %s", self._name, len(failed), example
+            )
         doubled_s = max(2 * self._pause_s, self._limits.check_interval_s)
         stalled = len(failed) == len(self.remaining)
         self._pause_s = min(doubled_s, self._limits.audit_interval_s) if stalled else 0.0

@@ -89,7 +89,7 @@ async def test_a_start_cut_short_after_the_local_cookie_goes_on(bookies: BookieR
 async def test_a_log_the_metadata_do_not_know_is_refused(bookies: BookieRepository) -> None:
     disk = MemoryDisk()
     await disk.create("log-000000000001")
-    with pytest.raises(WrongIdentity, match="holds a log"):
+    with pytest.raises(WrongIdentity, match="contains a log"):
         await establish(disk, bookies)
 
 

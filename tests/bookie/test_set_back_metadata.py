@@ -139,7 +139,7 @@ async def test_a_bookie_that_was_taken_out_of_service_stays_out(place: Place) ->
     _, version = await place.bookies.get_cookie(BOOKIE)
     await place.session.delete(paths.bookie_cookie(BOOKIE), version)
 
-    with pytest.raises(WrongIdentity, match="taken out of service"):
+    with pytest.raises(WrongIdentity, match="was decommissioned"):
         await place.node()
     with pytest.raises(NotFound):
         await place.bookies.get_cookie(BOOKIE)

@@ -70,7 +70,7 @@ async def test_a_bookie_restored_from_a_snapshot_loses_no_acknowledged_message(
 
     async with asyncio.timeout(READ_LIMIT_S):
         assert await read_log(cluster.service_url, "t") == sent
-    assert "set back to an earlier moment" in (cluster.directory / "bookie-1.log").read_text()
+    assert "restored to an earlier state" in (cluster.directory / "bookie-1.log").read_text()
 
 
 async def test_bookies_killed_together_are_whole(cluster: ProcessCluster) -> None:

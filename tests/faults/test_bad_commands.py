@@ -93,7 +93,7 @@ def test_a_data_folder_of_another_is_refused_and_left_alone(
     cookie.write_text('{"v": 1, "bookie_id": "other", "cluster_id": "elsewhere", "instance": "1"}')
     assert "belongs to bookie other of cluster elsewhere" in start_in_vain(tmp_path, capsys)
     cookie.write_text("rubbish")
-    assert "not a cookie" in start_in_vain(tmp_path, capsys)
+    assert "invalid cookie" in start_in_vain(tmp_path, capsys)
 
     held = FileDisk(cookie.parent)
     try:

@@ -149,7 +149,7 @@ async def damage(site: Site) -> None:
         os.truncate(file, site.random.randrange(file.stat().st_size // 2))
         await bookie.start()
         await until_ready(bookie)
-        fault.proof = await _logged(bookie, "set back|limbo")
+        fault.proof = await _logged(bookie, "restored to an earlier state|limbo")
     await _until_repaired(site, bookie)
 
 
